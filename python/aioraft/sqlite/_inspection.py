@@ -42,14 +42,27 @@ def inspect_database(path: pathlib.Path) -> Findings | None:
                 return Findings(corruption=corruption)
             if not db.execute("SELECT 1 FROM sqlite_master WHERE name = 'aioraft_position'").fetchall():
                 return None
-            [(index,)] = db.execute("SELECT max(CAST(entry_index AS INTEGER)) FROM aioraft_position").fetchall()
+            return Findings(applied_index=_applied_index(db))
     except UnicodeDecodeError:  # SQLite's error message quotes the damaged bytes
         return Findings(corruption="malformed database schema")
     except sqlite3.Error as error:
         if not is_corruption(error):
             raise
         return Findings(corruption=str(error))
-    return Findings(applied_index=plain_index(max(0, index or 0)))
+
+
+def read_applied_index(path: pathlib.Path) -> int:
+    """Return the last entry in the database, without checking its pages; 0 if that cannot be read."""
+    with contextlib.suppress(OSError, sqlite3.Error, UnicodeDecodeError):
+        if _size_bytes(path) > 0:
+            with _opened_read_only(path.resolve()) as db:
+                return _applied_index(db)
+    return 0
+
+
+def _applied_index(db: sqlite3.Connection) -> int:
+    [(index,)] = db.execute("SELECT max(CAST(entry_index AS INTEGER)) FROM aioraft_position").fetchall()
+    return plain_index(max(0, index or 0))
 
 
 def _damaged_pages(db: sqlite3.Connection) -> str | None:

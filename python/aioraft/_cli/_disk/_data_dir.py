@@ -60,8 +60,28 @@ def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
     report = read_report(arguments.data_dir, arguments.group)
     if (damage := _database_damage(report, has_peers=True)) is not None:
         report["damage"].append(damage)
+    _drop_finished_stall(report)
     write_result(arguments, report, *sections(_report_sections(report)), indent=2)
     return ExitStatus.PROBLEM_FOUND if report["damage"] else ExitStatus.OK
+
+
+def _drop_finished_stall(report: Report) -> None:
+    """A slow write can finish during a shutdown, when the node can no longer remove the record of its stall."""
+    for replay in report["replays"]:
+        stop = replay["stop"]
+        if replay["group"] is not None or stop is None:
+            continue
+        if stop["is_stall"] and stop["is_exact"] and database_has_applied(report, stop["index"]):
+            replay["stop"] = None
+
+
+def database_has_applied(report: Report, index: int) -> bool:
+    """Whether this is a stopped node whose SQLite database has reached that entry of the main log."""
+    if report["locked"] or not report["sqlite"] or not has_sqlite():
+        return False
+    from ._database_damage import applied_index  # it loads asyncio and sqlite3
+
+    return applied_index(report["data_dir"]) >= index
 
 
 def _database_damage(report: Report, *, has_peers: bool) -> str | None:

@@ -7,7 +7,7 @@ import sqlite3
 from typing import Final
 
 from aioraft._binding._cluster._state_folder import FOLDER_NAME
-from aioraft.sqlite._inspection import Findings, has_sqlite_layout, inspect_database
+from aioraft.sqlite._inspection import Findings, has_sqlite_layout, inspect_database, read_applied_index
 from aioraft.sqlite._machine import FILE_NAME
 
 from .._command import CommandError, ExitStatus
@@ -16,6 +16,11 @@ _CANNOT_REBUILD: Final = (
     "the node cannot rebuild it from its log. Put the right file back, or move the directory state-machine away and "
     "run `aioraft replay DATA_DIR --from NODE`. After a quorum loss, recover another node, or restore a backup"
 )
+
+
+def applied_index(data_dir: str) -> int:
+    """Return the last entry in the database of a stopped node; 0 if that is unknown."""
+    return read_applied_index(pathlib.Path(data_dir, FOLDER_NAME, FILE_NAME))
 
 
 def describe_damage(data_dir: str, *, is_sqlite: bool, required_index: int) -> str | None:

@@ -18,7 +18,7 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._output import plural, printable, write_lines, write_notice, write_result
 from .._parser import count, member, node_id
-from ._data_dir import FINDING_THE_ENTRY, Replay, Report, Stop, describe_log, read_report
+from ._data_dir import FINDING_THE_ENTRY, Replay, Report, Stop, database_has_applied, describe_log, read_report
 from ._owner import keeping_owner
 
 _REPAIRS_AT_ONCE: Final = 16
@@ -217,6 +217,9 @@ def _run_replay(arguments: argparse.Namespace) -> ExitStatus:
             f"not all of these nodes have stopped at entry {arguments.skip} of the same log: add --group",
             ExitStatus.REFUSED,
         )
+    for _, report, logs in orders:
+        if arguments.skip and logs == [None]:
+            _check_is_unapplied(report, arguments.skip)
     for data_dir, report, logs in orders:
         try:
             with keeping_owner(data_dir):
@@ -296,6 +299,18 @@ def _logs_to_skip(arguments: argparse.Namespace, report: Report) -> list[int | N
         "killed when the others stopped there, add --force, and --group for an entry of a group",
         ExitStatus.REFUSED,
     )
+
+
+def _check_is_unapplied(report: Report, index: int) -> None:
+    """A database keeps the effect of an entry, so the nodes that skip it would diverge from this one (rule E4)."""
+    was_skipped = any(replay["group"] is None and index in replay["skips"] for replay in report["replays"])
+    if not was_skipped and database_has_applied(report, index):
+        raise CommandError(
+            f"the database in {report['data_dir']} is already past entry {index}, so nothing was changed. Unless that "
+            "node has skipped the entry before, do not skip it anywhere: start the nodes, and wait for it. Run "
+            "`aioraft repair --from` this node if you have already skipped it on others",
+            ExitStatus.REFUSED,
+        )
 
 
 def _check_stop_is_proof(data_dir: str, stop: Stop) -> None:

@@ -12,9 +12,11 @@ from aiohttp import test_utils
 
 import aioraft
 import aioraft.aiohttp
+from aioraft import _core
 from aioraft._binding._replica._writer_thread import WriterThread
 from aioraft._binding._runtime import runtime
 from aioraft._binding._shortages import ThreadShortage
+from aioraft._cli._command import ExitStatus
 from aioraft.sqlite import Database, connect
 from aioraft.sqlite._slow_writes import SlowWrite
 from aioraft.sqlite._transactions import Transactions
@@ -166,6 +168,29 @@ async def test_an_endless_write_is_a_stall_with_its_exact_entry_and_can_be_skipp
         assert (await writes)[0].rowcount == 1
         await Typed(capsys)("replay", str(tmp_path / "node-1"), "--skip", str(index), "--force")
         assert await total(connect(await cluster.restart(1))) == 411
+
+
+async def test_a_stalled_write_that_has_finished_during_the_shutdown_cannot_be_skipped(tmp_path, capsys):
+    def linger_after_commit(write, before_commit, apply=SlowWrite._apply):
+        apply(write, before_commit)
+        released.wait(DEADLINE_S)
+
+    released, data_dir, typed = threading.Event(), str(tmp_path / "node-1"), Typed(capsys)
+    async with Cluster(1, Database, data_dir=tmp_path, config=aioraft.Config(close_timeout=0.2)) as cluster:
+        [node] = cluster.nodes
+        db = await migrated(node)
+        with mock.patch.object(SlowWrite, "_apply", linger_after_commit):
+            with pytest.raises(aioraft.OutcomeUnknownError):
+                await db.execute(TRUNCATE, timeout=5)
+            await until(lambda: node.status().stall, "the stall")
+            closing = asyncio.ensure_future(node.aclose())
+            await until(lambda: not _core.inspect(data_dir)["locked"], "the end of the driver")
+            released.set()
+            await closing
+    [replay] = _core.inspect(data_dir)["replays"]
+    assert "stalled" not in (await typed("inspect", data_dir)).replace(data_dir, "")
+    skip = "replay", data_dir, "--skip", str(replay["stop"]["index"]), "--force"
+    assert "already past" in await typed(*skip, status=ExitStatus.REFUSED)
 
 
 async def test_reads_see_a_commit_only_together_with_its_index():
