@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
+import sys
 from collections.abc import AsyncIterator, Iterable
-from typing import Any, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Final, TypedDict, TypeVar, Unpack, overload
 
 from ..._binding._cluster._calls import Calls
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout, resolve_timeout
@@ -22,6 +25,10 @@ from ._row_types import convert_rows
 from ._values import Parameters, Result, Row, Statement
 
 T = TypeVar("T")
+
+_WORKER_WARNING_S: Final = 10.0
+
+_log: Final = logging.getLogger("aioraft.sqlite")
 
 
 class ReadOptions(TypedDict, total=False):
@@ -52,21 +59,26 @@ class Connection:
         in progress. Raises `MigrationError` and `ReadTimeoutError`. Neither a timeout nor a cancellation stops the
         migrations.
         """
-        migrator = Migrator.of(self._node, self._migrations)
-        migrator.end_backoff()
-        default_s = self._node._config.propose_timeout
-        if timeout is not DEFAULT_TIMEOUT or default_s is None:
-            await self._wait_for_migrations(timeout, default_s)
-            return
-        log = self._node._log
+        Migrator.of(self._node, self._migrations).end_backoff()
         # A process that gave up here at its startup would store no backoff, and repeat a failing migration.
-        await migrator.wait_while_progressing(default_s)
-        self._migrated_log = log
+        while_progressing = timeout is DEFAULT_TIMEOUT
+        default_s = self._node._config.propose_timeout
+        warning = asyncio.get_running_loop().call_later(_WORKER_WARNING_S, _warn_of_worker_timeout)
+        try:
+            await self._wait_for_migrations(timeout, default_s, while_progressing=while_progressing)
+        finally:
+            warning.cancel()
 
-    async def _wait_for_migrations(self, timeout: Timeout, default_s: float | None) -> float | None:
+    async def _wait_for_migrations(
+        self, timeout: Timeout, default_s: float | None, *, while_progressing: bool = False
+    ) -> float | None:
         """Return the seconds that are left."""
         log, deadline = self._node._log, Deadline(resolve_timeout(timeout, default_s))
-        await Migrator.of(self._node, self._migrations).wait(deadline.timeout)
+        migrator = Migrator.of(self._node, self._migrations)
+        if while_progressing and deadline.timeout is not None:
+            await migrator.wait_while_progressing(deadline.timeout)
+        else:
+            await migrator.wait(deadline.timeout)
         self._migrated_log = log
         return deadline.seconds()
 
@@ -259,6 +271,14 @@ class _Watch(AsyncIterator[list[Any]]):
             _raise_sql_error(error, self._request)
             raise
         return _rows(decode_answer(answer)[0], self._row)
+
+
+def _warn_of_worker_timeout() -> None:
+    if "gunicorn.arbiter" in sys.modules:
+        _log.warning(
+            "migrate() is still waiting. If it runs at a worker's startup, gunicorn kills that worker after --timeout, "
+            "and the migration begins again: raise that timeout, or remove the call and let /readyz run the migration"
+        )
 
 
 def _rows(table: Table, kind: object) -> list[Any]:

@@ -2,6 +2,8 @@
 
 import asyncio
 import dataclasses
+import sys
+import types
 
 import pytest
 
@@ -52,6 +54,16 @@ async def test_a_restarted_node_waits_for_the_migration_that_it_runs_again(monke
         node = await cluster.restart(1)
         assert await connect(node).fetch("SELECT * FROM t", stale=True) == []
         await connect(node, migrations=SECOND).migrate()
+
+
+@pytest.mark.parametrize(("duration_s", "warns"), [(1, False), (12, True)])
+async def test_a_long_wait_under_gunicorn_is_logged(monkeypatch, caplog, duration_s, warns):
+    monkeypatch.setitem(sys.modules, "gunicorn.arbiter", types.ModuleType("arbiter"))
+    async with Cluster(1, Database) as cluster:
+        delay_writes(monkeypatch, duration_s)
+        await connect(cluster.nodes[0], migrations=FIRST).migrate()
+        await asyncio.sleep(12)
+    assert ("gunicorn kills" in caplog.text) == warns
 
 
 async def test_it_waits_for_a_slow_write_only_behind_a_migration(monkeypatch):
