@@ -178,8 +178,8 @@ class DatabaseMachine(ComparedMachine):
         request_commit = functools.partial(thread.call_on_loop, functools.partial(self._allow_commit, write))
         try:
             thread.start("aioraft-write", functools.partial(write.run, request_commit))
-        except ThreadShortage as shortage:
-            _log.warning("entry %d may be slow, but runs on the event loop, because %s", entry.index, shortage)
+        except RuntimeError as error:  # a `ThreadShortage`, or the interpreter is exiting
+            _log.warning("entry %d may be slow, but runs on the event loop: %s", entry.index, error)
             _mark_as_running(entry)
             write.run(write.allow_commit)
             return self._finish_slow_write(entry)

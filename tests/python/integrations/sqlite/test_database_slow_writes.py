@@ -246,9 +246,10 @@ async def test_a_fault_in_the_thread_stops_the_node_at_that_entry(tmp_path):
 
 
 @pytest.mark.virtual
-async def test_without_a_thread_a_write_runs_on_the_loop(caplog):
+@pytest.mark.parametrize("error", [ThreadShortage, RuntimeError], ids=["shortage", "interpreter shutdown"])
+async def test_without_a_thread_a_write_runs_on_the_loop(caplog, error):
     async with Cluster(1, Database) as cluster:
-        with mock.patch.object(WriterThread, "start", side_effect=ThreadShortage("no thread can be started")):
+        with mock.patch.object(WriterThread, "start", side_effect=error):
             assert await total(await migrated(cluster.nodes[0])) == 400
     assert "runs on the event loop" in caplog.text
 
