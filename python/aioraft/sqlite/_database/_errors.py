@@ -58,9 +58,6 @@ class MigrationError(UpgradeError):
 class SQLError(Exception):
     """What `Database` raises. It is not in `raises=`, because one node's SQLite may lack a function (rule H7)."""
 
-    __is_sql_error__ = True
-    """The core logs it without the advice to declare it, which the user of a `Database` must not do."""
-
     kind: str
     """The name of the class in `sqlite3`."""
     text: str
@@ -75,6 +72,12 @@ class SQLError(Exception):
 
     def __str__(self) -> str:
         return f"{self.kind}: {self.text}"
+
+    def __sql_error_summary__(self) -> str:
+        """The core logs this instead of the exception. Even "no such column" can quote a parameter, that of MATCH."""
+        if self.text.startswith(("no such function: ", "no such module: ", "no such table: ")):
+            return f"{self.kind}: {self.text!r}"
+        return self.kind
 
     @staticmethod
     def of(error: sqlite3.Error, position: int | None = None, row_position: int | None = None) -> SQLError:

@@ -82,6 +82,18 @@ async def test_a_failure_is_shown_without_its_text_until_the_next_migration(sql,
     assert "raises=" not in caplog.text
 
 
+async def test_nodes_log_a_failed_write_without_its_values(caplog):
+    async with Cluster(2, Database) as cluster:
+        db = connect(await cluster.leader(), migrations={"index": "CREATE VIRTUAL TABLE words USING fts5(text)"})
+        with pytest.raises(sqlite3.OperationalError, match="secret"):
+            await db.execute("DELETE FROM words WHERE words MATCH ?", ["secret:x"])
+        with pytest.raises(sqlite3.OperationalError):
+            await db.execute("INSERT INTO words VALUES (missing('secret'))")
+        await until(lambda: caplog.text.count("has changed nothing") == 2, "the follower's log")
+    assert "no such function: missing" in caplog.text
+    assert "secret" not in caplog.text
+
+
 async def test_the_latest_is_right_after_a_snapshot_and_a_restart(tmp_path):
     config = dataclasses.replace(TEST_CONFIG, snapshot_trail=0)
     async with Cluster(3, Database, data_dir=tmp_path, config=config) as cluster:
