@@ -132,9 +132,10 @@ def _why_unavailable(status: Status) -> str | None:
 
 
 def _why_read_timed_out(status: Status) -> str:
+    who = "this client" if status.role == "client" else f"node {status.id}"
     behind = status.commit - status.python_applied
     if behind > 0:
-        return f"node {status.id} has not caught up: {behind} committed entries are waiting to be applied"
+        return f"{who} has not caught up: {behind} committed entries are waiting to be applied"
     return _why_unavailable(status) or (
-        f"node {status.id} received no response from the leader, node {status.leader}, within {_READY_TIMEOUT_S:g} s"
+        f"{who} received no response from the leader, node {status.leader}, within {_READY_TIMEOUT_S:g} s"
     )

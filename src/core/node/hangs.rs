@@ -58,7 +58,7 @@ impl Node {
         }
         // The hung node's own log lines would wait for its loop.
         for peer in nodes.iter().filter(|id| **id != me && !hangs.nodes.contains(id)) {
-            tracing::info!(node = me, peer, "the event loop of node {peer} hangs, so that node gets no new work");
+            tracing::info!(node = me, peer, "the application of node {peer} hangs, so that node gets no new work");
         }
         self.groups.iter_mut().chain([&mut self.replica]).for_each(|replica| replica.engine.set_hung_nodes(&nodes));
         hangs.nodes = nodes;
