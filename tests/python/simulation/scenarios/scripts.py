@@ -23,7 +23,7 @@ class ScriptsHostFreely(contextlib.ExitStack):
         self.enter_context(mock.patch.object(MachineGuard, "check_command"))
 
 
-DAMAGE = "writes are lost|differ|diverged|no such table|no state_machine"
+DAMAGE = "writes are lost|differ|diverged|no such table|no state_machine|do not accept SQL"
 BUGS = {
     "scripts-host-freely": (ScriptsHostFreely(), DAMAGE),
     "peers-not-considered": (mock.patch.object(MachineGuard, "check_command"), DAMAGE),
