@@ -566,7 +566,7 @@ def _record_fetch_error(cursor: Any, error: Exception) -> None:
 
 
 def _recording_errors(fetch: Callable[[sqlite3.Cursor], Any]) -> Any:
-    """Only for methods without arguments: forwarding any would double the cost of each row."""
+    """Only for methods without arguments: forwarding any would slow down each row."""
 
     def recorded(cursor: sqlite3.Cursor) -> Any:
         try:
