@@ -45,7 +45,7 @@ const COMMITTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.txt")
 type HotPath = (&'static str, &'static str, fn());
 
 const PATHS: [HotPath; 6] = [
-    ("propose", "propose to applied, three engines", || {
+    ("propose", "propose to applied, three engines, with the encoding and decoding of appends", || {
         let mut engines = Engines::new(3);
         count(|| engines.propose(ENTRIES));
     }),

@@ -1,5 +1,5 @@
 //! A cluster of engines (Raft logic without I/O) in one thread. Messages arrive at once, and writes are durable at
-//! once.
+//! once. The entries of an append are encoded and decoded on their way.
 //!
 //! The engines store no log, so that storage is not measured. Each engine reads all entries from its entry cache.
 
@@ -23,7 +23,7 @@ const TICKS_MAX: usize = 100;
 /// The cluster. Its first engine is the leader.
 pub struct Engines {
     engines: Vec<Engine>,
-    network: VecDeque<(NodeId, Box<Message>)>,
+    network: VecDeque<(NodeId, Message)>,
     now: Now,
     proposed: u64,
     /// Commands that the leader's application has applied.
@@ -76,7 +76,7 @@ impl Engines {
             }
             while let Some((from, message)) = self.network.pop_front() {
                 let to = message.to as usize - 1;
-                self.engines[to].handle_message(from, *message).expect("a valid message");
+                self.engines[to].handle_message(from, message).expect("a valid message");
             }
         }
     }
@@ -88,7 +88,10 @@ impl Engines {
             let mut has_written = false;
             for effect in engine.poll(self.now).expect("an engine without a fault") {
                 match effect {
-                    Effect::Send(message) => self.network.push_back((position as NodeId + 1, message)),
+                    Effect::Send(outgoing) => {
+                        let message = outgoing.into_received().expect("a valid append");
+                        self.network.push_back((position as NodeId + 1, message));
+                    }
                     Effect::Persist(persist) => {
                         engine.handle_persisted(persist.number);
                         has_written = true;

@@ -2,7 +2,7 @@
 
 use aioraft_core::engine::command::Command;
 use aioraft_core::engine::FIRST_GROUP;
-use aioraft_core::messages::wire::{decode_raft, Header, HEADER_LEN, PROTOCOL_VERSION};
+use aioraft_core::messages::wire::{decode_raft, Header, OutgoingMessage, HEADER_LEN, PROTOCOL_VERSION};
 use aioraft_io::transport::peer::batch::FrameBatch;
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -12,7 +12,7 @@ const FRAME_BYTES_MAX: usize = 48 << 20;
 
 /// An append message, and the buffers of a connection.
 pub struct Frames {
-    message: Message,
+    message: OutgoingMessage,
     batch: FrameBatch,
     encoded: Vec<u8>,
 }
@@ -25,7 +25,7 @@ impl Frames {
         let mut message =
             Message { from: 1, to: 2, term: 7, entries: (1..=entries).map(entry).collect(), ..Default::default() };
         message.set_msg_type(MessageType::MsgAppend);
-        let mut this = Self { message, batch: FrameBatch::new(FRAME_BYTES_MAX), encoded: Vec::new() };
+        let mut this = Self { message: message.into(), batch: FrameBatch::new(FRAME_BYTES_MAX), encoded: Vec::new() };
         this.encode();
         this.encoded = this.batch.close().clone();
         this

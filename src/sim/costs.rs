@@ -54,7 +54,7 @@ impl Bandwidth {
 /// About how many bytes a packet has on the wire.
 pub fn packet_bytes(packet: &Packet) -> usize {
     match packet {
-        Packet::Raft(_, message) => message.encoded_len(),
+        Packet::Raft(_, outgoing) => outgoing.size().bytes,
         Packet::Forward(_, command) => command.as_bytes().len(),
         _ => SMALL_BYTES,
     }

@@ -401,7 +401,7 @@ impl World {
             process
                 .network
                 .events
-                .push(event_of_packet(sender, Packet::Raft(process.node.first().group, Box::new(message))));
+                .push(event_of_packet(sender, Packet::Raft(process.node.first().group, Box::new(message.into()))));
             self.wake_soon(to);
         }
     }

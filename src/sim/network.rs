@@ -220,7 +220,7 @@ impl PeerConnections {
 /// The event that a packet causes at its receiver.
 pub fn event_of_packet(from: NodeId, packet: Packet) -> NetworkEvent {
     match packet {
-        Packet::Raft(group, message) => NetworkEvent::Raft { from, group, messages: vec![*message] },
+        Packet::Raft(group, outgoing) => NetworkEvent::Raft { from, group, messages: vec![outgoing.message] },
         Packet::Forward(group, command) => NetworkEvent::Propose { from, group, commands: vec![command] },
         Packet::Reject(group, rejected) => NetworkEvent::Rejected { from, group, rejected },
         Packet::Formation(body) => NetworkEvent::Formation { from, body },

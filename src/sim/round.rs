@@ -297,8 +297,9 @@ impl World {
             let Some(output) = self.carry_out_hosted(process, output) else { continue };
             match output {
                 Output::Send { to, packet } => {
-                    if let Packet::Raft(FIRST_GROUP, message) = &packet {
-                        self.report_message(machine, message);
+                    let packet = decode_shared_entries(packet);
+                    if let Packet::Raft(FIRST_GROUP, outgoing) = &packet {
+                        self.report_message(machine, &outgoing.message);
                     }
                     self.report_idle_work(machine, || match packet {
                         Packet::Raft(group, _) => Some(IdleWork::Message(group)),
@@ -540,10 +541,22 @@ fn disturbed_peer(node: &Node, event: &NetworkEvent) -> Option<NodeId> {
     }
 }
 
+/// Passes an append through the real encoder and decoder. The checkers, and the recipient, get its entries from those.
+fn decode_shared_entries(packet: Packet) -> Packet {
+    match packet {
+        Packet::Raft(group, outgoing) if outgoing.shared_entries.is_some() => {
+            let received = outgoing.into_received().expect("an append can be decoded");
+            Packet::Raft(group, Box::new(received.into()))
+        }
+        other => other,
+    }
+}
+
 /// A number that stands for a packet in the trace.
 pub(super) fn fingerprint(packet: &Packet) -> u64 {
     match packet {
-        Packet::Raft(_, message) => {
+        Packet::Raft(_, outgoing) => {
+            let message = &outgoing.message;
             let word = message.msg_type as u64 ^ message.term << 8 ^ message.index << 24 ^ message.commit << 40;
             word ^ (message.entries.len() as u64) << 56
         }

@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{Message, MessageType};
 
 use super::clock::{Time, MS, SECOND};
 use super::costs::packet_bytes;
@@ -348,7 +348,8 @@ impl World {
             let Some(id) = process.network.peers.get(&peer).and_then(super::network::PeerConnections::route) else {
                 continue;
             };
-            if let Packet::Raft(group, message) = &packet {
+            if let Packet::Raft(group, outgoing) = &packet {
+                let message = &outgoing.message;
                 if message.get_msg_type() == MessageType::MsgAppend {
                     self.report(process.pid.machine, &MachineEvent::SentAppend { group: *group, append: message });
                 }
@@ -517,16 +518,12 @@ fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
 
 fn describe(packet: &Packet) -> String {
     match packet {
-        Packet::Raft(_, message) => format!(
-            "{:?} term {} log_term {} index {} commit {} entries {} reject {}",
-            message.get_msg_type(),
-            message.term,
-            message.log_term,
-            message.index,
-            message.commit,
-            message.entries.len(),
-            message.reject
-        ),
+        Packet::Raft(_, outgoing) => {
+            let Message { term, log_term, index, commit, entries, reject, .. } = &outgoing.message;
+            let kind = outgoing.message.get_msg_type();
+            let count = entries.len();
+            format!("{kind:?} term {term} log_term {log_term} index {index} commit {commit} entries {count} reject {reject}")
+        }
         Packet::Forward(_, command) => format!("forwarded {:?}", command.header()),
         Packet::Reject(_, rejection) => format!("{rejection:?}"),
         Packet::Formation(_) => "formation report".into(),

@@ -5,6 +5,9 @@
 //!
 //! The next commands for the application are kept in memory (`buffer`), up to a number of bytes. Later ones are read
 //! again from the log.
+//!
+//! A queued command shares the batch of its entry, and so keeps the batch's other entries in memory too. Those that are
+//! not for the application count towards no limit of the queue, so [`SKIPPED_BYTES_MAX`] bounds them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -42,6 +45,9 @@ pub struct SnapshotMarker {
 /// Approximate memory of a queued entry, besides its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
+/// Once this many bytes of other entries may be kept in memory by unapplied commands, further commands are copied.
+const SKIPPED_BYTES_MAX: usize = 1 << 20;
+
 /// Commands for the application to apply.
 #[derive(Debug)]
 pub struct AppliedBatch {
@@ -72,6 +78,10 @@ pub struct ApplicationQueue {
     buffered_through: u64,
     buffered_bytes: usize,
     pub buffered_bytes_max: usize,
+    /// The index of the last command that was queued without a copy.
+    last_shared: u64,
+    /// The bytes of the entries that were not for the application, since it last had no shared command left to apply.
+    skipped_bytes: usize,
     /// Calls whose entries are after `buffered_through`, by index.
     tokens: BTreeMap<u64, Token>,
     /// Where the next snapshot is taken. Later entries are delivered only after the request for that snapshot.
@@ -230,7 +240,8 @@ impl ApplicationQueue {
     }
 
     /// Advances past the entry at `index`, which is not for the application.
-    pub fn advance_past(&mut self, index: u64) {
+    pub fn advance_past(&mut self, index: u64, bytes: usize) {
+        self.skipped_bytes = self.skipped_bytes.saturating_add(bytes);
         if self.buffered_through + 1 == index {
             self.buffered_through = index;
         }
@@ -267,7 +278,8 @@ impl ApplicationQueue {
         }
     }
 
-    pub fn push(&mut self, applied: AppliedCommand) {
+    #[inline]
+    pub fn push(&mut self, mut applied: AppliedCommand) {
         let index = applied.index;
         // The application's durable state contains this entry already (rule D2).
         if index <= self.delivered {
@@ -275,11 +287,25 @@ impl ApplicationQueue {
         }
         let has_room = self.buffered_bytes < self.buffered_bytes_max || mutants::on(Mutant::UnboundedFresh);
         if self.buffered_through + 1 == index && has_room {
+            self.limit_sharing(&mut applied);
             self.buffered_bytes += memory_bytes(&applied.command);
             self.buffer.push_back(applied);
             self.buffered_through = index;
         } else if let Some(token) = applied.token {
             self.tokens.insert(index, token);
+        }
+    }
+
+    /// Copies a command if the application is so far behind that sharing would keep too many skipped entries in memory.
+    #[inline]
+    fn limit_sharing(&mut self, applied: &mut AppliedCommand) {
+        if self.applied >= self.last_shared {
+            self.skipped_bytes = 0;
+        }
+        if self.skipped_bytes > SKIPPED_BYTES_MAX {
+            applied.command.unshare();
+        } else {
+            self.last_shared = applied.index;
         }
     }
 
@@ -315,12 +341,16 @@ impl ApplicationQueue {
         if self.buffer.is_empty() && self.buffered_through == self.delivered {
             return self.batch_from_log(state, log, end, max_bytes).map(ApplicationStep::Apply).map(Some);
         }
-        let mut batch = AppliedBatch { entries: Vec::new(), through: 0, bytes: 0 };
-        while batch.bytes < max_bytes && self.buffer.front().is_some_and(|next| next.index <= end) {
-            let Some(applied) = self.buffer.pop_front() else { break };
-            batch.bytes += memory_bytes(&applied.command);
-            batch.entries.push(applied);
+        let mut count = 0;
+        let mut bytes = 0;
+        for applied in &self.buffer {
+            if bytes >= max_bytes || applied.index > end {
+                break;
+            }
+            count += 1;
+            bytes += memory_bytes(&applied.command);
         }
+        let mut batch = AppliedBatch { entries: self.buffer.drain(..count).collect(), through: 0, bytes };
         self.buffered_bytes -= batch.bytes;
         batch.through = match (self.buffer.front(), batch.entries.last()) {
             (Some(next), Some(last)) if next.index <= end => last.index,

@@ -40,6 +40,9 @@
 //! | 8 | the claim |
 //! | 8 | its fencing token; 0 if the command needs no lock, only the level of its kind (a transaction) |
 
+use std::ops::Deref;
+use std::sync::Arc;
+
 use raft::eraftpb::{Entry, EntryType};
 
 use super::coordination::{CoordinationAction, Holder};
@@ -128,6 +131,7 @@ impl CommandKind {
     }
 
     /// Bytes of the key and the fence before the payload.
+    #[inline]
     pub fn prefix_len(self) -> usize {
         match self {
             Self::Keyed => KEY_LEN,
@@ -159,6 +163,7 @@ impl CommandKind {
     }
 
     /// The kind of an encoded command; `None` if this build does not know it.
+    #[inline]
     pub fn of(bytes: &[u8]) -> Option<Self> {
         Self::from_i32(i32::from(*bytes.get(1)?))
     }
@@ -217,9 +222,40 @@ pub struct Key {
 
 /// An encoded command: [`HEADER_LEN`] bytes of header, then the payload.
 ///
-/// It is created with a blank header as soon as the payload arrives, so that the payload is copied only once.
+/// It is created with a blank header as soon as the payload arrives, so that setting the header needs no copy.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Command(Vec<u8>);
+pub struct Command(Buffer);
+
+/// The bytes of a command.
+#[derive(Clone)]
+enum Buffer {
+    Owned(Vec<u8>),
+    /// The data of an entry. Committed commands reach the application this way.
+    Shared {
+        batch: Arc<[Entry]>,
+        position: usize,
+    },
+}
+
+impl Deref for Buffer {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Owned(bytes) => bytes,
+            Self::Shared { batch, position } => &batch[*position].data,
+        }
+    }
+}
+
+impl PartialEq for Buffer {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for Buffer {}
 
 impl std::fmt::Debug for Command {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -282,16 +318,17 @@ impl Command {
         bytes[4] = extension.len() as u8;
         bytes.extend_from_slice(extension);
         bytes.extend_from_slice(payload);
-        Self(bytes)
+        Self(Buffer::Owned(bytes))
     }
 
     /// A command with the same header and client, and another payload.
     pub fn with_payload(&self, payload: &[u8]) -> Self {
         let header_and_extension = &self.0[..self.0.len() - self.payload().len()];
-        Self([header_and_extension, payload].concat())
+        Self(Buffer::Owned([header_and_extension, payload].concat()))
     }
 
     /// The client's part of the header, if a node proposed it for a client.
+    #[inline]
     pub fn client_header(&self) -> Option<ClientHeader> {
         client_header(&self.0)
     }
@@ -323,16 +360,29 @@ impl Command {
     /// Checks that `bytes` hold a command of a known format.
     pub fn from_bytes(bytes: Vec<u8>) -> Result<Self, CommandError> {
         check(&bytes)?;
-        Ok(Self(bytes))
+        Ok(Self(Buffer::Owned(bytes)))
+    }
+
+    /// As [`Self::from_bytes`], for the data of `batch[position]`. The command keeps the whole batch in memory.
+    #[inline]
+    pub(super) fn shared(batch: &Arc<[Entry]>, position: usize) -> Result<Self, CommandError> {
+        check(&batch[position].data)?;
+        Ok(Self(Buffer::Shared { batch: Arc::clone(batch), position }))
+    }
+
+    /// Copies the bytes if they are shared, so that the command no longer keeps its batch in memory.
+    #[cold]
+    pub(super) fn unshare(&mut self) {
+        if let Buffer::Shared { .. } = self.0 {
+            self.0 = Buffer::Owned(self.0.to_vec());
+        }
     }
 
     /// The payload that the application has proposed.
+    #[inline]
     pub fn payload(&self) -> &[u8] {
-        let body = self.body();
-        match CommandKind::Application.is_kind_of(&self.0) {
-            true => body,
-            false => body.get(CommandKind::of(&self.0).map_or(0, CommandKind::prefix_len)..).unwrap_or_default(),
-        }
+        let prefix_len = self.kind().prefix_len();
+        self.body().get(prefix_len..).unwrap_or_default()
     }
 
     /// Whether its payload is longer than `max_entry_bytes`, and that limit applies to its kind.
@@ -342,15 +392,19 @@ impl Command {
     }
 
     /// The key and the fence, if any, and the payload: the bytes that were passed to [`Self::of`].
+    #[inline]
     pub fn body(&self) -> &[u8] {
         // The constructors ensure that byte 4 is the extension block's length, and that the block is complete.
         &self.0[HEADER_LEN + usize::from(self.0[4])..]
     }
 
     /// Its key, if it has one.
+    #[inline]
     pub fn key(&self) -> Option<Key> {
-        let is_keyed = CommandKind::Keyed.is_kind_of(&self.0) || CommandKind::FencedKeyed.is_kind_of(&self.0);
-        let block = is_keyed.then(|| self.body().first_chunk::<KEY_LEN>()).flatten()?;
+        if !matches!(self.kind(), CommandKind::Keyed | CommandKind::FencedKeyed) {
+            return None;
+        }
+        let block = self.body().first_chunk::<KEY_LEN>()?;
         let digest = u128::from(read_u64(block, 0)) | u128::from(read_u64(block, 8)) << 64;
         Some(Key { digest, ttl_ns: read_u64(block, 16) })
     }
@@ -372,7 +426,26 @@ impl Command {
         let (front, payload) = self.0.split_at(self.0.len() - self.payload().len());
         let mut bytes = [front, [owner, claim, token].map(u64::to_le_bytes).as_flattened(), payload].concat();
         bytes[1] = kind as u8;
-        Some(Self(bytes))
+        Some(Self(Buffer::Owned(bytes)))
+    }
+
+    /// What the payload is.
+    #[inline]
+    pub fn kind(&self) -> CommandKind {
+        // The constructors accept only known kinds.
+        CommandKind::of(&self.0).unwrap_or_default()
+    }
+
+    /// [`Header::timestamp_ns`], without decoding the other fields.
+    #[inline]
+    pub fn timestamp_ns(&self) -> u64 {
+        read_u64(&self.0, 40)
+    }
+
+    /// [`Header::wall_ns`], without decoding the other fields.
+    #[inline]
+    pub fn wall_ns(&self) -> u64 {
+        read_u64(&self.0, 48)
     }
 
     /// The decoded header.
@@ -384,10 +457,14 @@ impl Command {
 
     /// Header and payload as they are stored in the log.
     pub fn into_bytes(self) -> Vec<u8> {
-        self.0
+        match self.0 {
+            Buffer::Owned(bytes) => bytes,
+            shared => shared.to_vec(),
+        }
     }
 
     /// Header and payload as they are stored in the log.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -415,12 +492,19 @@ impl Command {
         self.write_u64(48, wall_ns);
     }
 
+    #[inline]
     fn write_u64(&mut self, at: usize, value: u64) {
-        self.0[at..at + 8].copy_from_slice(&value.to_le_bytes());
+        if let Buffer::Shared { .. } = self.0 {
+            self.unshare();
+        }
+        if let Buffer::Owned(bytes) = &mut self.0 {
+            bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
+        }
     }
 }
 
 /// The client's part of an encoded command's header, if a node proposed it for a client.
+#[inline]
 fn client_header(bytes: &[u8]) -> Option<ClientHeader> {
     let block = bytes.get(HEADER_LEN..HEADER_LEN + CLIENT_HEADER_LEN).filter(|_| bytes[4] != 0)?;
     Some(ClientHeader { client: read_u64(block, 0), number: read_u64(block, 8), floor: read_u64(block, 16) })
@@ -431,6 +515,7 @@ pub fn body_of(bytes: &[u8]) -> &[u8] {
     bytes.get(4).and_then(|extension_len| bytes.get(HEADER_LEN + usize::from(*extension_len)..)).unwrap_or_default()
 }
 
+#[inline]
 fn read_u64(bytes: &[u8], at: usize) -> u64 {
     let mut word = [0; 8];
     word.copy_from_slice(&bytes[at..at + 8]);
@@ -462,6 +547,7 @@ pub fn wall_ns_of(entry: &Entry) -> Option<u64> {
 }
 
 /// Checks that `bytes` begin with a header of a known format, and returns its kind.
+#[inline]
 fn check(bytes: &[u8]) -> Result<CommandKind, CommandError> {
     if bytes.len() < HEADER_LEN {
         return Err(CommandError::Short(bytes.len()));
@@ -512,6 +598,19 @@ mod tests {
             }
         );
         assert_eq!(command.payload(), b"payload");
+        assert_eq!((command.timestamp_ns(), command.wall_ns()), (1_000, 2_000));
+    }
+
+    #[test]
+    fn a_change_of_a_shared_command_leaves_its_entry_as_it_is() {
+        let original = Command::new(b"payload");
+        let batch =
+            Arc::<[Entry]>::from([Entry::default(), Entry { data: original.clone().into_bytes(), ..Entry::default() }]);
+        let mut shared = Command::shared(&batch, 1).unwrap();
+        assert_eq!(shared, original);
+        shared.set_floor(9);
+        assert_eq!((shared.header().floor, shared.payload()), (9, b"payload".as_slice()));
+        assert_eq!(batch[1].data, original.as_bytes());
     }
 
     #[test]

@@ -31,11 +31,10 @@ mod waiting;
 mod working_majority;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{RawNode, Ready, StateRole};
+use raft::{RawNode, StateRole};
 
 use self::elections::Elections;
 use self::exports::Exports;
@@ -49,13 +48,14 @@ use self::upgrades::{is_upgrade_report, Upgrades};
 pub use self::working_majority::{ImpairedMember, Recovery};
 use super::admission::{self, DropReason};
 use super::application_queue::ApplicationStep;
-use super::applier::{Applier, Origin};
+use super::applier::{Applier, Origin, SessionRun};
+use super::batches::{self, Outbox, ReadyBatch};
 use super::calls::{Calls, Waiter};
 use super::carried_time::CarriedTime;
 use super::command::{Command, CommandKind};
 use super::leader_state::LeaderState;
 use super::level::{self, KnownLevels, Level};
-use super::log_view::LogView;
+use super::log_view::{LogView, SharedEntries};
 use super::persist::{PersistQueue, PersistRequest};
 use super::replay::ReplayRecord;
 use super::route_changes::RouteChanges;
@@ -64,6 +64,7 @@ use super::snapshots::Snapshots;
 use super::time::Now;
 use super::transfer::Transfers;
 use super::{epoch, AppliedCommand, CallEnd, Effect, Fault, GroupId, NodeId};
+use crate::messages::wire::OutgoingMessage;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
@@ -153,6 +154,7 @@ pub struct Engine {
     id: NodeId,
     settings: EngineSettings,
     pub(super) raw: RawNode<LogView>,
+    outbox: Outbox,
     applier: Applier,
     calls: Calls,
     elections: Elections,
@@ -287,11 +289,12 @@ impl Engine {
 
     fn take_ready(&mut self) -> Result<(), Fault> {
         let version = self.membership().version;
-        let (mut ready, entries) = ready_with_entries(&mut self.raw);
+        let ReadyBatch { mut ready, entries, committed } = batches::take_ready(&mut self.raw);
         let number = ready.number();
-        let committed = ready.take_committed_entries();
-        let mut messages = ready.take_messages();
-        let mut persisted_messages = ready.take_persisted_messages();
+        let mut messages = std::mem::take(&mut self.outbox);
+        messages.extend(ready.take_messages().into_iter().map(OutgoingMessage::from));
+        let mut persisted_messages =
+            Vec::from_iter(ready.take_persisted_messages().into_iter().map(OutgoingMessage::from));
         let read_states = ready.take_read_states();
         // The commit index of a change of the members is fsynced before its outcome is published. After a crash that
         // lost this index, the node would again need the votes of removed members, and might never be elected.
@@ -299,7 +302,8 @@ impl Engine {
         // committed before the node deletes the group's log (rule G5).
         let needs_durable_commit =
             |entry: &Entry| members::is_membership_entry(entry) || CommandKind::Group.is_kind_of(&entry.data);
-        let must_sync = ready.must_sync() || committed.iter().any(needs_durable_commit);
+        let must_sync =
+            ready.must_sync() || committed.iter().flat_map(SharedEntries::as_slice).any(needs_durable_commit);
         let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().get_metadata());
         let installed = snapshot.map(|metadata| (metadata.index, metadata.term));
         let (name, changed_groups) = installed.map(|log_id| self.install(number, log_id)).transpose()?.unzip();
@@ -331,10 +335,13 @@ impl Engine {
         self.answer_heartbeats_despite_write(&mut persisted_messages, &mut messages);
 
         let committed = match mutants::on(Mutant::ApplyBeforeCommit) {
-            true => entries.iter().filter(|entry| entry.index > self.applier.state.index).cloned().collect(),
+            true => {
+                let applied = entries.partition_point(|entry| entry.index <= self.applier.state.index);
+                vec![SharedEntries { batch: entries.clone(), positions: applied..entries.len() }]
+            }
             false => committed,
         };
-        for message in &messages {
+        for OutgoingMessage { message, .. } in &messages {
             if let Some(metadata) = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref()) {
                 self.snapshots.catch_up.record_sent(message.to, metadata.index);
             }
@@ -375,7 +382,7 @@ impl Engine {
             self.answer_reads(readers, state.index);
         }
         self.publish_leadership();
-        self.apply(committed)?;
+        self.apply(&committed)?;
         if self.membership().version != version {
             self.writes.members_ready = Some(number);
             // Drop the effect of an earlier change that has become durable in this poll. To handle that effect, the
@@ -392,12 +399,13 @@ impl Engine {
     /// Such an answer claims only the term, which must be durable (rule P1). It makes a leader of 0.4.0 send more
     /// entries, so the answers end when too many wait for the disk, or when the disk hangs (rule H1). The node decides
     /// that: this group's write may have to wait for another group's, so its own wait says little about the disk.
-    fn answer_heartbeats_despite_write(&self, held: &mut Vec<Message>, immediate: &mut Vec<Message>) {
+    fn answer_heartbeats_despite_write(&self, held: &mut Vec<OutgoingMessage>, immediate: &mut Vec<OutgoingMessage>) {
         let (Writes { queue, term_ready, snapshot_ready, .. }, settings) = (&self.writes, &self.settings);
         if queue.waited_ticks() < settings.heartbeat_ticks {
             return;
         }
-        let is_answer = |message: &Message| message.msg_type == MessageType::MsgHeartbeatResponse as i32;
+        let is_answer =
+            |outgoing: &OutgoingMessage| outgoing.message.msg_type == MessageType::MsgHeartbeatResponse as i32;
         if self.has_hung_disk(self.id) {
             // The hang may last for days, in which these answers would only pile up.
             return held.retain(|message| !is_answer(message));
@@ -410,60 +418,78 @@ impl Engine {
         let answers;
         (answers, *held) = std::mem::take(held).into_iter().partition::<Vec<_>, _>(is_answer);
         // The commit index may be beyond what is durable here.
-        immediate.extend(answers.into_iter().map(|answer| Message { commit: 0, ..answer }));
+        immediate.extend(answers.into_iter().map(|answer| Message { commit: 0, ..answer.message }.into()));
     }
 
     /// Applies committed entries, in log order (rule C1).
-    fn apply(&mut self, committed: Vec<Entry>) -> Result<(), Fault> {
-        for entry in committed {
-            let index = entry.index;
-            match EntryType::from_i32(entry.entry_type) {
-                Some(EntryType::EntryNormal) if entry.data.is_empty() => {
-                    if self.raw.raft.state == StateRole::Leader && entry.term == self.raw.raft.term {
-                        self.elections.leadership.leading_from.get_or_insert(index);
-                        self.effects.push(Effect::Leadership(self.elections.leadership));
-                        // Followers answer read barriers only after the first commit of the term, so send them the
-                        // commit index without delay.
-                        if let Some(leading) = &mut self.leader_state {
-                            leading.broadcast.expedite();
-                        }
+    fn apply(&mut self, committed: &[SharedEntries]) -> Result<(), Fault> {
+        let mut run = SessionRun::default();
+        for SharedEntries { batch, positions } in committed {
+            for position in positions.clone() {
+                let entry = &batch[position];
+                let index = entry.index;
+                let command = || Command::shared(batch, position).map_err(|source| Fault::Entry { index, source });
+                match EntryType::from_i32(entry.entry_type) {
+                    Some(EntryType::EntryNormal) if entry.data.is_empty() => self.apply_first_entry_of_term(entry),
+                    Some(EntryType::EntryNormal) => self.apply_command(entry, command()?, &mut run)?,
+                    // An empty conf change must be applied too: it ends a joint configuration.
+                    Some(EntryType::EntryConfChangeV2) => {
+                        run = SessionRun::default();
+                        self.apply_conf_change(entry)?;
                     }
-                    self.applier.advance_past(index);
-                    self.calls.proposals.handle_new_term(entry.term);
-                }
-                Some(EntryType::EntryNormal) if CommandKind::Membership.is_kind_of(&entry.data) => {
-                    self.apply_change(index, entry.data, None)?;
-                }
-                Some(EntryType::EntryNormal)
-                    if CommandKind::of(&entry.data).is_some_and(CommandKind::is_for_engine) =>
-                {
-                    self.apply_engine_command(index, entry.term, entry.data)?;
-                }
-                Some(EntryType::EntryNormal) => {
-                    if self.snapshots.takes_bookmarks {
-                        self.save_state_before_upgrade(&entry);
+                    Some(EntryType::EntryConfChange) => {
+                        return Err(Fault::Unknown { what: "a membership change in raft-rs's older format", index });
                     }
-                    let calls = &mut self.calls;
-                    let (header, verdict) = self.applier.apply(entry, |header| {
-                        let (token, deadline_ns) = calls.proposals.take_applied(header)?;
-                        calls.application.push(Waiter { token, deadline_ns }, index);
-                        Some(token)
-                    })?;
-                    self.end_skipped_call(index, &header, verdict);
-                    if header.kind == CommandKind::Upgrade && verdict == Verdict::Apply {
-                        self.apply_upgrade_entry(index)?;
-                    }
+                    None => return Err(Fault::Unknown { what: "an entry of an unknown type", index }),
                 }
-                // An empty conf change must be applied too: it ends a joint configuration.
-                Some(EntryType::EntryConfChangeV2) => self.apply_conf_change(&entry)?,
-                Some(EntryType::EntryConfChange) => {
-                    return Err(Fault::Unknown { what: "a membership change in raft-rs's older format", index });
-                }
-                None => return Err(Fault::Unknown { what: "an entry of an unknown type", index }),
+                self.expire_claims_and_sessions(index);
             }
-            self.expire_claims_and_sessions(index);
         }
         self.advance_applied();
+        Ok(())
+    }
+
+    fn apply_first_entry_of_term(&mut self, entry: &Entry) {
+        if self.raw.raft.state == StateRole::Leader && entry.term == self.raw.raft.term {
+            self.elections.leadership.leading_from.get_or_insert(entry.index);
+            self.effects.push(Effect::Leadership(self.elections.leadership));
+            // Followers answer read barriers only after the first commit of the term, so send them the commit index
+            // without delay.
+            if let Some(leading) = &mut self.leader_state {
+                leading.broadcast.expedite();
+            }
+        }
+        self.applier.advance_past(entry.index, 0);
+        self.calls.proposals.handle_new_term(entry.term);
+    }
+
+    /// Applies the `command` in `entry`. The engine's own commands end the `run`: they may add or remove sessions.
+    #[inline]
+    fn apply_command(&mut self, entry: &Entry, command: Command, run: &mut SessionRun) -> Result<(), Fault> {
+        let index = entry.index;
+        let kind = command.kind();
+        if kind == CommandKind::Membership {
+            *run = SessionRun::default();
+            return self.apply_change(index, command.into_bytes(), None);
+        }
+        if kind.is_for_engine() {
+            *run = SessionRun::default();
+            return self.apply_engine_command(index, entry.term, command);
+        }
+        if self.snapshots.takes_bookmarks {
+            self.save_state_before_upgrade(entry);
+        }
+        let calls = &mut self.calls;
+        let (header, verdict) = self.applier.apply((index, entry.term), command, run, |header| {
+            let (token, deadline_ns) = calls.proposals.take_applied(header)?;
+            calls.application.push(Waiter { token, deadline_ns }, index);
+            Some(token)
+        })?;
+        if verdict != Verdict::Apply {
+            self.end_skipped_call(index, &header, verdict);
+        } else if kind == CommandKind::Upgrade {
+            self.apply_upgrade_entry(index)?;
+        }
         Ok(())
     }
 
@@ -687,27 +713,10 @@ impl Engine {
     }
 }
 
-/// Takes the next Ready, and its entries to write. The caller must advance raft-rs before any other call.
-///
-/// `RawNode::ready` would copy the entries that are not written yet, and the advance would then drop the originals. So
-/// their payloads are moved instead. In between, raft-rs reads only the index and term of the last one: the committed
-/// entries of a Ready are always durable, and come from the log.
-fn ready_with_entries(raw: &mut RawNode<LogView>) -> (Ready, Arc<[Entry]>) {
-    let move_payload = |entry: &mut Entry| {
-        let data = std::mem::take(&mut entry.data);
-        Entry { data, ..entry.clone() }
-    };
-    let entries = match raw.raft.raft_log.unstable.entries.as_mut_slice() {
-        [] => Arc::default(),
-        unwritten => unwritten.iter_mut().map(move_payload).collect(),
-    };
-    (raw.ready(), entries)
-}
-
-fn send_effect(message: Message) -> Effect {
-    let name = message.snapshot.as_ref().and_then(|snapshot| SnapshotName::decode(snapshot.data.as_slice()).ok());
-    match name {
-        Some(name) => Effect::SendSnapshot { name, message: Box::new(message) },
-        None => Effect::Send(Box::new(message)),
+fn send_effect(outgoing: OutgoingMessage) -> Effect {
+    let snapshot = outgoing.message.snapshot.as_ref();
+    match snapshot.and_then(|snapshot| SnapshotName::decode(snapshot.data.as_slice()).ok()) {
+        Some(name) => Effect::SendSnapshot { name, message: Box::new(outgoing.message) },
+        None => Effect::Send(Box::new(outgoing)),
     }
 }

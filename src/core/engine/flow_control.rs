@@ -13,7 +13,7 @@ use raft::{Progress, ProgressState, RawNode, StateRole};
 
 use super::log_view::LogView;
 use super::route_changes::RouteChanges;
-use super::NodeId;
+use super::{batches, NodeId};
 use crate::mutants::{self, Mutant};
 
 /// Passes a peer's message to raft-rs.
@@ -21,7 +21,7 @@ pub fn step(raw: &mut RawNode<LogView>, route_changes: &RouteChanges, message: M
     // Only in this case does raft-rs update the sender's progress, and it cannot lose its leadership by a response.
     let leads_term = raw.raft.state == StateRole::Leader && message.term == raw.raft.term;
     if !leads_term {
-        return raw.step(message);
+        return batches::step(raw, message);
     }
     match MessageType::from_i32(message.msg_type) {
         Some(MessageType::MsgHeartbeatResponse) if !mutants::on(Mutant::RepeatProbes) => {
@@ -100,7 +100,7 @@ fn step_rejection(raw: &mut RawNode<LogView>, message: Message) -> raft::Result<
 }
 
 /// An append without entries that follows the entry at `index`; `None` if that entry is compacted.
-fn empty_append(raw: &RawNode<LogView>, to: NodeId, index: u64) -> Option<Message> {
+pub fn empty_append(raw: &RawNode<LogView>, to: NodeId, index: u64) -> Option<Message> {
     let raft = &raw.raft;
     let log_term = raft.raft_log.term(index).ok().filter(|term| *term > 0)?;
     Some(Message {

@@ -5,6 +5,7 @@
 //! disk.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::sync::Arc;
 
 use prost::Message;
@@ -19,6 +20,7 @@ mod entry_cache;
 mod resending;
 mod terms;
 
+pub use entry_cache::SharedEntries;
 use entry_cache::{memory_bytes, EntryCache};
 use resending::Resending;
 use terms::Terms;
@@ -50,6 +52,8 @@ pub struct LogView {
     /// No entry after this index changes the members.
     last_change: u64,
     pub cache: EntryCache,
+    /// Set while raft-rs makes a Ready: the committed entries that it has read. See [`Self::begin_sharing_committed`].
+    committed: Cell<Option<Vec<SharedEntries>>>,
     /// The snapshot for followers that need entries which were compacted, with its voters and learners.
     pub snapshot: Option<(SnapshotName, ConfState)>,
     /// The newest snapshot is a bookmark, so followers need an export.
@@ -85,6 +89,7 @@ impl LogView {
             resending: Resending::default(),
             last_change: state.last_conf_change,
             cache: EntryCache::new(cache_bytes_max),
+            committed: Cell::new(None),
             snapshot: None,
             has_bookmark: false,
             new_members_get_snapshot: true,
@@ -171,28 +176,76 @@ impl LogView {
 
     /// Entries `low..high`, at least one, up to about `max_bytes`.
     pub fn read(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, crate::storage::StorageError> {
-        let cached_from = self.cache.first_index().unwrap_or(self.terms.last_index + 1);
-        let (mut entries, mut bytes) = (Vec::new(), 0u64);
-        if low < cached_from {
-            let end = high.min(cached_from);
-            entries = self.reader.entries(self.group, low, end, max_bytes)?;
-            if (entries.len() as u64) < end - low {
-                return Ok(entries);
-            }
-            bytes = entries.iter().map(|entry| memory_bytes(entry) as u64).sum();
-        }
-        let from = low.max(cached_from);
-        if from < high {
-            for entry in self.cache.range(from, high) {
-                bytes += memory_bytes(entry) as u64;
-                if bytes > max_bytes && !entries.is_empty() {
-                    break;
-                }
-                entries.push(entry.clone());
-            }
-        }
+        let (mut entries, cached) = self.locate(low, high, max_bytes)?;
+        entries.extend(self.cache.range(cached.start, cached.end).cloned());
         Ok(entries)
     }
+
+    /// As [`Self::read`], without copying the cached entries.
+    fn share(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<SharedEntries>, crate::storage::StorageError> {
+        let (from_disk, cached) = self.locate(low, high, max_bytes)?;
+        let mut shared = Vec::new();
+        if !from_disk.is_empty() {
+            shared.push(SharedEntries::all_of(from_disk.into()));
+        }
+        shared.extend(self.cache.share(cached.start, cached.end));
+        Ok(shared)
+    }
+
+    /// Begins a read. Returns the entries that are only on the disk, and the indexes of the cached ones that follow.
+    fn locate(
+        &self,
+        low: u64,
+        high: u64,
+        max_bytes: u64,
+    ) -> Result<(Vec<Entry>, Range<u64>), crate::storage::StorageError> {
+        let cached_from = self.cache.first_index().unwrap_or(self.terms.last_index + 1).max(low);
+        let mut from_disk = Vec::new();
+        let mut cached = cached_from..cached_from;
+        if low < cached_from {
+            let end = high.min(cached_from);
+            from_disk = self.reader.entries(self.group, low, end, max_bytes)?;
+            if (from_disk.len() as u64) < end - low {
+                return Ok((from_disk, cached));
+            }
+        }
+        let mut bytes = from_disk.iter().map(memory_bytes).sum::<usize>();
+        for entry in self.cache.range(cached_from, high) {
+            bytes += memory_bytes(entry);
+            if bytes as u64 > max_bytes && entry.index > low {
+                break;
+            }
+            cached.end += 1;
+        }
+        Ok((from_disk, cached))
+    }
+
+    /// Call this right before `RawNode::ready`, whose only read is that of the committed entries. raft-rs then gets a
+    /// placeholder of the last one, and [`Self::take_committed`] returns the entries themselves.
+    pub fn begin_sharing_committed(&self) {
+        self.committed.set(Some(Vec::new()));
+    }
+
+    /// Call this right after `RawNode::ready`.
+    pub fn take_committed(&self) -> Vec<SharedEntries> {
+        self.committed.take().unwrap_or_default()
+    }
+
+    fn read_for_raft(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, crate::storage::StorageError> {
+        if self.committed.take().is_none() {
+            return self.read(low, high, max_bytes);
+        }
+        let committed = self.share(low, high, max_bytes)?;
+        let last = committed.last().and_then(|shared| shared.as_slice().last());
+        let placeholder = last.map(placeholder_of);
+        self.committed.set(Some(committed));
+        Ok(Vec::from_iter(placeholder))
+    }
+}
+
+/// Stands for a batch that ends with `entry`, where raft-rs needs only to know how far the batch goes.
+pub fn placeholder_of(entry: &Entry) -> Entry {
+    Entry { index: entry.index, term: entry.term, ..Entry::default() }
 }
 
 impl Storage for LogView {
@@ -223,15 +276,16 @@ impl Storage for LogView {
         if high > self.terms.last_index + 1 {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
-        let entries = self.read(low, high, max_bytes.unwrap_or(CONF_CHANGE_SCAN_BYTES_MAX)).map_err(|error| {
-            let text = error.to_string();
-            *self.failure.lock() = Some(error);
-            raft::Error::Store(match context.can_async() {
-                // raft-rs can continue without them, and the engine stops at the end of its poll.
-                true => StorageError::LogTemporarilyUnavailable,
-                false => StorageError::Other(text.into()),
-            })
-        })?;
+        let entries =
+            self.read_for_raft(low, high, max_bytes.unwrap_or(CONF_CHANGE_SCAN_BYTES_MAX)).map_err(|error| {
+                let text = error.to_string();
+                *self.failure.lock() = Some(error);
+                raft::Error::Store(match context.can_async() {
+                    // raft-rs can continue without them, and the engine stops at the end of its poll.
+                    true => StorageError::LogTemporarilyUnavailable,
+                    false => StorageError::Other(text.into()),
+                })
+            })?;
         // raft-rs reads without a limit in one case only (its `hup` and `maybe_commit_by_vote`). It must not campaign
         // while a committed change of the members is not applied, so it searches all committed entries that are not
         // applied. That can be the whole log. If these entries exceed `CONF_CHANGE_SCAN_BYTES_MAX`, raft-rs gets a

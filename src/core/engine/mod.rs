@@ -8,6 +8,7 @@
 //! | file | what it is |
 //! |---|---|
 //! | `core` | the engine's loop, and its parts: elections, proposals, snapshots, members, waiting calls |
+//! | `batches` | moves entries into and out of raft-rs without copying them |
 //! | `persist`, `log_view` | the order in which Readies become durable, and the log as raft-rs reads it |
 //! | `applier`, `application_queue` | applies committed entries, and queues the commands for the application |
 //! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the timestamps of entries |
@@ -32,6 +33,7 @@ mod admission;
 mod appended;
 mod application_queue;
 mod applier;
+mod batches;
 pub mod bookmark;
 mod calls;
 mod carried_time;
@@ -97,6 +99,7 @@ pub use self::snapshots::SnapshotPolicy;
 pub use self::time::Now;
 pub use self::watches::WatchUntil;
 pub use crate::ids::{GroupId, NodeId, Token, FIRST_GROUP};
+use crate::messages::wire::OutgoingMessage;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
 use command::{Command, CommandError};
@@ -114,9 +117,9 @@ pub const BOOTSTRAP: (u64, u64) = (1, 1);
 /// An action that the engine requests of its node. The node runs effects in the order in which it gets them.
 #[derive(Debug)]
 pub enum Effect {
-    /// Send this message to `message.to`. Messages to one peer keep their order. If it cannot be sent, call
+    /// Send this message to its recipient. Messages to one peer keep their order. If it cannot be sent, call
     /// [`Engine::handle_unreachable`].
-    Send(Box<Message>),
+    Send(Box<OutgoingMessage>),
     /// Send this snapshot and the message to `message.to`. Once the file is durable there, that peer calls
     /// [`Engine::handle_snapshot`]. Call [`Engine::handle_snapshot_sent`] with the outcome.
     SendSnapshot {

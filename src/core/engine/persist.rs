@@ -9,10 +9,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use prost::Message as _;
-use raft::eraftpb::{Entry, HardState, Message};
+use raft::eraftpb::{Entry, HardState};
 
 use super::replay::ReplayRecord;
 use super::GroupId;
+use crate::messages::wire::OutgoingMessage;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::{self, SnapshotName};
 use crate::storage::{GroupState, GroupWrite};
@@ -69,7 +70,7 @@ struct PendingReady {
     is_durable: bool,
     /// The size of its entries.
     bytes: u64,
-    messages: Vec<Message>,
+    messages: Vec<OutgoingMessage>,
 }
 
 /// Readies that are not confirmed, oldest first.
@@ -82,7 +83,7 @@ pub struct PersistQueue {
 impl PersistQueue {
     /// Adds a Ready that the engine has taken from raft-rs. Its `messages` are sent when it and all earlier ones are
     /// durable.
-    pub fn push(&mut self, number: u64, has_data: bool, bytes: u64, messages: Vec<Message>) {
+    pub fn push(&mut self, number: u64, has_data: bool, bytes: u64, messages: Vec<OutgoingMessage>) {
         let is_durable = !has_data || mutants::on(Mutant::AcknowledgeBeforeFsync);
         self.slots.push_back(PendingReady { number, is_durable, bytes, messages });
     }
@@ -97,12 +98,12 @@ impl PersistQueue {
 
     /// Removes the durable Readies from the front of the queue. Returns their highest number, for `on_persist_ready`,
     /// and their messages.
-    pub fn pop_durable(&mut self) -> Option<(u64, Vec<Message>)> {
+    pub fn pop_durable(&mut self) -> Option<(u64, Vec<OutgoingMessage>)> {
         if mutants::on(Mutant::AnswerEmptyReadyAtOnce) {
             let at = self.slots.iter().position(|slot| slot.is_durable)?;
             return self.slots.remove(at).map(|slot| (slot.number, slot.messages));
         }
-        let mut durable: Option<(u64, Vec<Message>)> = None;
+        let mut durable: Option<(u64, Vec<OutgoingMessage>)> = None;
         while self.slots.front().is_some_and(|slot| slot.is_durable) {
             let Some(slot) = self.slots.pop_front() else { break };
             let (number, messages) = durable.get_or_insert_with(Default::default);
@@ -139,10 +140,12 @@ impl PersistQueue {
 
 #[cfg(test)]
 mod tests {
+    use raft::eraftpb::Message;
+
     use super::*;
 
-    fn message(index: u64) -> Vec<Message> {
-        vec![Message { index, ..Default::default() }]
+    fn message(index: u64) -> Vec<OutgoingMessage> {
+        vec![Message { index, ..Default::default() }.into()]
     }
 
     #[test]
@@ -150,7 +153,7 @@ mod tests {
         let mut queue = PersistQueue::default();
         queue.push(1, true, 0, message(1));
         queue.push(2, false, 0, message(2));
-        assert_eq!(queue.pop_durable(), None);
+        assert!(queue.pop_durable().is_none());
         queue.mark_durable(1);
         let (number, messages) = queue.pop_durable().unwrap();
         assert_eq!((number, messages.len()), (2, 2));
@@ -167,7 +170,7 @@ mod tests {
         queue.mark_durable(3);
         let (number, messages) = queue.pop_durable().unwrap();
         assert_eq!(number, 3);
-        assert_eq!(messages.iter().map(|m| m.index).collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(messages.iter().map(|it| it.message.index).collect::<Vec<_>>(), [1, 2, 3]);
         assert!(!queue.is_empty());
     }
 }

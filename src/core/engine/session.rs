@@ -5,7 +5,7 @@
 //! first command. And each command contains the lowest number that the origin still waits for (its *floor*), so a
 //! session is a bitmap of the numbers from there on instead of a table of responses.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::command::Header;
 use super::NodeId;
@@ -62,8 +62,13 @@ pub struct SessionStatus {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sessions {
-    origins: BTreeMap<NodeId, Session>,
+    /// Sorted by origin.
+    origins: Vec<(NodeId, Session)>,
 }
+
+/// Where a session is among the [`Sessions`], until another session is added or removed.
+#[derive(Clone, Copy, Debug)]
+pub struct SessionPosition(usize);
 
 /// The session of one origin, or of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,9 +83,21 @@ pub(super) struct Session {
 }
 
 impl Sessions {
-    /// Decides whether a command takes effect, and remembers it. Replicas with the same log decide the same.
-    pub fn admit(&mut self, header: &Header) -> Verdict {
-        let session = self.origins.entry(header.origin).or_insert_with(|| Session::new(header));
+    /// Finds the session of a command's origin, or opens it.
+    pub fn open(&mut self, header: &Header) -> SessionPosition {
+        let position = self.search(header.origin).unwrap_or_else(|position| {
+            self.origins.insert(position, (header.origin, Session::new(header)));
+            position
+        });
+        SessionPosition(position)
+    }
+
+    /// Decides whether a command of this session takes effect, and remembers it. Replicas with the same log decide the
+    /// same.
+    #[inline]
+    pub fn admit_in(&mut self, SessionPosition(position): SessionPosition, header: &Header) -> Verdict {
+        let (origin, session) = &mut self.origins[position];
+        debug_assert_eq!(*origin, header.origin);
         if header.boot < session.boot || (header.boot == session.boot && header.nonce != session.nonce) {
             if mutants::on(Mutant::IgnoreBoot) {
                 return Verdict::Apply;
@@ -93,9 +110,24 @@ impl Sessions {
         session.admit(header.number, header.floor)
     }
 
+    #[cfg(test)]
+    pub fn admit(&mut self, header: &Header) -> Verdict {
+        let position = self.open(header);
+        self.admit_in(position, header)
+    }
+
     /// A member was removed: its later commands are skipped (rule S3).
     pub fn remove(&mut self, origin: NodeId) {
-        self.origins.remove(&origin);
+        self.origins.retain(|(other, _)| *other != origin);
+    }
+
+    fn search(&self, origin: NodeId) -> Result<usize, usize> {
+        self.origins.binary_search_by_key(&origin, |(origin, _)| *origin)
+    }
+
+    fn get(&self, origin: NodeId) -> Option<&Session> {
+        let (_, session) = &self.origins[self.search(origin).ok()?];
+        Some(session)
     }
 
     pub fn to_stored(&self) -> Vec<StoredSession> {
@@ -108,14 +140,13 @@ impl Sessions {
 
     /// Decodes [`Self::to_stored`]; `None` if it is invalid.
     pub fn from_stored(stored: Vec<StoredSession>) -> Option<Self> {
-        let mut origins = BTreeMap::new();
+        let mut sessions = Self::default();
         for StoredSession { origin, boot, nonce, floor, applied } in stored {
             let session = Session { boot, nonce, ..Session::from_bitmap(floor, applied)? };
-            if origins.insert(origin, session).is_some() {
-                return None;
-            }
+            let Err(position) = sessions.search(origin) else { return None };
+            sessions.origins.insert(position, (origin, session));
         }
-        Some(Self { origins })
+        Some(sessions)
     }
 
     pub fn statuses(&self) -> Vec<SessionStatus> {
@@ -128,12 +159,12 @@ impl Sessions {
 
     /// Boot and nonce of the start of `origin` whose commands are applied.
     pub fn start_of(&self, origin: NodeId) -> Option<(u64, u64)> {
-        self.origins.get(&origin).map(|session| (session.boot, session.nonce))
+        self.get(origin).map(|session| (session.boot, session.nonce))
     }
 
     /// Whether this command of `origin` was applied. Its number must not be below the floor.
     pub fn has_applied(&self, origin: NodeId, number: u64) -> bool {
-        self.origins.get(&origin).is_some_and(|session| session.contains(number))
+        self.get(origin).is_some_and(|session| session.contains(number))
     }
 
     #[cfg(feature = "sim")]
@@ -147,7 +178,7 @@ impl Sessions {
 
     #[cfg(feature = "sim")]
     pub fn words(&self, origin: NodeId) -> usize {
-        self.origins.get(&origin).map_or(0, |session| session.applied.len())
+        self.get(origin).map_or(0, |session| session.applied.len())
     }
 }
 
@@ -248,7 +279,7 @@ mod tests {
 
     impl Sessions {
         fn boot_and_floor(&self, origin: NodeId) -> Option<(u64, u64)> {
-            self.origins.get(&origin).map(|session| (session.boot, session.floor))
+            self.get(origin).map(|session| (session.boot, session.floor))
         }
     }
 
@@ -322,7 +353,7 @@ mod tests {
                 let fresh = number >= floor && applied.insert(number);
                 prop_assert_eq!(verdict == Verdict::Apply, fresh, "number {} floor {}", number, floor);
             }
-            let words = sessions.origins[&1].applied.len();
+            let words = sessions.get(1).unwrap().applied.len();
             prop_assert!(words <= 8, "{} words for a span below 400", words);
         }
     }

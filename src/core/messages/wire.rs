@@ -15,6 +15,7 @@
 //! weight, because a Protobuf entry of two bytes becomes a structure of eighty.
 
 pub mod checked;
+mod outgoing;
 mod raft_messages;
 
 use std::mem::size_of;
@@ -22,6 +23,7 @@ use std::mem::size_of;
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
+pub use self::outgoing::{EncodedEntries, OutgoingMessage};
 pub use self::raft_messages::decode_entry;
 use crate::engine::command::{self, Command, CommandError};
 use crate::engine::{GroupId, NodeId, RetryAdvice};
@@ -335,6 +337,7 @@ pub fn weigh_message(mut bytes: &[u8]) -> Option<usize> {
 }
 
 /// Reads one Protobuf field. Returns its number, and its bytes if it has a length.
+#[inline]
 fn read_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     let key = read_varint(bytes)?;
     let value = match key & 7 {
@@ -351,10 +354,12 @@ fn read_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     Some((key >> 3, value))
 }
 
+#[inline(always)]
 fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     prost::encoding::decode_varint(bytes).ok()
 }
 
+#[inline(always)]
 fn read_delimited<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = read_varint(bytes)?;
     take_bytes(bytes, usize::try_from(length).ok()?)
@@ -366,10 +371,14 @@ fn take_bytes<'a>(bytes: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
     Some(taken)
 }
 
+/// The weight of a command besides its bytes. It must not grow: a frame that an older release has filled to the limit
+/// would be refused.
+const COMMAND_WEIGHT: usize = size_of::<Vec<u8>>() + 4;
+
 /// The size of `command`.
 pub fn size_of_command(command: &Command) -> Size {
     let bytes = command.as_bytes().len();
-    Size { bytes, weight: size_of::<Command>() + 4 + bytes }
+    Size { bytes, weight: COMMAND_WEIGHT + bytes }
 }
 
 /// Appends one command to the body of a Propose frame. The frame limit ensures that its length fits into 32 bits.
@@ -400,7 +409,7 @@ pub fn decode_propose(body: &[u8], weight_max: usize) -> Result<ProposeBody, Wir
     let (mut proposed, mut fields) = (ProposeBody::default(), Fields { rest: body });
     while !fields.rest.is_empty() {
         let bytes = fields.string().ok_or_else(damaged)?;
-        proposed.weight = proposed.weight.saturating_add(size_of::<Command>() + 4 + bytes.len());
+        proposed.weight = proposed.weight.saturating_add(COMMAND_WEIGHT + bytes.len());
         if proposed.weight > weight_max {
             return Err(WireError::TooHeavy { limit: weight_max });
         }

@@ -10,6 +10,7 @@ use crate::engine::command::Command;
 use crate::engine::membership::Change;
 use crate::engine::{GroupId, NodeId, PersistRequest, SnapshotMarker};
 use crate::messages::client::ReadFailure;
+use crate::messages::wire::OutgoingMessage;
 use crate::messages::{GroupReport, Rejected, Source};
 use crate::port::measures::Limit;
 use crate::port::Completion;
@@ -194,7 +195,7 @@ impl DurableReadies {
 #[derive(Clone, Debug)]
 pub enum Packet {
     /// A message of raft-rs.
-    Raft(GroupId, Box<Message>),
+    Raft(GroupId, Box<OutgoingMessage>),
     /// A command for the leader.
     Forward(GroupId, Command),
     /// The sender has not appended these commands, which the receiver had forwarded to it.

@@ -302,9 +302,9 @@ impl Replica {
     pub(super) fn run_effect(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
         let group = self.group;
         let completion = match effect {
-            Effect::Send(message) => {
-                let to = message.to;
-                return outputs.push_back(Output::Send { to, packet: Packet::Raft(group, message) });
+            Effect::Send(outgoing) => {
+                let to = outgoing.message.to;
+                return outputs.push_back(Output::Send { to, packet: Packet::Raft(group, outgoing) });
             }
             Effect::Persist(persist) => return outputs.push_back(Output::Write(WriteTask::Ready(group, persist))),
             Effect::SendSnapshot { name, message } => {

@@ -78,11 +78,10 @@ impl Engine {
     }
 
     /// Applies a command about locks, clients or groups ([`CommandKind::is_for_engine`]).
-    pub(super) fn apply_engine_command(&mut self, index: u64, term: u64, bytes: Vec<u8>) -> Result<(), Fault> {
-        let command = Command::from_bytes(bytes).map_err(|source| Fault::Entry { index, source })?;
+    pub(super) fn apply_engine_command(&mut self, index: u64, term: u64, command: Command) -> Result<(), Fault> {
         let header = command.header();
         let verdict = self.applier.admit(index, &command)?;
-        self.applier.advance_past(index);
+        self.applier.advance_past(index, command.as_bytes().len());
         let outcome = match (verdict, header.kind) {
             (Verdict::Apply, CommandKind::Client) => {
                 let (session, events) = self.applier.apply_session(index, &command)?;

@@ -331,7 +331,7 @@ impl Engine {
         self.raw.raft.become_follower(term, raft::INVALID_ID);
         if let Some((.., to)) = successor {
             let message = self.direct_message(to, MessageType::MsgTimeoutNow, &[]);
-            self.effects.push(Effect::Send(Box::new(message)));
+            self.effects.push(Effect::Send(Box::new(message.into())));
         }
     }
 

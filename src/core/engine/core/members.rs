@@ -353,7 +353,7 @@ impl Engine {
             entry.set_entry_type(EntryType::EntryConfChangeV2);
             entry.data = plan.conf_change(bytes).encode_to_vec();
         }
-        if self.append_entries(leading, vec![entry]) {
+        if self.append_membership_entry(leading, entry) {
             let index = self.raw.raft.raft_log.last_index();
             leading.broadcast.record_forwarded(index..=index);
             plan.promoted.iter().for_each(|learner| leading.changes.forget_round(*learner));
@@ -379,7 +379,7 @@ impl Engine {
         let mut entry = Entry::default();
         entry.set_entry_type(EntryType::EntryConfChangeV2);
         // If raft-rs refuses it, the next poll tries again.
-        self.append_entries(leading, vec![entry]);
+        self.append_membership_entry(leading, entry);
     }
 
     /// Whether a voter that is being removed does not know yet that the joint configuration was entered. Once the
@@ -434,7 +434,7 @@ impl Engine {
     ) -> Result<(), Fault> {
         let command = Command::from_bytes(bytes).map_err(|source| Fault::Entry { index, source })?;
         let verdict = self.applier.admit(index, &command)?;
-        self.applier.advance_past(index);
+        self.applier.advance_past(index, command.as_bytes().len());
         if verdict == Verdict::Skip && !mutants::on(Mutant::RepeatChange) {
             return Ok(());
         }
@@ -487,7 +487,7 @@ impl Engine {
         if !change.leave_joint() {
             return self.apply_change(index, change.context.clone(), Some(&change));
         }
-        self.applier.advance_past(index);
+        self.applier.advance_past(index, entry.data.len());
         // This fails if the configuration is no longer joint, because an earlier leader has appended the same entry.
         if let Ok(conf) = self.raw.apply_conf_change(&ConfChangeV2::default()) {
             let moved = self.applier.apply_membership(None, &conf, index);

@@ -169,6 +169,7 @@ impl Engine {
             id: settings.id,
             settings: settings.clone(),
             raw: RawNode::new(&config, log, logger)?,
+            outbox: Vec::new(),
             applier,
             calls: Calls::new(own, settings.election_ticks, budget),
             elections: Elections::new(settings, first_election_ticks),

@@ -12,7 +12,7 @@ use crate::engine::command::{self, Command, CommandKind, Header};
 use crate::engine::leader_state::LeaderState;
 use crate::engine::log_view::LogView;
 use crate::engine::time::Now;
-use crate::engine::{Effect, Fault, NodeId, Rejection, RetryAdvice, Token, FORWARDED_BYTES_MAX};
+use crate::engine::{batches, Effect, Fault, NodeId, Rejection, RetryAdvice, Token, FORWARDED_BYTES_MAX};
 use crate::mutants::{self, Mutant};
 
 impl Engine {
@@ -248,10 +248,10 @@ impl Engine {
         uncommitted == 0 || uncommitted.saturating_add(bytes) <= self.settings.max_uncommitted_bytes
     }
 
-    /// Whether this node, as the leader, takes proposals if there is room.
+    /// Whether this node takes proposals if there is room: it leads, transfers no leadership, and has not been removed.
     fn accepts_proposals(&self) -> bool {
         let raft = &self.raw.raft;
-        raft.lead_transferee.is_none() && raft.prs().get(self.id).is_some()
+        raft.state == StateRole::Leader && raft.lead_transferee.is_none() && raft.prs().get(self.id).is_some()
     }
 
     /// The followers that need a snapshot, because they lack entries that are no longer in the log.
@@ -292,7 +292,7 @@ impl Engine {
         self.reject(forwarded.iter().map(Command::header), reason, RetryAdvice::WhenRoom);
     }
 
-    /// Appends commands as the leader, all at once: raft-rs sends one message to each peer.
+    /// Appends commands as the leader, all at once: each follower gets one message.
     pub(super) fn append(&mut self, leading: &mut LeaderState, mut commands: Vec<Command>, now: Now) -> bool {
         if commands.iter().any(|command| CommandKind::Upgrade.is_kind_of(command.as_bytes())) {
             self.merge_upgrade_requests(leading, &mut commands);
@@ -303,25 +303,36 @@ impl Engine {
             command.set_time(stamp_ns, now.wall_ns);
             Entry { data: command.into_bytes(), ..Default::default() }
         });
-        let is_appended = self.append_entries(leading, entries.collect());
+        if !self.accepts_proposals() {
+            return false;
+        }
+        let is_appended = batches::propose(&mut self.raw, entries.collect(), &mut self.outbox);
+        self.record_append(leading, is_appended);
         if is_appended && is_about_groups {
             leading.last_group_index = self.raw.raft.raft_log.last_index();
         }
         is_appended
     }
 
-    pub(super) fn append_entries(&mut self, leading: &mut LeaderState, entries: Vec<Entry>) -> bool {
-        let mut message = Message { from: self.id, entries, ..Default::default() };
+    /// Appends an entry that changes the members. raft-rs checks it, and remembers that a change is pending.
+    pub(super) fn append_membership_entry(&mut self, leading: &mut LeaderState, entry: Entry) -> bool {
+        if !self.accepts_proposals() {
+            return false;
+        }
+        let mut message = Message { from: self.id, entries: vec![entry], ..Default::default() };
         message.set_msg_type(MessageType::MsgPropose);
-        // raft-rs refuses entries during a leader transfer, if this node was removed, or if too much is uncommitted.
         let is_appended = self.raw.raft.step(message).is_ok();
-        let raft = &self.raw.raft;
+        self.record_append(leading, is_appended);
+        is_appended
+    }
+
+    /// A leader that accepts proposals refuses entries only if too much is uncommitted.
+    fn record_append(&mut self, leading: &mut LeaderState, is_appended: bool) {
         if is_appended {
             leading.broadcast.record_broadcast(&self.raw);
-        } else if raft.lead_transferee.is_none() && raft.prs().get(self.id).is_some() {
+        } else {
             self.calls.proposals.uncommitted_refusals += 1;
         }
-        is_appended
     }
 
     /// Informs the origins of these commands that they were not appended.

@@ -210,7 +210,7 @@ impl Engine {
     fn send_repair_message(&mut self, message: Message) {
         match message.to == self.id {
             true => self.handle_repair_message(self.id, &message),
-            false => self.effects.push(send_effect(message)),
+            false => self.effects.push(send_effect(message.into())),
         }
     }
 
@@ -386,7 +386,7 @@ impl Engine {
             snapshot.data = name.encode_to_vec();
             let metadata = snapshot.mut_metadata();
             (metadata.index, metadata.term, metadata.conf_state) = (name.index, name.term, Some(conf_state));
-            self.effects.push(send_effect(message));
+            self.effects.push(send_effect(message.into()));
             self.repairs.outgoing.insert(peer, OutgoingState::Sent);
             self.raise_catch_up_floor(name.index);
         }

@@ -266,6 +266,6 @@ impl Engine {
 
     pub(super) fn send_to(&mut self, to: NodeId, kind: MessageType, context: &[u8]) {
         let message = Message { commit: self.raw.raft.raft_log.committed, ..self.direct_message(to, kind, context) };
-        self.effects.push(send_effect(message));
+        self.effects.push(send_effect(message.into()));
     }
 }

@@ -19,7 +19,7 @@ impl Engine {
     /// Appends an entry as the leader, without checks.
     pub fn append_for_test(&mut self, entry: Entry) -> bool {
         let mut leading = self.leader_state.take().expect("it leads");
-        let is_appended = self.append_entries(&mut leading, vec![entry]);
+        let is_appended = self.append_membership_entry(&mut leading, entry);
         self.leader_state = Some(leading);
         is_appended
     }

@@ -43,8 +43,8 @@ impl Engine {
             self.send_to(self.raw.raft.leader_id, MessageType::MsgHeartbeatResponse, TIME_CONTEXT);
         }
         for effect in &mut self.effects {
-            if let Effect::Send(message) = effect {
-                self.carried_time.attach(message);
+            if let Effect::Send(outgoing) = effect {
+                self.carried_time.attach(&mut outgoing.message);
             }
         }
         if self.raw.raft.leader_id == raft::INVALID_ID {

@@ -426,6 +426,7 @@ impl Engine {
         // a read in between would see version 1. So these messages are replaced by ones that have the upgrades too.
         let raft = &mut self.raw.raft;
         raft.msgs.retain(|message| message.msg_type != MessageType::MsgAppend as i32);
+        self.outbox.retain(|outgoing| outgoing.message.msg_type != MessageType::MsgAppend as i32);
         raft.mut_prs().iter_mut().for_each(|(_, progress)| progress.resume());
         raft.bcast_append();
     }

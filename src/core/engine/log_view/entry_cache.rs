@@ -1,7 +1,7 @@
 //! The last entries of the log, in memory.
 //!
-//! The cache shares the entries of each Ready (a batch of writes from raft-rs) with the persist thread. Their memory is
-//! therefore freed together, and the cache counts and evicts whole Readies.
+//! The cache shares the entries of each Ready (a batch of writes from raft-rs) with the persist thread and the
+//! application. Their memory is therefore freed together, and the cache counts and evicts whole Readies.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -42,11 +42,28 @@ struct CachedReady {
 }
 
 impl CachedReady {
-    /// Its entries in the log with an index in `low..high`, which must overlap them.
-    fn slice(&self, low: u64, high: u64) -> &[Entry] {
+    /// The positions of its entries in the log with an index in `low..high`, which must overlap them.
+    fn positions(&self, low: u64, high: u64) -> Range<usize> {
         let start = low.max(self.in_log.start) - self.first_index;
         let end = high.min(self.in_log.end) - self.first_index;
-        &self.entries[start as usize..end as usize]
+        start as usize..end as usize
+    }
+}
+
+/// Consecutive entries of a batch, which they keep in memory.
+#[derive(Debug)]
+pub struct SharedEntries {
+    pub batch: Arc<[Entry]>,
+    pub positions: Range<usize>,
+}
+
+impl SharedEntries {
+    pub fn all_of(batch: Arc<[Entry]>) -> Self {
+        Self { positions: 0..batch.len(), batch }
+    }
+
+    pub fn as_slice(&self) -> &[Entry] {
+        &self.batch[self.positions.clone()]
     }
 }
 
@@ -132,11 +149,22 @@ impl EntryCache {
         self.readies.front().map(|oldest| oldest.in_log.start)
     }
 
-    /// The entries `low..high`, which must not be empty, and must all be cached.
+    /// The entries `low..high`, which must all be cached.
     pub fn range(&self, low: u64, high: u64) -> impl Iterator<Item = &Entry> {
+        self.overlapping(low, high).flat_map(move |ready| &ready.entries[ready.positions(low, high)])
+    }
+
+    /// As [`Self::range`], with one item for each Ready.
+    pub fn share(&self, low: u64, high: u64) -> impl Iterator<Item = SharedEntries> + '_ {
+        self.overlapping(low, high).map(move |ready| SharedEntries {
+            batch: Arc::clone(&ready.entries),
+            positions: ready.positions(low, high),
+        })
+    }
+
+    fn overlapping(&self, low: u64, high: u64) -> impl Iterator<Item = &CachedReady> {
         let first = self.readies.partition_point(|ready| ready.in_log.end <= low);
-        let overlapping = self.readies.range(first..).take_while(move |ready| ready.in_log.start < high);
-        overlapping.flat_map(move |ready| ready.slice(low, high))
+        self.readies.range(first..).take_while(move |ready| ready.in_log.start.max(low) < high)
     }
 
     #[cfg(feature = "sim")]
@@ -214,6 +242,8 @@ mod tests {
                 for (start, low) in list.iter().enumerate() {
                     for (last, high) in list.iter().enumerate().skip(start) {
                         prop_assert!(cache.range(low.index, high.index + 1).eq(&list[start..=last]));
+                        let shared = cache.share(low.index, high.index + 1).collect::<Vec<_>>();
+                        prop_assert!(shared.iter().flat_map(SharedEntries::as_slice).eq(&list[start..=last]));
                     }
                 }
             }

@@ -98,3 +98,18 @@ fn l4_a_new_run_that_has_not_disowned_the_locks_of_the_earlier_one_waits_for_the
     world.tick(20);
     assert!(matches!(world.machine(2).answered.as_slice(), [(21, ClaimAnswer::Holds(_))]));
 }
+
+#[test]
+fn an_entry_of_a_later_format_stops_the_node() {
+    let mut world = TestCluster::led_by(1, 1);
+    let mut data = Command::new(b"x").into_bytes();
+    data[0] = 9;
+    assert!(world.machine(1).engine.append_for_test(raft::eraftpb::Entry { data, ..Default::default() }));
+    world.poll(1);
+    let now = world.now;
+    let machine = world.machine(1);
+    let write = machine.unsynced.pop_back().unwrap();
+    machine.engine.handle_persisted(write.number);
+    let error = machine.engine.poll(now).unwrap_err().to_string();
+    assert!(error.contains(&format!("entry {}", write.entries[0].index)) && error.contains("upgrade"), "{error}");
+}

@@ -47,6 +47,19 @@ fn expect_granted(answers: &[(Token, ClaimAnswer)]) -> u64 {
 }
 
 #[test]
+fn s1_a_lock_command_may_open_a_session_in_the_middle_of_a_batch() {
+    let mut world = TestCluster::led_by(1, 3);
+    world.propose(3, 30, b"before");
+    world.settle();
+    world.acquire(2, 20);
+    world.propose(3, 31, b"after");
+    world.tick(ELECTION_TICKS);
+    // The replay applies all three entries in one batch.
+    world.restart(1);
+    assert_eq!(world.agreed_payloads(), [b"before".to_vec(), b"after".to_vec()]);
+}
+
+#[test]
 fn a_waiter_is_notified_as_soon_as_the_lock_is_released_elsewhere() {
     let mut world = TestCluster::led_by(1, 3);
     world.acquire(2, 20);

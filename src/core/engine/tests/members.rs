@@ -238,6 +238,10 @@ fn s3_what_a_removed_member_proposed_is_skipped_and_its_session_is_gone() {
     world.settle();
     world.machines.remove(&3);
     assert_eq!(world.agreed_payloads(), [b"as a member".to_vec(), b"later".to_vec()]);
+    // A replay applies both commands of node 3, and its removal between them, in one batch.
+    world.tick(ELECTION_TICKS);
+    world.restart(2);
+    assert_eq!(world.agreed_payloads(), [b"as a member".to_vec(), b"later".to_vec()]);
     for id in [1, 2] {
         assert_eq!(world.voters(id), (vec![1, 2], vec![]));
         assert!(world.machine(id).engine.membership().retired.contains(3));

@@ -308,7 +308,10 @@ impl TestCluster {
         let machine = self.machines.get_mut(&id).unwrap();
         for effect in machine.engine.poll(now).unwrap() {
             match effect {
-                Effect::Send(message) => self.network.push_back((id, message.to, Packet::Raft(message))),
+                Effect::Send(outgoing) => {
+                    let message = Box::new(outgoing.into_received().unwrap());
+                    self.network.push_back((id, message.to, Packet::Raft(message)));
+                }
                 Effect::Forward { to, command } => self.network.push_back((id, to, Packet::Forward(command))),
                 Effect::Reject { to, rejection } => self.network.push_back((id, to, Packet::Reject(rejection))),
                 Effect::Persist(persist) => machine.unsynced.push_back(persist),

@@ -10,7 +10,7 @@ use raft::eraftpb::{Entry, Message};
 use super::read_delimited;
 
 /// The number of the field `entries` in eraftpb.Message.
-const ENTRIES: u32 = 7;
+pub(super) const ENTRIES: u32 = 7;
 /// The number of the field `data` in eraftpb.Entry.
 const DATA: u32 = 4;
 
@@ -40,6 +40,7 @@ pub fn decode_entry(mut bytes: &[u8]) -> Result<Entry, DecodeError> {
     Ok(entry)
 }
 
+#[inline(always)]
 fn read_field_bytes<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], DecodeError> {
     read_delimited(bytes).ok_or_else(|| DecodeError::new("a field is longer than its message"))
 }

@@ -1,11 +1,11 @@
 //! Encodes the frames that the driver sends to one peer in one round of its loop.
 
-use raft::eraftpb::Message;
-
 use crate::engine::command::Command;
 use crate::engine::GroupId;
 use crate::ids::GROUP_REPORT;
-use crate::messages::wire::{self, FrameKind, Rejected, Size, WireError, HEADER_LEN, PROTOCOL_VERSION};
+use crate::messages::wire::{
+    self, FrameKind, OutgoingMessage, Rejected, Size, WireError, HEADER_LEN, PROTOCOL_VERSION,
+};
 use crate::messages::GroupReport;
 use crate::transport::framing::read_buffer::{free_if_large, PEER_CAPACITY_MAX};
 
@@ -15,8 +15,6 @@ const FRAME_WEIGHT_SOFT_MAX: usize = 1 << 20;
 
 /// Frames, in the order in which their items were added. An item joins the last frame if that has the same kind and
 /// group.
-///
-/// Each message is encoded directly into the batch's buffer, which is the only copy between the engine and the kernel.
 #[derive(Debug)]
 pub struct FrameBatch {
     bytes: Vec<u8>,
@@ -42,10 +40,10 @@ impl FrameBatch {
     ///
     /// # Errors
     /// It is too large for a frame. The batch is unchanged.
-    pub fn raft(&mut self, group: GroupId, message: &Message) -> Result<(), WireError> {
-        let size = wire::size_of_message(message);
+    pub fn raft(&mut self, group: GroupId, message: &OutgoingMessage) -> Result<(), WireError> {
+        let size = message.size();
         self.prepare_frame(FrameKind::Raft, group, size)?;
-        wire::put_message(&mut self.bytes, message, size);
+        message.put(&mut self.bytes, size);
         Ok(())
     }
 
@@ -159,6 +157,8 @@ impl FrameBatch {
 
 #[cfg(test)]
 mod tests {
+    use raft::eraftpb::Message;
+
     use super::*;
     use crate::messages::wire::Header;
 
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn items_of_one_kind_and_group_share_a_frame_and_keep_their_order() {
         let mut batch = FrameBatch::new(1 << 20);
-        let message = Message { to: 2, from: 1, ..Message::default() };
+        let message = Message { to: 2, from: 1, ..Message::default() }.into();
         batch.raft(1, &message).unwrap();
         batch.raft(1, &message).unwrap();
         batch.raft(2, &message).unwrap();
@@ -205,7 +205,7 @@ mod tests {
         let mut batch = FrameBatch::new(1000);
         batch.propose(1, &Command::new(b"before")).unwrap();
         assert!(batch.propose(1, &Command::new(&[0; 1000])).is_err());
-        assert!(batch.raft(1, &Message { context: vec![0; 1000], ..Message::default() }).is_err());
+        assert!(batch.raft(1, &Message { context: vec![0; 1000], ..Message::default() }.into()).is_err());
         assert!(batch.rejected(1, &Rejected { numbers: vec![0; 200], ..Rejected::default() }).is_err());
         assert!(batch.formation(&[0; 1001]).is_err());
         batch.propose(1, &Command::new(b"after")).unwrap();

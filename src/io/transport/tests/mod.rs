@@ -263,7 +263,7 @@ impl Node {
 
     fn send(&mut self, to: NodeId, index: u64, bytes: usize) -> bool {
         let message = message(self.id, to, index, bytes);
-        self.network.send(to, |batch| batch.raft(1, &message))
+        self.network.send(to, |batch| batch.raft(1, &message.into()))
     }
 
     /// Sends one message with that index immediately.
@@ -708,9 +708,9 @@ fn a_peer_that_breaks_the_protocol_is_dropped_while_others_go_on() {
         one.up(3).await;
         let whole = {
             let mut batch = peer::batch::FrameBatch::new(1 << 20);
-            batch.raft(1, &message(3, 1, 8, 500)).unwrap();
-            batch.raft(1, &Message { from: 2, ..message(3, 1, 9, 5) }).unwrap();
-            batch.raft(1, &message(3, 1, 10, 5)).unwrap();
+            batch.raft(1, &message(3, 1, 8, 500).into()).unwrap();
+            batch.raft(1, &Message { from: 2, ..message(3, 1, 9, 5) }.into()).unwrap();
+            batch.raft(1, &message(3, 1, 10, 5).into()).unwrap();
             batch.close().clone()
         };
         half.0.write_all(&whole[..200]).await.unwrap();
@@ -1119,7 +1119,7 @@ fn throughput_of_a_pair() {
             let (mut rounds, mut echoed) = (0_u64, 0_u64);
             while begun.elapsed() < Duration::from_secs(1) {
                 for message in &prepared {
-                    assert!(one.network.send(2, |batch| batch.raft(1, message)));
+                    assert!(one.network.send(2, |batch| batch.raft(1, &message.clone().into())));
                 }
                 one.network.flush();
                 two.raft(1, round as usize).await;
