@@ -25,7 +25,7 @@ from typing import Any
 
 import aioraft
 from bench_calls import Bank, make_calls, new_objects
-from load import commands, percentile_ms, repeat, run_load, send
+from load import commands, has_lag_probe, percentile_ms, repeat, run_load, send
 
 
 class TermMachine(aioraft.StateMachine[int]):
@@ -124,6 +124,12 @@ async def main(options: argparse.Namespace) -> None:
             task.cancel()
 
 
+def new_loop(options: argparse.Namespace) -> asyncio.AbstractEventLoop:
+    if has_lag_probe() and not options.keys:
+        return TimedLoop()
+    return asyncio.new_event_loop()
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("number", type=int)
@@ -135,5 +141,5 @@ if __name__ == "__main__":
     parser.add_argument("--own-class", action="store_true", help="have a Bank too, so the node shares the loop")
     parser.add_argument("--socket", help="where clients on this machine connect")
     arguments = parser.parse_args()
-    with asyncio.Runner(loop_factory=None if arguments.keys else TimedLoop) as runner:
+    with asyncio.Runner(loop_factory=lambda: new_loop(arguments)) as runner:
         runner.run(main(arguments))

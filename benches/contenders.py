@@ -19,6 +19,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from unittest import mock
 
 from child import Child, agreed_leader
+from load import LAG_PROBE_VARIABLE
 
 HERE = pathlib.Path(__file__).parent
 sys.path.insert(0, str(HERE.parent / "examples"))
@@ -160,15 +161,22 @@ def of_build(contender: Contender, package: pathlib.Path) -> Contender:
     """Return a contender whose processes import aioraft from another folder, such as that of an unpacked wheel."""
     if not (package / "aioraft").is_dir():  # Python would import the installed build instead
         sys.exit(f"{package} has no folder aioraft: unpack a wheel there")
-    path = str(package.resolve())
+    return _with_environment(contender, f"{contender.name}, before", {"PYTHONPATH": str(package.resolve())})
 
+
+def with_lag_probe(contender: Contender) -> Contender:
+    """Return a contender whose Python processes also measure the lag of their event loops, which slows them down."""
+    return _with_environment(contender, f"{contender.name}, with the lag probe", {LAG_PROBE_VARIABLE: "1"})
+
+
+def _with_environment(contender: Contender, name: str, variables: dict[str, str]) -> Contender:
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
-        with mock.patch.dict(os.environ, PYTHONPATH=path):
+        with mock.patch.dict(os.environ, variables):
             async with contender.start(folder) as cluster:
                 yield cluster
 
-    return dataclasses.replace(contender, name=f"{contender.name}, before", start=start)
+    return dataclasses.replace(contender, name=name, start=start)
 
 
 async def _restart_node(nodes: Nodes, number: int, folder: pathlib.Path, times: int) -> list[Start]:

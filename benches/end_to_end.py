@@ -16,9 +16,18 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 
 from child import Usage, agreed_leader
-from contenders import ASYNC_RUNTIMES, BARE_BRIDGE, DISK, PLAIN_FUTURES, aioraft, aioraft_nodes, one_node
+from contenders import (
+    ASYNC_RUNTIMES,
+    BARE_BRIDGE,
+    DISK,
+    PLAIN_FUTURES,
+    aioraft,
+    aioraft_nodes,
+    one_node,
+    with_lag_probe,
+)
 from load import Load
-from report import RESULTS, Cell, load_tables, machine_info, medians, table, write_json
+from report import LAGS, RESULTS, Cell, load_tables, machine_info, medians, remarks, table, write_json
 from rounds import Plan, run_rounds
 
 NAME = "end-to-end"
@@ -51,6 +60,15 @@ def plans(seconds: float, in_flights: Sequence[int]) -> list[Plan]:
     ]
 
 
+def lag_plan(throughput: Plan) -> Plan:
+    """Return the proposals of a plan, for a separate run with the lag probe."""
+    return [
+        (with_lag_probe(contender), [load for load in loads if load.what == "propose"])
+        for contender, loads in throughput
+        if contender is not DISK
+    ]
+
+
 async def measure_failover(folder: pathlib.Path) -> float:
     """Kill the leader; return the milliseconds until a proposal of another node is committed in a new term."""
     async with AsyncExitStack() as stack:
@@ -79,20 +97,18 @@ async def measure_idle(folder: pathlib.Path, seconds: float) -> float:
 
 def lag_table(cells: Sequence[Cell]) -> str:
     """Return a table of the delays for other tasks of the application."""
-    titles = ("", "in flight", "loop lag p99 ms", "callback p99.9 ms", "of that, CPU ms")
-    with_lag = [cell for cell in cells if "lag_p99_ms" in cell.found and cell.load.value_bytes < MIB]
-    shown = [cell for cell in with_lag if cell.load.what == "propose"]
-    keys = ("lag_p99_ms", "drain_p999_ms", "drain_cpu_p999_ms")
-    figures = [tuple(cell.found.get(key) for key in keys) for cell in shown]
-    return table(titles, [(cell.who, cell.load.in_flight, *row) for cell, row in zip(shown, figures, strict=True)])
+    rows = [(cell.who, cell.load.in_flight, *(cell.found.get(key) for key in LAGS.values())) for cell in cells]
+    return table(("", "in flight", *LAGS), rows) + remarks(cells)
 
 
 async def main(options: argparse.Namespace) -> None:
     machine = machine_info()
-    cells = await run_rounds(plans(options.seconds, options.in_flight), options.rounds, options.dir)
+    small, large = plans(options.seconds, options.in_flight)
+    cells = await run_rounds([small, large], options.rounds, options.dir)
     median_cells = medians(cells)
     print(load_tables(median_cells, BARE))
-    print(f"Duration of one iteration of the loop, and of the bridge's callback in it:\n\n{lag_table(median_cells)}")
+    lag_cells = medians(await run_rounds([lag_plan(small)], 1, options.dir))
+    print(f"Duration of one iteration of the loop, and of the bridge's callback in it:\n\n{lag_table(lag_cells)}")
     with tempfile.TemporaryDirectory(dir=options.dir, prefix=".bench-") as root:
         failovers_ms = [await measure_failover(pathlib.Path(root) / str(number)) for number in range(options.failovers)]
         idle_percent = await measure_idle(pathlib.Path(root) / "idle", options.idle_seconds)
@@ -107,6 +123,7 @@ async def main(options: argparse.Namespace) -> None:
         "machine": machine,
         "medians": median_cells,
         "rounds": cells,
+        "lag": lag_cells,
         "failover_ms": failovers_ms,
         "idle_percent": idle_percent,
     }

@@ -19,6 +19,8 @@ from typing import Any
 # The calls use many different values, so that a log gains nothing from compression.
 VALUES_MAX, VALUES_BYTES_MAX = 1024, 32 << 20
 LAG_PERIOD_S = 0.002
+LAG_PROBE_VARIABLE = "BENCH_LAG_PROBE"
+"""The environment variable that turns on the lag probe of a measured process."""
 MANY = 256  # calls in flight at full load, values in a `propose_many`, and concurrent handlers of jobs
 BATCHES = (64, 256)  # the values of `Load.batch` for which aioraft's node has a call
 
@@ -48,10 +50,15 @@ class Load:
         return cls(in_flight=in_flight, seconds=seconds, warm_up_s=seconds / 5, what=what)
 
 
+def has_lag_probe() -> bool:
+    """Whether this process measures the lag of its event loop. That costs CPU time, so runs for throughput do not."""
+    return LAG_PROBE_VARIABLE in os.environ
+
+
 async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
     """Run the load, distributed over `calls`, and measure the calls that end after the warm-up.
 
-    The result "calls" counts all calls, including those of the warm-up.
+    The result "calls" counts all calls, including those of the warm-up. "lag_p99_ms" needs `has_lag_probe`.
     """
     if load.per_s:
         return {"calls": await pace(calls[0], load.per_s, load.seconds)}
@@ -76,11 +83,15 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
             else:  # a call that starves ends only with the load
                 slowest_s = max(slowest_s, now - start)
 
-    lag = asyncio.create_task(loop_lag(begin, end))
+    lag_probe = None
+    if has_lag_probe():
+        lag_probe = asyncio.create_task(loop_lag(begin, end))
     async with asyncio.TaskGroup() as clients:
         for _, call in zip(range(load.in_flight // load.batch), itertools.cycle(calls), strict=False):
             clients.create_task(client(call))
-    found = summarize(latencies_s, load.seconds) | {"lag_p99_ms": percentile_ms(await lag, 0.99)}
+    found = summarize(latencies_s, load.seconds)
+    if lag_probe is not None:
+        found["lag_p99_ms"] = percentile_ms(await lag_probe, 0.99)
     found |= {"rate": found["rate"] * load.batch, "calls": done * load.batch}
     return found | {"slowest_ms": 1000 * max(slowest_s, *latencies_s)}
 

@@ -34,6 +34,12 @@ COSTS = {"CPU us each": ("cpu_us",), "peak MiB": ("peak_mib",)}
 """`SPEEDS` and `COSTS` map the title of each published figure to its keys in `Cell.found`."""
 FIGURES = {"per second": "rate", "p99 ms": "p99_ms", "CPU µs each": "cpu_us"}
 """The figures of `paired_tables`: their titles, and their keys in `Cell.found`."""
+LAGS = {
+    "loop lag p99 ms": "lag_p99_ms",
+    "callback p99.9 ms": "drain_p999_ms",
+    "of that, CPU ms": "drain_cpu_p999_ms",
+}
+"""The same for the figures of a contender `with_lag_probe`. The callback is the one that delivers aioraft's results."""
 README = HERE.parent / "README.md"
 PAGE = HERE.parent / "docs" / "performance.md"
 

@@ -192,6 +192,9 @@ def test_end_to_end_measures_every_step_failover_and_idle_nodes(tmp_path: pathli
         assert found[who, "propose", 8, 64]["rate"] > 0
     assert found["aioraft", "propose_many", 1, 64]["rate"] > 0
     assert found["append + fdatasync", "propose", 3, 1 << 20]["rate"] > 0
+    assert not any(key in figures for figures in found.values() for key in report.LAGS.values())
+    lag = {cell["who"]: cell["found"] for cell in json.loads((tmp_path / "out" / "end-to-end.json").read_text())["lag"]}
+    assert all(lag["aioraft, with the lag probe"][key] > 0 for key in report.LAGS.values())
 
 
 def test_a_long_run_measures_memory_and_reopening(tmp_path: pathlib.Path) -> None:
