@@ -322,7 +322,7 @@ compile-instructions: $(BUILD_TOOLS)
 
 # No other target builds openraft, so its node is linted here.
 bench-openraft: OPENRAFT := --quiet --locked --release --manifest-path benches/openraft/Cargo.toml --target-dir $(or $(CARGO_TARGET_DIR),target)/openraft
-bench-openraft: optimised ## Compare the binding with openraft and the floor (ARGS=--publish, or ARGS="--only propose_many --beside FOLDER")
+bench-openraft: $(BENCH_TOOLS) optimised ## Compare the binding with openraft, the floor and the limit (ARGS=--publish, or ARGS="--only propose_many --beside FOLDER")
 	cargo build --quiet --release --package aioraft-benches --bin floor
 	cargo build $(OPENRAFT)
 	cargo clippy $(OPENRAFT) -- -D warnings

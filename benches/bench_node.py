@@ -125,6 +125,10 @@ async def main(options: argparse.Namespace) -> None:
 
 
 def new_loop(options: argparse.Namespace) -> asyncio.AbstractEventLoop:
+    if options.uvloop:
+        import uvloop  # optional, and it would count in the memory of the other contenders
+
+        return uvloop.new_event_loop()
     if has_lag_probe() and not options.keys:
         return TimedLoop()
     return asyncio.new_event_loop()
@@ -140,6 +144,7 @@ if __name__ == "__main__":
     parser.add_argument("--from-env", action="store_true", help="be a worker; the first one runs the node")
     parser.add_argument("--own-class", action="store_true", help="have a Bank too, so the node shares the loop")
     parser.add_argument("--socket", help="where clients on this machine connect")
+    parser.add_argument("--uvloop", action="store_true", help="run on uvloop instead of asyncio's own event loop")
     arguments = parser.parse_args()
     with asyncio.Runner(loop_factory=lambda: new_loop(arguments)) as runner:
         runner.run(main(arguments))

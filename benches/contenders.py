@@ -93,6 +93,8 @@ PLAIN_FUTURES = single_process(
     "plain futures", sys.executable, str(HERE / "plain_futures.py"), guarantee="nothing, it is asyncio alone"
 )
 
+LIMIT = single_process("the limit", sys.executable, str(HERE / "without_raft.py"), guarantee="nothing, it has no Raft")
+
 BARE_BRIDGE = single_process(
     "the bare bridge", sys.executable, str(HERE / "bare_bridge.py"), guarantee="nothing, it has no Raft"
 )
@@ -119,6 +121,18 @@ def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
             yield Cluster([client], list(nodes.children.values()))
 
     return Contender(f"aioraft{', on a follower' if on_follower else ''}", FSYNCED, start, kinds=_kinds(keys))
+
+
+def aioraft_on_uvloop() -> Contender:
+    """Like `aioraft`, but all three nodes run on uvloop."""
+
+    @contextlib.asynccontextmanager
+    async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
+        async with AsyncExitStack() as stack:
+            nodes, leader = await _start_nodes(stack, folder, 0, "--uvloop")
+            yield Cluster([nodes.children[leader]], list(nodes.children.values()))
+
+    return Contender("aioraft on uvloop", FSYNCED, start, _dependency_check(module="uvloop"), _kinds(0))
 
 
 def aioraft_client(keys: int) -> Contender:

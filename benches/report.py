@@ -237,10 +237,13 @@ def _format_value(value: object) -> str:
 
 def machine_info() -> dict[str, Any]:
     """Return the hardware and the versions of the software."""
+    import aioraft  # not at the top, so that the README's table can be rebuilt without the extension module
+
     model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
-    packages = "aioraft", "pydantic", "aetcd", "pysyncobj", "redis", "hiredis", "valkey-glide", "saq", "asyncpg"
+    packages = "pydantic", "aetcd", "pysyncobj", "redis", "hiredis", "valkey-glide", "saq", "asyncpg", "uvloop"
     openraft = tomllib.loads((HERE / "openraft" / "Cargo.toml").read_text())
-    versions = {package: _version(package) for package in packages}
+    # With PYTHONPATH, the measured package may differ from the installed one, whose metadata `_version` would read.
+    versions = {"aioraft": aioraft.__version__} | {package: _version(package) for package in packages}
     return {
         "cpu": model[1] if model else platform.machine(),
         "cores": os.cpu_count(),

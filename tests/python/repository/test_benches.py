@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import pathlib
 import subprocess
@@ -11,6 +12,8 @@ from xml.etree import ElementTree
 
 import pytest
 
+import aioraft
+import beside_openraft
 import beside_postgresql
 import beside_redis
 import chart
@@ -18,6 +21,7 @@ import headline
 import postgresql
 import python_calls
 import report
+import without_raft
 from load import Load
 from report import Cell
 
@@ -69,7 +73,54 @@ def test_the_binding_is_measured_in_turns_with_the_programs_that_are_built(tmp_p
     assert "| `propose_many`, 4 x 64 commands " in printed
     found = json.loads((tmp_path / "out" / "beside-openraft.json").read_text())
     assert all(cell["found"]["rate"] > 0 for cell in found["rounds"] + found["with_journal"])
+    assert {"aioraft", "aioraft on uvloop", "the limit"} <= {cell["who"] for cell in found["rounds"]}
+    assert not any(key in cell["found"] for cell in found["rounds"] for key in report.LAGS.values())
     assert [it.name for it in tmp_path.iterdir()] == ["out"]
+
+
+def test_two_builds_are_compared_and_their_lag_is_measured_separately(tmp_path: pathlib.Path) -> None:
+    build = pathlib.Path(aioraft.__file__).parents[1]
+    selection = ("--only", "16 in flight", "--others", "--without-journal", "--lag", "--beside", str(build))
+    printed = run("beside_openraft.py", *selection, "--dir", str(tmp_path), "--out", str(tmp_path))
+    assert printed.count("ratio to aioraft, before") == len(report.FIGURES)
+    assert printed.count("with the lag probe") == 2  # a table for each build, and no column in the other tables
+    rounds = json.loads((tmp_path / "beside-openraft.json").read_text())["rounds"]
+    assert {cell["who"]: "lag_p99_ms" in cell["found"] for cell in rounds} == {
+        "aioraft": False,
+        "aioraft, before": False,
+        "aioraft, with the lag probe": True,
+        "aioraft, before, with the lag probe": True,
+    }
+
+
+def test_the_cost_of_the_lag_probe_is_the_figure_without_it_divided_by_the_figure_with_it() -> None:
+    load = Load(in_flight=1)
+    lags = {"lag_p99_ms": 1.0, "drain_p999_ms": 2.0, "drain_cpu_p999_ms": 3.0}
+    rounds = [
+        Cell("aioraft", load, {"rate": 110.0, "p99_ms": 4.0, "cpu_us": 9.0}),
+        Cell("aioraft, with the lag probe", load, {"rate": 100.0, "p99_ms": 5.0, "cpu_us": 10.0} | lags),
+    ]
+    text = " ".join(beside_openraft.lag_table(rounds, {"row": load}, beside_openraft.OURS).split())
+    assert "| row | 1.00 | 2.00 | 3.00 | 1.10 | 0.80 | 0.90 |" in text
+
+
+async def test_the_limit_applies_each_command_on_three_replicas_but_waits_only_for_the_leader() -> None:
+    class Counting(aioraft.StateMachine[int]):
+        applied = 0
+
+        def apply(self, entry: aioraft.Entry) -> int:
+            self.applied += 1
+            return self.applied
+
+    replicas = [Counting(), Counting(), Counting()]
+    cluster = without_raft.InstantCluster(replicas[0], replicas[1:])
+    assert await asyncio.gather(cluster.propose(b"a"), cluster.propose(b"b")) == [1, 2]
+    assert await cluster.propose_many([b"c", b"d"]) == [3, 4]
+    assert await cluster.propose(b"e") == 5
+    assert [replica.applied for replica in replicas] == [5, 0, 0]
+    cluster.catch_up_followers()
+    cluster.catch_up_followers()
+    assert [replica.applied for replica in replicas] == [5, 5, 5]
 
 
 def test_a_ratio_to_openraft_is_taken_within_each_round() -> None:
