@@ -295,7 +295,7 @@ bench-service: $(BENCH_TOOLS) optimised ## Compare an aiohttp service on aioraft
 bench-neighbours: $(BENCH_TOOLS) optimised ## Measure a worker's latency beside a busy or blocked one, and beside Redis (ARGS=--publish)
 	@$(BIN)/python benches/neighbours.py $(ARGS)
 
-bench-failover: optimised ## Measure how long a cluster is unavailable when its leader is killed (ARGS="--kills 40 --nodes 3")
+bench-failover: $(BENCH_TOOLS) optimised ## Measure how long a cluster is unavailable when its leader is killed (ARGS=--publish, or ARGS="--kills 40 --nodes 3")
 	@$(BIN)/python benches/failover.py $(ARGS)
 
 bench-sqlite-loop: optimised ## Measure how long 300 MB of SQLite block the event loop (ARGS="--beside FOLDER" compares another build)

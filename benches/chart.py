@@ -129,9 +129,8 @@ def side_by_side(cells: Sequence[dict[str, Any]], kills: Sequence[dict[str, Any]
     return draw(*panels)
 
 
-def main() -> None:
-    """Draw from the committed results."""
-    results, out = map(pathlib.Path, sys.argv[1:])
+def redraw(results: pathlib.Path, out: pathlib.Path) -> None:
+    """Draw from the published results in this folder."""
     cells = json.loads((results / "side-by-side.json").read_text())["medians"]
     out.write_text(side_by_side(cells, read_failovers(results)))
 
@@ -143,4 +142,4 @@ def read_failovers(results: pathlib.Path) -> list[dict[str, Any]]:
 
 
 if __name__ == "__main__":
-    main()
+    redraw(*map(pathlib.Path, sys.argv[1:]))

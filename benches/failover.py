@@ -16,11 +16,14 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
+from typing import Any
 
+import chart
 from child import Child, agreed_leader
 from contenders import HERE, aioraft_node, etcd_member, etcd_missing, reserved_addresses
+from headline import update_readme
 from load import percentile_ms
-from report import RESULTS, machine_info, publish_medians, table, write_json
+from report import PAGE, PUBLISHED, RESULTS, describe_setup, machine_info, publish, publish_medians, table, write_json
 
 NAME = "failover"
 SETTLE_S = 2.0
@@ -124,6 +127,13 @@ def row(who: str, pauses_s: Sequence[float]) -> tuple[object, ...]:
     return (who, *(percentile_ms(pauses_s, quantile) for quantile in (0.5, 0.9, 0.99)), max(pauses_s) * 1000)
 
 
+def published_text(machine: dict[str, Any], kills: int, figures: Sequence[dict[str, Any]]) -> str:
+    """Return the section of docs/performance.md. `figures` has the median and the longest pause of each system."""
+    rows = [(system["who"], system["median_ms"], system["longest_ms"]) for system in figures]
+    run = f"{kills} kills of each system's leader; {describe_setup(machine, 'etcd', 'aetcd')}."
+    return f"{run}\n\n{table(('ms until the next write succeeds', 'median', 'longest'), rows)}"
+
+
 async def main(options: argparse.Namespace) -> None:
     machine = machine_info()
     contenders: dict[str, ClusterFactory] = {"aioraft": Aioraft}
@@ -132,6 +142,8 @@ async def main(options: argparse.Namespace) -> None:
         print(f"etcd is left out: {reason}", file=sys.stderr)
     else:
         contenders["etcd"] = Etcd
+    if options.publish and ("etcd" not in contenders or options.nodes != 3):
+        sys.exit("--publish needs etcd, three nodes and no load: use `make bench-failover ARGS=--publish`")
     results, rows = {}, []
     for who, contender in contenders.items():
         with tempfile.TemporaryDirectory(dir=options.dir, prefix=".bench-") as folder:
@@ -150,6 +162,9 @@ async def main(options: argparse.Namespace) -> None:
             {"who": who, "median_ms": statistics.median(ms), "longest_ms": max(ms)} for who, ms in first_ms.items()
         ]
         publish_medians(NAME, machine, figures)
+        publish(NAME, published_text(machine, options.kills, figures), PAGE)
+        chart.redraw(PUBLISHED, PAGE.with_name("side-by-side.svg"))
+        update_readme()
 
 
 if __name__ == "__main__":
@@ -160,5 +175,5 @@ if __name__ == "__main__":
     parser.add_argument("--clients", type=int, default=0, help='the slowest one counts among "all others"')
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
-    parser.add_argument("--publish", action="store_true", help="also update benches/results, for the next chart")
+    parser.add_argument("--publish", action="store_true", help="also update docs/performance.md, its chart and README")
     asyncio.run(main(parser.parse_args()))

@@ -259,9 +259,14 @@ def machine_info() -> dict[str, Any]:
 
 def describe_run(machine: dict[str, Any], rounds: int, seconds: float, *used: str) -> str:
     """Return the sentence that goes with published tables, with the versions of `used`, from `machine_info`."""
+    return f"Medians of {rounds} rounds of {seconds:g} s; {describe_setup(machine, *used)}."
+
+
+def describe_setup(machine: dict[str, Any], *used: str) -> str:
+    """Return the machine, and the versions of aioraft and of `used`. headline.py reads this text from the page."""
     setup = f"{machine['cpu']}, {machine['cores']} cores, Linux {machine['kernel']}, Python {machine['python']}"
     setup += "".join(f", {name} {version}" for name in ("aioraft", *used) if (version := machine["versions"][name]))
-    return f"Medians of {rounds} rounds of {seconds:g} s; {setup}."
+    return setup
 
 
 def _first_line(*command: str) -> str | None:
