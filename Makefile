@@ -72,7 +72,7 @@ WORKERS ?= 4
 QUICK_WORKERS ?= $(if $(AIORAFT_NIGHTLY),$(WORKERS),3)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-lints verify-types verify-rust verify-stubs verify-features fix bench bench-redis bench-sql bench-openraft bench-peers bench-calls bench-service bench-neighbours bench-raw bench-machines bench-sqlite-loop bench-consistency bench-growth bench-long instructions compile-instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv build-tools wheel compile-wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-lints verify-types verify-rust verify-stubs verify-features fix bench bench-redis bench-sql compile-openraft bench-openraft bench-headline bench-peers bench-calls bench-service bench-neighbours bench-raw bench-machines bench-sqlite-loop bench-consistency bench-growth bench-long instructions compile-instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv build-tools wheel compile-wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Every day
 
@@ -321,12 +321,17 @@ compile-instructions: $(BUILD_TOOLS)
 	@$(INSTRUCTIONS) --no-run
 
 # No other target builds openraft, so its node is linted here.
-bench-openraft: OPENRAFT := --quiet --locked --release --manifest-path benches/openraft/Cargo.toml --target-dir $(or $(CARGO_TARGET_DIR),target)/openraft
-bench-openraft: $(BENCH_TOOLS) optimised ## Compare the binding with openraft, the floor and the limit (ARGS=--publish, or ARGS="--only propose_many --beside FOLDER")
+compile-openraft: OPENRAFT := --quiet --locked --release --manifest-path benches/openraft/Cargo.toml --target-dir $(or $(CARGO_TARGET_DIR),target)/openraft
+compile-openraft: optimised
 	cargo build --quiet --release --package aioraft-benches --bin floor
 	cargo build $(OPENRAFT)
 	cargo clippy $(OPENRAFT) -- -D warnings
+
+bench-openraft: $(BENCH_TOOLS) compile-openraft ## Compare the binding with openraft, the floor and the limit (ARGS=--publish, or ARGS="--only propose_many --beside FOLDER")
 	@$(BIN)/python benches/beside_openraft.py $(ARGS)
+
+bench-headline: $(BENCH_TOOLS) compile-openraft ## Measure and publish all figures of the README's table, on one machine and with one release
+	@$(BIN)/python benches/headline.py --measure $(ARGS)
 
 bench-peers: $(BENCH_TOOLS) bench-openraft ## Compare the binding with openraft, the floor, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --seconds 2 --publish")
 	cargo build --quiet --release --package aioraft-benches --bin without_python

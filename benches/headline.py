@@ -1,13 +1,41 @@
 """Builds the README's table of headline figures from the tables of docs/performance.md.
 
-The benchmarks update it when they publish. Run this file after editing a figure by hand.
+The benchmarks update it when they publish. `--measure` runs all of them with short rounds (`make bench-headline`). This
+program fails if the tables come from different machines or releases, which the README then states too.
 """
 
 from __future__ import annotations
 
+import argparse
 import dataclasses
+import re
+import shlex
+import subprocess
+import sys
+import time
 
-from report import PAGE, README, publish
+from report import HERE, PAGE, README, publish, published
+
+
+@dataclasses.dataclass(frozen=True)
+class Source:
+    """A section of docs/performance.md from which the README takes figures."""
+
+    section: str
+    other_system: str
+    command: str
+    """The program in this folder that publishes the section, with the arguments that `--measure` gives it."""
+
+
+SOURCES = (
+    Source("beside-openraft", "openraft", "beside_openraft.py --rounds 5 --seconds 0.5"),
+    Source("applications", "etcd's puts", "applications.py --rounds 3 --seconds 0.5"),
+    Source("failover", "etcd's failover", "failover.py --kills 10"),
+    Source("beside-postgresql", "PostgreSQL", "beside_postgresql.py --rounds 3 --seconds 1"),
+    Source("beside-redis", "Redis", "beside_redis.py --rounds 3 --seconds 0.6"),
+)
+SETUP = re.compile(r"; (.+, Python [^,]+, aioraft [^,\s]+)(?:,|\.$)", re.MULTILINE)
+"""Finds the machine and the release in the text of `report.describe_setup`."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -84,9 +112,71 @@ def headline_table(page: str) -> str:
     return text
 
 
+def sources_by_setup(page: str) -> dict[str, list[Source]]:
+    """Return the `SOURCES` by the machine and the release with which they were measured."""
+    setups: dict[str, list[Source]] = {}
+    for source in SOURCES:
+        setup = SETUP.search(published(source.section, page))
+        if setup is None:
+            raise SystemExit(f"{PAGE} names no machine and release in {source.section}: publish that section again")
+        setups.setdefault(setup[1], []).append(source)
+    return setups
+
+
+def provenance(page: str) -> str:
+    """Return the README's statement of the machine and the release."""
+    setups = sources_by_setup(page)
+    if len(setups) == 1:
+        [setup] = setups
+        return f"All rows: {setup}.\n"
+    text = "The rows come from different machines or releases, so compare only within a row:\n\n"
+    for setup, sources in setups.items():
+        text += f"- Against {', '.join(source.other_system for source in sources)}: {setup}.\n"
+    return text
+
+
+def require_one_setup(page: str) -> None:
+    """Exit with an error unless all `SOURCES` come from one machine and one release."""
+    setups = sources_by_setup(page)
+    if len(setups) == 1:
+        return
+    lines = ["The README's figures come from different machines or releases. `make bench-headline` measures them all."]
+    for setup, sources in setups.items():
+        lines.append(f"{', '.join(source.section for source in sources)}: {setup}")
+    raise SystemExit("\n".join(lines))
+
+
+def readme_section(page: str) -> str:
+    return f"{headline_table(page)}\n{provenance(page)}"
+
+
 def update_readme() -> None:
-    publish("headline", headline_table(PAGE.read_text(encoding="utf-8")), README)
+    publish("headline", readme_section(PAGE.read_text(encoding="utf-8")), README)
+
+
+def measure_sources(directory: str) -> None:
+    """Measure and publish all `SOURCES`. One that fails does not stop the others, and can be repeated alone."""
+    failed = []
+    for source in SOURCES:
+        program, *arguments = source.command.split()
+        command = [sys.executable, str(HERE / program), *arguments, "--dir", directory, "--publish"]
+        began = time.monotonic()
+        if subprocess.run(command, check=False).returncode != 0:
+            failed.append(shlex.join(command))
+        print(f"{program} took {time.monotonic() - began:.0f} s", file=sys.stderr)
+    if failed:
+        raise SystemExit("\n".join(["These measurements have failed. Fix the cause, and repeat them:", *failed]))
+
+
+def main(options: argparse.Namespace) -> None:
+    if options.measure:
+        measure_sources(options.dir)
+    update_readme()
+    require_one_setup(PAGE.read_text(encoding="utf-8"))
 
 
 if __name__ == "__main__":
-    update_readme()
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--measure", action="store_true", help="first measure and publish the tables that it reads")
+    parser.add_argument("--dir", default=".", help="on the disk to measure")
+    main(parser.parse_args())

@@ -301,9 +301,19 @@ def _to_json(value: object) -> object:
     return dataclasses.asdict(value) if dataclasses.is_dataclass(value) and not isinstance(value, type) else str(value)
 
 
+def published(name: str, page_text: str) -> str:
+    """Return the section `name` of a page, or an empty text if there is none."""
+    begin, end = _markers(name)
+    return page_text.partition(begin)[2].partition(end)[0]
+
+
+def _markers(name: str) -> tuple[str, str]:
+    return f"<!-- {name}: begin -->\n", f"<!-- {name}: end -->\n"
+
+
 def publish(name: str, text: str, page: pathlib.Path) -> None:
     """Replace the section `name` of a page."""
-    begin, end = f"<!-- {name}: begin -->\n", f"<!-- {name}: end -->\n"
+    begin, end = _markers(name)
     before, _, rest = page.read_text().partition(begin)
     _, found, after = rest.partition(end)
     if not found:

@@ -8,6 +8,7 @@ import pathlib
 import subprocess
 import sys
 import tempfile
+from typing import Any
 from xml.etree import ElementTree
 
 import pytest
@@ -17,6 +18,7 @@ import beside_openraft
 import beside_postgresql
 import beside_redis
 import chart
+import failover
 import headline
 import postgresql
 import python_calls
@@ -340,7 +342,47 @@ def test_tables_are_published_in_their_place(tmp_path: pathlib.Path) -> None:
 
 
 def test_the_readme_has_the_published_figures() -> None:
-    assert headline.headline_table(report.PAGE.read_text()) in report.README.read_text()
+    assert headline.readme_section(report.PAGE.read_text()) in report.README.read_text()
+
+
+def test_the_readme_figures_come_from_one_machine_and_release() -> None:
+    headline.require_one_setup(report.PAGE.read_text())
+
+
+def machine(cpu: str = "Some CPU @ 2.00GHz", release: str = "1.2.3") -> dict[str, Any]:
+    versions = {"aioraft": release, "etcd": "3.4.23", "aetcd": "1.0.0"}
+    return {"cpu": cpu, "cores": 2, "kernel": "6.1", "python": "3.11.7", "versions": versions}
+
+
+def page_with_failover(failover_text: str) -> str:
+    """Return a page whose other sources of headline figures were all measured on `machine()`."""
+    sections = {source.section: report.describe_run(machine(), 3, 0.5) for source in headline.SOURCES}
+    sections["failover"] = failover_text
+    return "".join(f"<!-- {name}: begin -->\n\n{text}\n\n<!-- {name}: end -->\n" for name, text in sections.items())
+
+
+def test_the_readme_states_the_common_machine_and_release() -> None:
+    figures = [{"who": "aioraft", "median_ms": 12.0, "longest_ms": 23.0}]
+    page = page_with_failover(failover.published_text(machine(), 20, figures))
+    headline.require_one_setup(page)
+    assert "All rows: Some CPU @ 2.00GHz, 2 cores, Linux 6.1, Python 3.11.7, aioraft 1.2.3." in headline.provenance(
+        page
+    )
+    assert headline.figure(page, "ms until the next write", "aioraft", "median") == "12.0"
+
+
+@pytest.mark.parametrize("other", [machine(cpu="Another CPU"), machine(release="1.2.4")], ids=["machine", "release"])
+def test_headline_figures_of_different_setups_are_marked_and_refused(other: dict[str, Any]) -> None:
+    page = page_with_failover(report.describe_run(other, 3, 0.5, "etcd"))
+    assert "different machines or releases" in headline.provenance(page)
+    assert report.describe_setup(other) in headline.provenance(page)
+    with pytest.raises(SystemExit, match="failover: "):
+        headline.require_one_setup(page)
+
+
+def test_headline_figures_without_a_setup_are_refused() -> None:
+    with pytest.raises(SystemExit, match="no machine and release in failover"):
+        headline.provenance(page_with_failover("A table."))
 
 
 def test_a_headline_figure_comes_from_below_its_subheading() -> None:
