@@ -10,15 +10,26 @@ from __future__ import annotations
 
 import asyncio
 import collections
+import dataclasses
 import itertools
 from collections.abc import Iterable, Iterator
+from typing import cast
 
 import aioraft
 from bench_node import TermMachine
 from load import BATCHES, Call, commands, run_load, send
 
 FOLLOWERS = 2
-ENTRY = aioraft.Entry(1, 1, bytes(64))
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class PlainEntry:
+    """The part of an entry that `TermMachine` reads. With `aioraft.Entry`, the limit would depend on the build."""
+
+    term: int
+
+
+ENTRY = cast(aioraft.Entry, PlainEntry(term=1))
 
 
 class InstantCluster:
