@@ -59,14 +59,17 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
     """Run the load, distributed over `calls`, and measure the calls that end after the warm-up.
 
     The result "calls" counts all calls, including those of the warm-up. "lag_p99_ms" needs `has_lag_probe`.
+    "values_cpu_s" is the CPU time of generating the random values, which is no cost of the measured system.
     """
     if load.per_s:
         return {"calls": await pace(calls[0], load.per_s, load.seconds)}
     if load.calls:
         await repeat(calls[0], load.calls, load.in_flight)
         return {"calls": load.calls}
+    cpu_before_s = time.thread_time()
     value_count = min(VALUES_MAX, VALUES_BYTES_MAX // load.value_bytes)
     values = itertools.cycle([os.urandom(load.value_bytes) for _ in range(value_count)])
+    values_cpu_s = time.thread_time() - cpu_before_s
     latencies_s = array.array("d")
     begin = time.perf_counter() + load.warm_up_s
     end = begin + load.seconds
@@ -92,7 +95,7 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
     found = summarize(latencies_s, load.seconds)
     if lag_probe is not None:
         found["lag_p99_ms"] = percentile_ms(await lag_probe, 0.99)
-    found |= {"rate": found["rate"] * load.batch, "calls": done * load.batch}
+    found |= {"rate": found["rate"] * load.batch, "calls": done * load.batch, "values_cpu_s": values_cpu_s}
     return found | {"slowest_ms": 1000 * max(slowest_s, *latencies_s)}
 
 

@@ -30,10 +30,12 @@ async def measure(cluster: Cluster, load: Load) -> dict[str, Any]:
     results: list[dict[str, Any]] = [await caller.expect("found", timeout_s) for caller in cluster.callers]
     if failed := [found for found in results if "failed" in found]:
         return failed[0]
+    values_cpu_s = sum(result.pop("values_cpu_s", 0.0) for result in results)
     # Rates and calls are summed over the callers. For each latency, the highest value is used.
     found = {key: (sum if key in ("rate", "calls") else max)(result[key] for result in results) for key in results[0]}
     found["server_cpu_us"] = (usage.cpu_s() - of_callers.cpu_s()) / found["calls"] * 1e6
-    return {"cpu_us": usage.cpu_s() / found["calls"] * 1e6, "peak_mib": usage.peak_bytes() / 2**20} | found
+    cpu_s = usage.cpu_s() - values_cpu_s
+    return {"cpu_us": cpu_s / found["calls"] * 1e6, "peak_mib": usage.peak_bytes() / 2**20} | found
 
 
 async def run_rounds(plans: Sequence[Plan], rounds: int, directory: str, method: Measure = measure) -> list[Cell]:
