@@ -27,12 +27,13 @@ class Source:
     """The program in this folder that publishes the section, with the arguments that `--measure` gives it."""
 
 
+# A round must outlast several of the slowest calls. With 256 in flight, etcd's transfers take a quarter of a second.
 SOURCES = (
-    Source("beside-openraft", "openraft", "beside_openraft.py --rounds 5 --seconds 0.5"),
-    Source("applications", "etcd's puts", "applications.py --rounds 3 --seconds 0.5"),
+    Source("beside-openraft", "openraft", "beside_openraft.py --rounds 3 --seconds 0.6"),
+    Source("applications", "etcd's puts", "applications.py --rounds 3 --seconds 0.7"),
     Source("failover", "etcd's failover", "failover.py --kills 10"),
-    Source("beside-postgresql", "PostgreSQL", "beside_postgresql.py --rounds 3 --seconds 1"),
-    Source("beside-redis", "Redis", "beside_redis.py --rounds 3 --seconds 0.6"),
+    Source("beside-postgresql", "PostgreSQL", "beside_postgresql.py --rounds 3 --seconds 0.8"),
+    Source("beside-redis", "Redis", "beside_redis.py --rounds 3 --seconds 0.8"),
 )
 SETUP = re.compile(r"; (.+, Python [^,]+, aioraft [^,\s]+)(?:,|\.$)", re.MULTILINE)
 """Finds the machine and the release in the text of `report.describe_setup`."""
