@@ -9,9 +9,11 @@ from __future__ import annotations
 import contextlib
 import errno
 import functools
+import gc
 import os
 import pathlib
 import sqlite3
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Generator, Iterable
@@ -167,6 +169,18 @@ class _Connection(sqlite3.Connection):
             if (opened := self._unfinished.pop()()) is not None:
                 opened.close()
 
+    def recover_from_interrupt(self) -> None:
+        """Keep an interrupted statement from being compiled again at each later use.
+
+        In Python 3.11, a cached statement that fails after its first row counts as in use for ever. `sqlite3` has no
+        method to clear that cache, which is an `lru_cache` that only the connection refers to.
+        """
+        if sys.version_info >= (3, 12):
+            return
+        for referent in gc.get_referents(self):
+            if hasattr(referent, "cache_clear"):
+                referent.cache_clear()
+
     def close(self) -> None:
         raise sqlite3.NotSupportedError("self.db serves all commands and queries: its node closes it")
 
@@ -316,6 +330,8 @@ class Reader(_Connection):
     def end_reads(self) -> None:
         """Call this before each change. As long as a read goes on, all others would see its older state."""
         self.finish_statements()
+        if self.is_aborted:
+            self.recover_from_interrupt()
         self.is_aborted = False
         if super().in_transaction:
             super().rollback()

@@ -68,6 +68,7 @@ class LoopWrites:
         if was_interrupted:
             # The outcome must not depend on how well a virtual table recovers from an error half-way.
             self._transactions.forget_schema()
+            writer.recover_from_interrupt()
         self.expects_slow_write = True
         return self._transactions.apply(quick_entries) if quick_entries else []
 
