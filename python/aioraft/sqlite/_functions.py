@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NoReturn
 
 from ._callbacks import RecordingConnection
+from ._iso_dates import ISO_FUNCTIONS
 
 DATE_FUNCTIONS: Final = {
     "date": (0,),
@@ -65,10 +66,9 @@ class EqualFunctions:
         """That of the entry that is applied, in seconds since 1970. None if there is no entry."""
         self._refuse = refuse
         self._unchanged = sqlite3.connect(":memory:", check_same_thread=False)
-        self._cursor = self._unchanged.cursor()
         for name in DATE_FUNCTIONS:
             # Indexes and generated columns take only deterministic functions.
-            connection.create_function(name, -1, functools.partial(self._call_date, name), deterministic=True)
+            connection.create_function(name, -1, self._date_function(name), deterministic=True)
         self._current = functools.cache(self._evaluate)
         self._cached_second: float | None = None
         self._cache_clearers = [self._current.cache_clear]
@@ -92,12 +92,24 @@ class EqualFunctions:
     def _call_refused(self, reason: str, *_: object) -> NoReturn:
         self._refuse(reason)
 
-    def _call_date(self, name: str, *given: Any) -> Any:
-        if len(given) > DATE_FUNCTIONS[name][0] and _are_ordinary(given):  # a WHERE clause gets here for each row
-            return self._cursor.execute(_call_of(name, len(given)), given).fetchone()[0]
-        if name in _OF_WHOLE_SECONDS and (not given or (len(given) == 1 and _as_word(given[0]) == "now")):
-            return self._current(name)
-        return self._evaluate(name, *given)
+    def _date_function(self, name: str) -> Callable[..., Any]:
+        """A WHERE clause calls the result for each row, so all that depends on the name alone is looked up here."""
+        iso_function = ISO_FUNCTIONS.get(name)
+        time_value_position = DATE_FUNCTIONS[name][0]
+        execute = self._unchanged.cursor().execute
+
+        def call(*given: Any) -> Any:
+            if iso_function is not None and len(given) == 1 and type(given[0]) is str:
+                result = iso_function(given[0])
+                if result is not None:
+                    return result
+            if len(given) > time_value_position and _are_ordinary(given):
+                return execute(_call_of(name, len(given)), given).fetchone()[0]
+            if name in _OF_WHOLE_SECONDS and (not given or (len(given) == 1 and _as_word(given[0]) == "now")):
+                return self._current(name)
+            return self._evaluate(name, *given)
+
+        return call
 
     def _evaluate(self, name: str, *given: Any) -> Any:
         modifiers = given[DATE_FUNCTIONS[name][-1] + 1 :]
