@@ -106,6 +106,7 @@ def test_the_cost_of_the_lag_probe_is_the_figure_without_it_divided_by_the_figur
     assert "| row | 1.00 | 2.00 | 3.00 | 1.10 | 0.80 | 0.90 |" in text
 
 
+@pytest.mark.asyncio
 async def test_the_limit_applies_each_command_on_three_replicas_but_waits_only_for_the_leader() -> None:
     class Counting(aioraft.StateMachine[int]):
         applied = 0
@@ -383,6 +384,22 @@ def test_headline_figures_of_different_setups_are_marked_and_refused(other: dict
 def test_headline_figures_without_a_setup_are_refused() -> None:
     with pytest.raises(SystemExit, match="no machine and release in failover"):
         headline.provenance(page_with_failover("A table."))
+
+
+def test_the_headline_run_continues_after_a_failure_and_names_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    programs = []
+
+    def run_program(command: list[str], check: bool) -> subprocess.CompletedProcess[str]:
+        assert command[-3:] == ["--dir", "disk", "--publish"]
+        programs.append(pathlib.Path(command[1]))
+        return subprocess.CompletedProcess(command, int(programs[-1].name == "applications.py"))
+
+    monkeypatch.setattr(subprocess, "run", run_program)
+    with pytest.raises(SystemExit, match=r"applications\.py") as failure:
+        headline.measure_sources("disk")
+    assert "failover.py" not in str(failure.value)
+    assert len(programs) == len(headline.SOURCES)
+    assert all(program.is_file() for program in programs)
 
 
 def test_a_headline_figure_comes_from_below_its_subheading() -> None:
