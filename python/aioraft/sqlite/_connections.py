@@ -453,6 +453,14 @@ class Writer(_Connection, RecordingConnection):
             self._track(cursor)
         return cursor.execute(sql, parameters)
 
+    def lasting_cursor(self) -> sqlite3.Cursor:
+        """Return a cursor that outlasts the entry. If it may be half read, pass it to `close_after_entry`."""
+        cursor: sqlite3.Cursor = _new_cursor(self, _CheckedCursor)
+        return cursor
+
+    def close_after_entry(self, cursor: sqlite3.Cursor) -> None:
+        self._of_entry.append(cursor)
+
     def _track(self, opened: Any) -> None:
         if self.adapt is None:
             self._of_entry.append(opened)
@@ -466,6 +474,21 @@ class Writer(_Connection, RecordingConnection):
     def finish_entry(self) -> None:
         while self._of_entry:
             self._of_entry.pop().close()
+
+    def has_rows(self, sql: str, parameters: tuple[object, ...]) -> bool:
+        """Run a SELECT of our own as a part of the entry, whose authorizer and fault detection apply to it.
+
+        The other checks of `execute` concern only statements that can write.
+        """
+        self.refusal = None
+        self.current_sql = sql
+        try:
+            return bool(self.run_own(sql, parameters).fetchall())
+        except (sqlite3.Error, MemoryError) as error:
+            if self.refusal is not None:
+                raise sqlite3.NotSupportedError(self.refusal) from None
+            self.errors.append(error)
+            raise
 
     def pragma(self, text: str) -> Any:
         """Run a pragma of our own, and return its first value, if any."""

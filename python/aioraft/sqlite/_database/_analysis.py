@@ -6,7 +6,6 @@ statements of a virtual table.
 
 from __future__ import annotations
 
-import functools
 import itertools
 import re
 import sqlite3
@@ -53,6 +52,7 @@ _UNSUPPORTED: Final = {
 _READ_PRAGMAS: Final = DESCRIBING_PRAGMAS | {"table_list"}
 
 _CACHED_CHARS_MAX: Final = 10_000
+_CACHED_STATEMENTS_MAX: Final = 512
 
 
 class Analysis(msgspec.Struct, frozen=True):
@@ -86,9 +86,23 @@ class Analysis(msgspec.Struct, frozen=True):
             raise sqlite3.NotSupportedError(f"{self.verb} is not supported: {_UNSUPPORTED[self.verb]}")
 
 
-def analyze(sql: str) -> Analysis:
-    """Raises a `sqlite3.Error` unless `sql` is one statement."""
-    return _analyze_cached(sql) if len(sql) <= _CACHED_CHARS_MAX else _analyze(sql)
+class _AnalysisCache(dict[str, Analysis]):
+    """A hit runs no Python code, whereas `lru_cache` would need a wrapper that keeps long statements out.
+
+    Threads share it without a lock: each operation is atomic, and a race at most repeats an analysis.
+    """
+
+    def __missing__(self, sql: str) -> Analysis:
+        analysis = _analyze(sql)
+        if len(sql) <= _CACHED_CHARS_MAX:
+            if len(self) >= _CACHED_STATEMENTS_MAX:
+                self.clear()
+            self[sql] = analysis
+        return analysis
+
+
+analyze: Final = _AnalysisCache().__getitem__
+"""Raises a `sqlite3.Error` unless its argument is one statement."""
 
 
 def _analyze(sql: str) -> Analysis:
@@ -119,9 +133,6 @@ def _analyze(sql: str) -> Analysis:
         index_command=_index_command(words),
         isolation=_isolation(sql, verb, words),
     )
-
-
-_analyze_cached: Final = functools.lru_cache(maxsize=512)(_analyze)
 
 
 def statements_in(script: str) -> Iterator[str]:

@@ -15,7 +15,7 @@ from ..._binding._log._fences import Holding
 from ..._binding._log._log import Log
 from ..._binding._log._route import before_sending
 from ..._binding._runtime._deadline import Deadline
-from ..._binding._runtime._pacing import paced_calls, paced_iterator
+from ..._binding._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
 from ._errors import RowCountError, note_row, sql_error_in
 from ._format import Table, decode_answer
 from ._migrations import Plan
@@ -84,6 +84,7 @@ class Connection:
 
     # Writes
 
+    @paces_itself
     async def execute(
         self,
         sql: str,
@@ -96,8 +97,12 @@ class Connection:
         timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> Result[Row]:
         """Run one statement on every node. See `Statement` and `batch` for the arguments and errors."""
-        request = RequestBuilder(is_write=True).add(sql, [parameters], expect, recursive=recursive)
-        return (await self._write(request, key, holding, timeout))[0]
+        try:
+            request = RequestBuilder(is_write=True).add(sql, [parameters], expect, recursive=recursive)
+            return (await self._write(request, key, holding, timeout))[0]
+        except Exception:
+            await pause_after_failures()
+            raise
 
     async def executemany(
         self,
@@ -116,6 +121,7 @@ class Connection:
         request = RequestBuilder(is_write=True).add(sql, parameters, recursive=recursive)
         return (await self._write(request, key, holding, timeout))[0]
 
+    @paces_itself
     async def batch(
         self,
         *statements: Statement,
@@ -138,7 +144,11 @@ class Connection:
 
         Cancellation stops the wait, but not the write.
         """
-        return await self._write(RequestBuilder(is_write=True).add_all(statements), key, holding, timeout)
+        try:
+            return await self._write(RequestBuilder(is_write=True).add_all(statements), key, holding, timeout)
+        except Exception:
+            await pause_after_failures()
+            raise
 
     async def _write(
         self, request: RequestBuilder, key: str | None, holding: Holding | None, timeout: Timeout
@@ -167,6 +177,7 @@ class Connection:
     async def fetch(
         self, sql: str, parameters: Parameters = ..., *, row: type[T], **options: Unpack[ReadOptions]
     ) -> list[T]: ...
+    @paces_itself
     async def fetch(
         self,
         sql: str,
@@ -187,8 +198,12 @@ class Connection:
         Raises `sqlite3.Error`, `UnreadableValueError` if a row does not match `row`, `MigrationError`,
         `ReadTimeoutError`, `NodeClosedError` and `FatalError`.
         """
-        [table] = await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), stale, timeout)
-        return _rows(table, row)
+        try:
+            [table] = await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), stale, timeout)
+            return _rows(table, row)
+        except Exception:
+            await pause_after_failures()
+            raise
 
     @overload
     async def fetch_one(
@@ -198,6 +213,7 @@ class Connection:
     async def fetch_one(
         self, sql: str, parameters: Parameters = ..., *, row: type[T], **options: Unpack[ReadOptions]
     ) -> T | None: ...
+    @paces_itself
     async def fetch_one(
         self,
         sql: str,
@@ -208,9 +224,13 @@ class Connection:
         timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> Any:
         """Like `fetch`, but return the first row, or None. Add `LIMIT 1` to a query that may have many."""
-        [table] = await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), stale, timeout)
-        del table.rows[1:]
-        return next(iter(_rows(table, row)), None)
+        try:
+            [table] = await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), stale, timeout)
+            del table.rows[1:]
+            return next(iter(_rows(table, row)), None)
+        except Exception:
+            await pause_after_failures()
+            raise
 
     @overload
     async def fetch_batch(

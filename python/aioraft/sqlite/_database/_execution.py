@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import abc
 import collections
 import functools
 import sqlite3
+import struct
 from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
 
 from ..._binding._runtime import runtime
-from .._connections import NO_LIMIT, ROWID_MAX, Writer
+from .._connections import NO_LIMIT, ROWID_MAX, Reader, Writer
 from .._statements import quoted
 from .._tables import SHADOW_SUFFIXES, folded, shadow_tables
 from ._analysis import INSERTS, ROW_CHANGES, SCHEMA_CHANGES, Analysis, analyze, tokens_of
@@ -22,26 +24,31 @@ from ._schema_rules import unquoted
 from ._trigger_targets import TriggerTargets
 from ._workarounds import original_column_name
 
-_ARRAY_32: Final = b"\xdd"
+_ARRAY_32: Final = 0xDD
 _NO_ROWS: Final = msgspec.Raw(b"\x90")
 
 _encode_into: Final = msgspec.msgpack.Encoder().encode_into
+_array_header: Final = functools.partial(struct.Struct(">BI").pack, _ARRAY_32)
 
 
-class Reads:
-    """Runs one request. Rows are encoded as they arrive, so that an endless result fails before it fills the memory."""
+class _Steps(abc.ABC):
+    """Runs one request at a time.
 
-    __slots__ = ("_bytes_left", "_db", "_row_position", "_rows_left", "times_s")
+    Rows are encoded as they arrive, so that an endless result fails before it fills the memory.
+    """
 
-    def __init__(self, db: sqlite3.Connection) -> None:
-        self._db, self._bytes_left, self._rows_left = db, RESULT_BYTES_MAX, RESULT_ROWS_MAX
+    __slots__ = ("_bytes_left", "_cursor", "_last_rowid", "_row_position", "_rows_left")
+
+    _cursor: sqlite3.Cursor
+    """Runs all statements. Unless a request fails, each is read to its end."""
+
+    def run(self, steps: Sequence[Step], times_s: list[float]) -> list[Table]:
+        """Raises `SQLError`. Appends the end time of each successful step to `times_s`, which is only for `SlowLog`."""
+        self._bytes_left = RESULT_BYTES_MAX
+        self._rows_left = RESULT_ROWS_MAX
+        self._last_rowid = 0
         self._row_position: int | None = None
         """The bindings with which a write is running."""
-        self.times_s = [runtime.monotonic()]
-        """When the request began, and when each successful step ended. Only `SlowLog` may depend on these."""
-
-    def run(self, steps: Sequence[Step]) -> list[Table]:
-        """Raises `SQLError`."""
         tables: list[Table] = []
         try:
             for step in steps:
@@ -49,17 +56,56 @@ class Reads:
                 if step.expect is not None and step.expect != table.rowcount:
                     raise RowCountError(len(tables), step.expect, table.rowcount)
                 tables.append(table)
-                self.times_s.append(runtime.monotonic())
-        except sqlite3.Error as error:
-            raise SQLError.of(self._explained(error), len(tables), self._row_position) from error
-        except (OverflowError, UnicodeError) as error:  # SQLite's own message may quote text that is not UTF-8
-            raise SQLError.of(sqlite3.DataError(str(error)), len(tables), self._row_position) from error
+                times_s.append(runtime.monotonic())
+        except BaseException as error:
+            self._abandon_cursor()
+            if isinstance(error, sqlite3.Error):
+                raise SQLError.of(self._explained(error), len(tables), self._row_position) from error
+            if isinstance(error, OverflowError | UnicodeError):  # SQLite's own message may quote text that is not UTF-8
+                raise SQLError.of(sqlite3.DataError(str(error)), len(tables), self._row_position) from error
+            raise
         return tables
+
+    @abc.abstractmethod
+    def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table: ...
+
+    @abc.abstractmethod
+    def _abandon_cursor(self) -> None:
+        """End the statement that a failed request may have left half read."""
 
     def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
         if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_TOOBIG:
             error.args = (f"{error}: the limit for a value or a stored row is 16 MiB",)
         return error
+
+    def _fetch(self, table: Table, rows: bytearray) -> None:
+        """Append the rows of the cursor's statement."""
+        cursor = self._cursor
+        table.columns = _column_names(cursor.description)
+        bytes_max = len(rows) + self._bytes_left
+        count = 0
+        for row in cursor:
+            count += 1
+            _encode_into(row, rows, -1)
+            if len(rows) > bytes_max or count > self._rows_left:
+                raise sqlite3.DataError("the result exceeds 32 MiB or 1,000,000 rows: read it in parts, with LIMIT")
+        table.rowcount += count
+        self._bytes_left = bytes_max - len(rows)
+        self._rows_left -= count
+
+
+class Reads(_Steps):
+    """Serves a single request, in the thread that has the reader."""
+
+    __slots__ = ("_reader",)
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+        # The reader need not track this cursor, because its statement never outlasts `run`.
+        self._cursor = sqlite3.Cursor(reader)
+
+    def _abandon_cursor(self) -> None:
+        self._cursor.close()
 
     def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         if not statement.is_read:
@@ -67,33 +113,31 @@ class Reads:
         table = Table([], _NO_ROWS, 0, None)
         rows = bytearray()
         for bindings in all_bindings:
-            self._fetch(self._db.execute(statement.executed_sql, bindings), table, rows)
+            if self._reader.is_aborted:  # SQLite ignores an interrupt that arrives between two statements
+                raise sqlite3.OperationalError("interrupted")
+            self._cursor.execute(statement.executed_sql, bindings)
+            self._fetch(table, rows)
         return _with_rows(table, rows)
 
-    def _fetch(self, cursor: sqlite3.Cursor, table: Table, rows: bytearray) -> None:
-        table.columns = _column_names(cursor.description)
-        bytes_max, count = len(rows) + self._bytes_left, 0
-        for count, row in enumerate(cursor, 1):
-            _encode_into(row, rows, -1)
-            if len(rows) > bytes_max or count > self._rows_left:
-                raise sqlite3.DataError("the result exceeds 32 MiB or 1,000,000 rows: read it in parts, with LIMIT")
-        table.rowcount += count
-        self._bytes_left, self._rows_left = bytes_max - len(rows), self._rows_left - count
 
+class Writes(_Steps):
+    """Serves all entries of a database. It keeps nothing from one entry that could change the outcome of another."""
 
-class Writes(Reads):
-    __slots__ = ("_cursor", "_last_rowid", "_trigger_targets")
+    __slots__ = ("_db", "_trigger_targets")
 
-    _db: Writer
-
-    def __init__(self, writer: Writer, trigger_targets: TriggerTargets) -> None:
-        Reads.__init__(self, writer)
-        self._cursor, self._last_rowid = writer.cursor(), 0
-        self._trigger_targets = trigger_targets
+    def __init__(self, writer: Writer) -> None:
+        self._db = writer
+        self._cursor = writer.lasting_cursor()
+        self._trigger_targets = TriggerTargets(writer)
 
     @property
     def writer(self) -> Writer:
         return self._db
+
+    def _abandon_cursor(self) -> None:
+        # Ending a statement can write, so this must happen when the length limit no longer holds.
+        self._db.close_after_entry(self._cursor)
+        self._cursor = self._db.lasting_cursor()
 
     def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
         """A function such as `random()` may be rejected at a later row, where SQLite hides the reason."""
@@ -165,7 +209,7 @@ class Writes(Reads):
                 count = cursor.rowcount  # Python does not count after a WITH clause
                 table.rowcount += count if count >= 0 else cursor.execute("SELECT changes()").fetchall()[0][0]
             elif statement.verb in ROW_CHANGES or statement.is_read:
-                self._fetch(cursor, table, rows)
+                self._fetch(table, rows)
             else:
                 cursor.fetchall()  # ALTER TABLE runs its checks as queries, which differ between releases
             self._row_position += 1
@@ -181,7 +225,7 @@ class Writes(Reads):
 
     def _has_row(self, table: str, rowid: int) -> bool:
         try:
-            return bool(self._cursor.execute(_row_lookup(table), (rowid,)).fetchall())
+            return self._db.has_rows(_row_lookup(table), (rowid,))
         except (sqlite3.OperationalError, sqlite3.NotSupportedError):  # it has no rowids; a fault still stops the node
             return False
 
@@ -208,6 +252,5 @@ def _column_names(description: tuple[Any, ...] | None) -> list[str]:
 
 def _with_rows(table: Table, rows: bytearray) -> Table:
     if rows:
-        rows[:0] = _ARRAY_32 + table.rowcount.to_bytes(4)
-        table.rows = msgspec.Raw(rows)
+        table.rows = msgspec.Raw(_array_header(table.rowcount) + rows)
     return table

@@ -20,6 +20,8 @@ from .._transactions import Isolation
 
 HEADER: Final = b"SQL\x01"
 _ISOLATION_BY_PREFIX: Final = {HEADER + bytes([isolation]): isolation for isolation in Isolation}
+ISOLATION_OFFSET: Final = len(HEADER)
+_HEADER_BYTES: Final = len(HEADER)
 _PREFIX_BYTES: Final = len(HEADER) + 1
 _PREFIXES: Final = tuple(_ISOLATION_BY_PREFIX)
 _BATCHED: Final = Isolation.BATCHED
@@ -56,20 +58,20 @@ VALUE_TYPES: Final = frozenset({type(None), int, float, str, bytes})
 Bindings: TypeAlias = list[Any] | dict[str, Any]
 
 
-class Step(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+class Step(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
     sql: str
     bindings: list[Bindings]
     """The statement runs once for each."""
     expect: int | None = None
 
 
-class Request(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+class Request(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
     steps: list[Step]
     migration: tuple[str, str] | None = None
     """The name and digest to record. The steps do not run if that name is recorded already."""
 
 
-class Table(msgspec.Struct, array_like=True):
+class Table(msgspec.Struct, array_like=True, gc=False):
     """The result of a step."""
 
     columns: list[str]
@@ -119,6 +121,6 @@ def encode_answer(tables: Sequence[Table]) -> bytes:
 
 def decode_answer(answer: object) -> list[Table]:
     """Raises ValueError for the answer of another state machine."""
-    if not (isinstance(answer, bytes) and answer.startswith(HEADER)):
+    if not (isinstance(answer, bytes) and answer[:_HEADER_BYTES] == HEADER):
         raise ValueError("the answer is not from a Database")
-    return _decode_tables(memoryview(answer)[len(HEADER) :])
+    return _decode_tables(answer[_HEADER_BYTES:])

@@ -19,6 +19,7 @@ from ._errors import ConstraintViolation, SQLError
 from ._execution import Reads, Writes
 from ._format import (
     BACKOFF_TABLE,
+    ISOLATION_OFFSET,
     MIGRATION_TABLE,
     SCHEMA,
     SQLITE_LIMITS,
@@ -33,13 +34,14 @@ from ._fts3_indexes import IndexSizeMonitor
 from ._json_aggregates import guarding_memory
 from ._migration_tracker import MigrationTracker
 from ._slow_log import SLOW_S, SlowLog
-from ._trigger_targets import TriggerTargets
 
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
 """Other virtual tables read files, or the state of one node."""
 
 _QUICK_COMMAND_BYTES_MAX: Final = 1 << 20
 """Decoding a command cannot be interrupted, and takes up to about 50 ms at this size."""
+
+_WITHOUT_FOREIGN_KEYS: Final = Isolation.WITHOUT_FOREIGN_KEYS.value
 
 _RECORD_MIGRATION: Final = "INSERT INTO aioraft_migration VALUES (?, ?, ?) -- by Database"
 
@@ -73,7 +75,7 @@ class Database(
     __isolation_of__ = staticmethod(isolation_of)
 
     __writer: Writer
-    __trigger_targets: TriggerTargets
+    __writes: Writes
     __index_sizes: IndexSizeMonitor
     __slow_reads: SlowLog
     __slow_writes: SlowLog
@@ -95,7 +97,7 @@ class Database(
                 super().__configure__(db)
             db.why_forbidden = functools.partial(_why_forbidden, db)
             self.__writer = db
-            self.__trigger_targets = TriggerTargets(db)
+            self.__writes = Writes(db)
             self.__index_sizes = IndexSizeMonitor(db)
             self.__slow_reads = SlowLog("read")
             self.__slow_writes = SlowLog("write")
@@ -116,18 +118,21 @@ class Database(
     def apply(self, entry: Entry) -> bytes:
         """Run the statements of a write or a migration."""
         reject_adapters()
-        writer: Any = self.db
+        writer = self.__writer
+        if self.db is not writer:  # the change would be in no transaction, and on this node only
+            raise sqlite3.ProgrammingError("only the node may call apply() of a Database: send SQL through connect()")
         command = entry.data
         if len(command) > _QUICK_COMMAND_BYTES_MAX:
             writer.require_thread()
         request = decode_request(command)
-        writes = Writes(writer, self.__trigger_targets)
+        now = runtime.monotonic
+        times_s = [now()]
         self.__index_sizes.check_if_due()
         writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, SQLITE_LIMITS[sqlite3.SQLITE_LIMIT_LENGTH])
         try:
             if request.migration is None:
-                return encode_answer(_write(writes, request, entry))
-            _migrate(writes, request, entry, self.__migrations, *request.migration)
+                return encode_answer(_write(self.__writes, request, command, times_s))
+            _migrate(self.__writes, request, entry, times_s, self.__migrations, *request.migration)
             return encode_answer([])
         except MemoryError as error:
             error.add_note(_MEMORY_ADVICE)
@@ -135,44 +140,45 @@ class Database(
         finally:
             # The next savepoint or commit writes the FTS3 and FTS4 indexes, which the limit would corrupt.
             writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, NO_LIMIT)
-            if runtime.monotonic() - writes.times_s[0] > SLOW_S and not writer.is_leaving_loop():
-                self.__slow_writes.report(request, writes.times_s, entry.index)
+            if now() - times_s[0] > SLOW_S and not writer.is_leaving_loop():
+                self.__slow_writes.report(request, times_s, entry.index)
 
     @final
     def query(self, question: bytes) -> bytes:
         """Run the statements of a read."""
         reader: Any = self.db
         request = decode_request(question)
-        reads = Reads(reader)
+        now = runtime.monotonic
+        times_s = [now()]
         try:
             if not reader.is_confined:
-                return encode_answer(_read_in_thread(reader, reads, request.steps))
+                return encode_answer(_read_in_thread(reader, request.steps, times_s))
             schema_epoch = self.__writer.schema_epoch
             if reader.schema_epoch != schema_epoch:
                 reader.reload_schema()
                 reader.schema_epoch = schema_epoch
-            return encode_answer(reads.run(request.steps))
+            return encode_answer(Reads(reader).run(request.steps, times_s))
         except MemoryError as error:
             failure = sqlite3.DataError(f"the query needs more memory than the node has. {_MEMORY_ADVICE}")
             raise SQLError.of(failure) from error
         finally:
-            if runtime.monotonic() - reads.times_s[0] > SLOW_S:
-                self.__slow_reads.report(request, reads.times_s)
+            if now() - times_s[0] > SLOW_S:
+                self.__slow_reads.report(request, times_s)
 
 
-def _read_in_thread(reader: Reader, reads: Reads, steps: list[Step]) -> list[Table]:
+def _read_in_thread(reader: Reader, steps: list[Step], times_s: list[float]) -> list[Table]:
     reader.reload_schema()  # its pinned state may be from an earlier epoch than the writer's
     with guarding_memory(reader, steps):
-        return reads.run(steps)
+        return Reads(reader).run(steps, times_s)
 
 
-def _write(writes: Writes, request: Request, entry: Entry) -> list[Table]:
-    if not (isolation := isolation_of(entry.data)) or isolation is Isolation.ALONE:
-        return writes.run(request.steps)
+def _write(writes: Writes, request: Request, command: bytes, times_s: list[float]) -> list[Table]:
+    if command[ISOLATION_OFFSET] != _WITHOUT_FOREIGN_KEYS:
+        return writes.run(request.steps, times_s)
     writer = writes.writer
     try:
         already_missing = {parent for _, parent in writer.execute(_MISSING_PARENTS)}
-        tables = writes.run(request.steps)
+        tables = writes.run(request.steps, times_s)
         for child, parent in sorted(writer.execute(_MISSING_PARENTS)):
             if parent not in already_missing:
                 raise sqlite3.IntegrityError(
@@ -189,7 +195,15 @@ def _write(writes: Writes, request: Request, entry: Entry) -> list[Table]:
     return tables
 
 
-def _migrate(writes: Writes, request: Request, entry: Entry, tracker: MigrationTracker, name: str, digest: str) -> None:
+def _migrate(
+    writes: Writes,
+    request: Request,
+    entry: Entry,
+    times_s: list[float],
+    tracker: MigrationTracker,
+    name: str,
+    digest: str,
+) -> None:
     writer = writes.writer
     if writer.execute("SELECT 1 FROM aioraft_migration WHERE name = ?", [name]).fetchall():
         return
@@ -197,7 +211,7 @@ def _migrate(writes: Writes, request: Request, entry: Entry, tracker: MigrationT
     writer.require_thread()
     began = runtime.monotonic()
     try:
-        _write(writes, request, entry)
+        _write(writes, request, entry.data, times_s)
     except SQLError as error:
         error.began_s, error.duration_s = entry.wall_time or 0.0, runtime.monotonic() - began
         raise

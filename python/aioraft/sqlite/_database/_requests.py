@@ -10,6 +10,8 @@ import uuid
 from collections.abc import Iterable, Mapping, Sequence, Sized
 from typing import Any, Final, NamedTuple, cast
 
+import msgspec
+
 from ..._binding._errors import describe_type
 from .._statements import normalised, parse_pragma
 from .._transactions import Isolation
@@ -31,14 +33,12 @@ _CREATE_COUNTERS: Final = normalised("CREATE TABLE IF NOT EXISTS sqlite_sequence
 """Recent shells dump this, under `writable_schema`. The dump's AUTOINCREMENT tables have already created that table."""
 
 
-class RequestBuilder:
+class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
     """Its methods raise a `sqlite3.Error` or TypeError for what cannot be sent."""
 
-    __slots__ = ("_is_write", "_isolation", "steps")
-
-    def __init__(self, *, is_write: bool, isolation: Isolation = Isolation.BATCHED) -> None:
-        self.steps: list[Step] = []
-        self._is_write, self._isolation = is_write, isolation
+    is_write: bool
+    isolation: Isolation = Isolation.BATCHED
+    steps: list[Step] = []
 
     def add(
         self, sql: str, all_parameters: Iterable[object], expect: int | None = None, *, recursive: bool = False
@@ -47,16 +47,19 @@ class RequestBuilder:
             raise TypeError(f"the SQL is {describe_type(sql)}: it must be a str")
         if expect is not None and (type(expect) is not int or not 0 <= expect < 2**63):
             raise TypeError("expect must be a number of rows, or None")
-        statement = analyze(ALLOW_RECURSION + sql if recursive else str.__str__(sql))
-        return self.add_analyzed(statement, all_parameters, expect)
+        if recursive:
+            sql = ALLOW_RECURSION + sql
+        elif type(sql) is not str:  # a subclass, such as a `StrEnum`
+            sql = str.__str__(sql)
+        return self.add_analyzed(analyze(sql), all_parameters, expect)
 
     def add_analyzed(self, statement: Analysis, all_parameters: Iterable[object], expect: int | None) -> RequestBuilder:
-        if self._is_write:
+        if self.is_write:
             statement.require_write()
         elif not statement.is_read:
             statement.require_read()
         if statement.isolation:
-            self._isolation = max(self._isolation, statement.isolation)
+            self.isolation = max(self.isolation, statement.isolation)
         step = Step(statement.sql, [], expect)
         for given in all_parameters:
             try:
@@ -77,7 +80,7 @@ class RequestBuilder:
 
     def encode(self, migration: tuple[str, str] | None = None) -> bytes:
         try:
-            return encode_request(Request(self.steps, migration), self._isolation)
+            return encode_request(Request(self.steps, migration), self.isolation)
         except UnicodeEncodeError as cause:
             error = sqlite3.DataError("a parameter has a lone surrogate, which is not valid text: pass bytes")
             self._note_row_with_text(error, cause.object)
@@ -141,7 +144,7 @@ def _pragma_in(statement: Analysis) -> tuple[str, str | None]:
 
 
 def _bindings(statement: Analysis, given: Any) -> Bindings:
-    if type(given) not in (list, tuple):
+    if type(given) is not tuple and type(given) is not list:
         if isinstance(given, Mapping):
             return _named_bindings(statement, cast("Mapping[str, object]", given))
         if isinstance(given, str | bytes | bytearray | memoryview) or not isinstance(given, Sequence):

@@ -44,7 +44,10 @@ class SlowLog:
         self._suppressed_count = 0
 
     def report(self, request: Request, times_s: Sequence[float], index: int | None = None) -> None:
-        """Log a slow request that has just ended. `times_s` is `Reads.times_s`, and `index` that of a write's entry."""
+        """Log a slow request that has just ended.
+
+        `times_s`: when it began, and when each successful step ended. `index`: that of a write's entry.
+        """
         # An exception from a log handler or filter would become the entry's outcome, on this node only (rule E17).
         with contextlib.suppress(Exception):
             self._warn(request, times_s, index)

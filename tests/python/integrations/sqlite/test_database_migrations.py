@@ -88,9 +88,9 @@ def attempts(monkeypatch):
     """Counts how often a node has run the failing migration, and sets the duration that it measures."""
     found, ticks, write = types.SimpleNamespace(count=0, duration_s=0.0), itertools.count(), _machine._write
 
-    def counting(writer, request, entry):
+    def counting(writes, request, *rest):
         found.count += bool(request.migration and request.migration[0] == "unique")
-        return write(writer, request, entry)
+        return write(writes, request, *rest)
 
     monkeypatch.setattr(_machine, "_write", counting)
     monkeypatch.setattr(_machine, "runtime", types.SimpleNamespace(monotonic=lambda: next(ticks) * found.duration_s))
