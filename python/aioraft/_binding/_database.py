@@ -105,6 +105,8 @@ class EmbeddedDatabase(Protocol):
     release: str
     query_threads: int
     """How many queries may run in threads at a time."""
+    can_share_reads: bool
+    """Whether `share_read` may be called, because no query could tell the difference."""
 
     @property
     def scanner(self) -> RowScanner: ...
@@ -139,6 +141,14 @@ class EmbeddedDatabase(Protocol):
 
     def query_until(self, question: bytes, must_stop: Callable[[], bool]) -> object:
         """Return the answer or `UNFINISHED`. After a few milliseconds, another thread begins to poll `must_stop`."""
+
+    def share_read(self) -> None:
+        """Let the following calls of `query_until` share one read transaction.
+
+        It ends before the state changes, and at `end_shared_read`. Until then, it keeps the WAL from being reset.
+        """
+
+    def end_shared_read(self) -> None: ...
 
     def pin(self) -> PinnedRead:
         """Begin a read of the current state."""

@@ -208,6 +208,7 @@ class Reader(_Connection):
 
     _progress: tuple[Any, int] = None, 0
     _pauses_for_forks = False
+    _shared_read: sqlite3.Cursor | None = None
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._pid = os.getpid()  # noqa: TID251 - a simulated process does not fork
@@ -225,6 +226,7 @@ class Reader(_Connection):
 
     def close_for_good(self) -> None:
         self.thread_id = None
+        self.end_shared_read()  # while a cursor has a statement, SQLite defers the close
         super().close_for_good()
 
     def cursor(self, factory: Any = None) -> Any:
@@ -309,6 +311,18 @@ class Reader(_Connection):
         finally:
             super().set_progress_handler(*self._progress)
 
+    def begin_shared_read(self) -> None:
+        """Save the following statements the system calls that lock and unlock the WAL. `end_reads` ends this too."""
+        if self._shared_read is None:
+            # The application's authorizer may deny this. After any error, each statement takes its own locks.
+            with contextlib.suppress(sqlite3.Error):
+                self._shared_read = self.pin_state()
+
+    def end_shared_read(self) -> None:
+        if self._shared_read is not None:
+            self._shared_read.close()
+            self._shared_read = None
+
     def reload_schema(self) -> None:
         """SQLite notices another connection's schema change only when a statement reads a table.
 
@@ -330,6 +344,7 @@ class Reader(_Connection):
     def end_reads(self) -> None:
         """Call this before each change. As long as a read goes on, all others would see its older state."""
         self.finish_statements()
+        self.end_shared_read()
         if self.is_aborted:
             self.recover_from_interrupt()
         self.is_aborted = False

@@ -43,6 +43,8 @@ _from_iso_format: Final = datetime.datetime.fromisoformat
 def _parse(text: str) -> datetime.datetime | None:
     if text.encode().translate(_DIGITS_TO_ZEROS) not in _LAYOUTS:
         return None
+    if text[11:13] == "24":  # Python 3.14 would read this as the next day
+        return None
     try:
         parsed = _from_iso_format(text)
     except ValueError:  # releases differ in what they make of February 30
@@ -50,8 +52,6 @@ def _parse(text: str) -> datetime.datetime | None:
     if parsed.year < _YEAR_MIN or parsed.microsecond > _MICROSECOND_MAX:
         return None
     if parsed.tzinfo is not None and parsed.tzinfo is not datetime.UTC:
-        return None
-    if text[11:13] == "24":  # Python 3.14 reads this as the next day
         return None
     return parsed
 

@@ -61,6 +61,8 @@ class Store:
     ) -> None:
         """Open the database, or create it. Raises `ConfigError` if the schema or the configuration is wrong."""
         self.query_threads = query_threads
+        # Only a `Database` can. Any other `query` is the user's code, and SQLite rejects some calls during a read.
+        self.can_share_reads = isolation_of is not None
         self._path, self._machine, self._schema = path, machine, schema
         self._configuration = Configuration(configure)
         self._watchdog = Watchdog(_QUERY_BUDGET_S if query_threads else _DEADLINE_TICK_S)
@@ -285,6 +287,13 @@ class Store:
 
     def query_until(self, question: bytes, must_stop: Callable[[], bool]) -> object:
         return self._watchdog.run(self.readers.of_node(), self._machine.query, question, must_stop)
+
+    def share_read(self) -> None:
+        self.readers.of_node().begin_shared_read()
+
+    def end_shared_read(self) -> None:
+        if (reader := self.readers.of_thread.reader) is not None:
+            reader.end_shared_read()
 
     def pin(self) -> PinnedRead:
         return self.readers.pin(self._machine.query)

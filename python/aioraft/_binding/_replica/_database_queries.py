@@ -38,6 +38,9 @@ _CALLER_POLL_S: Final = 0.05
 _OVERRUNS_PER_TURN: Final = 2
 """After this many slow queries, no other begins in the same turn of the loop."""
 
+_SHARED_READ_FROM: Final = 3
+"""From this query of a turn on, the queries share one read transaction. Beginning it costs as much as a point read."""
+
 _QUICK_CPU_S: Final = 0.001
 _LOOP_RETRIES: Final = 3
 """While no thread is free, a query gets up to this many more attempts on the loop, until one has used that CPU time."""
@@ -74,6 +77,7 @@ class DatabaseQueries:
         self._client_tasks: set[asyncio.Task[None]] = set()
         self._slow_questions: dict[int, None] = {}
         """Their hashes, oldest first."""
+        self._queries_in_turn = 0
         self._overruns_in_turn = 0
         self._next_turn = asyncio.Lock()
         self._shortage_warning = ShortageWarning("a slow query")
@@ -104,6 +108,10 @@ class DatabaseQueries:
         if not runtime.has_threads and runtime.random.getrandbits(1):  # a simulated query takes no time
             return UNFINISHED
         try:
+            if self._database.can_share_reads:
+                self._queries_in_turn += 1
+                if self._queries_in_turn <= _SHARED_READ_FROM:
+                    self._prepare_shared_read()
             answer = self._database.query_until(question, _always)
         except Exception as error:
             if not may_lack_descriptor(error):
@@ -113,6 +121,17 @@ class DatabaseQueries:
             self._overruns_in_turn += 1
             asyncio.get_running_loop().call_soon(setattr, self, "_overruns_in_turn", 0)
         return answer
+
+    def _prepare_shared_read(self) -> None:
+        if self._queries_in_turn == 1:
+            asyncio.get_running_loop().call_soon(self._end_shared_read)
+        # A read that is open at the end of a checkpoint keeps the WAL from being reset.
+        if self._queries_in_turn == _SHARED_READ_FROM and self._applier.checkpoint is None:
+            self._database.share_read()
+
+    def _end_shared_read(self) -> None:
+        self._queries_in_turn = 0
+        self._database.end_shared_read()
 
     # In a thread
 

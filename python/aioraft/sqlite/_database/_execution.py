@@ -204,7 +204,7 @@ class Writes(_Steps):
         self._row_position = 0
         for bindings in all_bindings:
             cursor.execute(statement.executed_sql, bindings)
-            self._last_rowid = cursor.lastrowid
+            self._last_rowid = cursor.lastrowid or 0
             if statement.verb in ROW_CHANGES and cursor.description is None:
                 count = cursor.rowcount  # Python does not count after a WITH clause
                 table.rowcount += count if count >= 0 else cursor.execute("SELECT changes()").fetchall()[0][0]
