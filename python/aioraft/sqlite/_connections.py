@@ -194,12 +194,9 @@ class Reader(_Connection):
     A call from another thread, such as `to_thread(db.backup, target)`, is redirected to that thread's own connection.
     """
 
-    is_confined = False
-    """Whether `sqlite3` rejects its use in other threads."""
-    is_aborted = False
-    """Whether all statements fail until `end_reads`."""
-    schema_epoch: int | None = None
-    """The writer's epoch at the last `reload_schema`, if that is known."""
+    # Each query reads these. Python reads a slot much faster than the dict of a built-in type's subclass.
+    __slots__ = ("is_aborted", "is_confined", "schema_epoch")
+
     thread_id: int | None = None
     of_current_thread: Callable[[], sqlite3.Connection]
     """Returns the calling thread's own connection. Raises while the database is closed or being restored."""
@@ -212,6 +209,12 @@ class Reader(_Connection):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._pid = os.getpid()  # noqa: TID251 - a simulated process does not fork
+        self.is_confined = False
+        """Whether `sqlite3` rejects its use in other threads."""
+        self.is_aborted = False
+        """Whether all statements fail until `end_reads`."""
+        self.schema_epoch: int | None = None
+        """The writer's epoch at the last `reload_schema`, if that is known."""
         super().__init__(*arguments, **options)
         sqlite3.Cursor(self).execute("PRAGMA query_only = ON")  # a temporary table could hide one of the state
 
