@@ -4,9 +4,18 @@
 use pyo3::prelude::*;
 
 use super::futures::Future;
-use super::slab::Slab;
+use super::slab::{Slab, LOWEST_FLAG};
 use crate::engine::command::Command;
-use crate::port::{Proposal, Token, URGENT_TOKEN};
+use crate::port::{Proposal, Token, DRIVER_TOKEN, URGENT_TOKEN};
+
+/// Marks the token of a proposal whose caller gets its result encoded, before a later entry can change what `apply` has
+/// returned.
+pub const COPY_TOKEN: Token = LOWEST_FLAG;
+
+/// Whether this is the token of a call with [`COPY_TOKEN`].
+pub fn wants_copy(token: Token) -> bool {
+    token & (COPY_TOKEN | DRIVER_TOKEN) == COPY_TOKEN
+}
 
 /// A proposal that was sent to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,8 +24,6 @@ pub struct SentProposal {
     pub bytes: usize,
     /// When the caller proposed it, on the driver's clock.
     pub begun_ns: u64,
-    /// Whether the caller gets its result encoded, before a later entry can change what `apply` has returned.
-    pub wants_copy: bool,
 }
 
 /// A call that waits for a completion.
@@ -64,11 +71,6 @@ impl Waiter {
             Self::Item { .. } => None,
         }
     }
-
-    /// See [`SentProposal::wants_copy`].
-    pub fn wants_copy(&self) -> bool {
-        matches!(self, Self::Call(_, Call::Proposal(sent)) | Self::Item { sent, .. } if sent.wants_copy)
-    }
 }
 
 /// The proposals of one `propose_many`.
@@ -108,16 +110,15 @@ impl PendingCalls {
         future: Future,
         command: Command,
         (begun_ns, deadline_ns): (u64, Option<u64>),
-        wants_copy: bool,
     ) -> Proposal {
-        let sent = SentProposal { bytes: command.payload().len(), begun_ns, wants_copy };
+        let sent = SentProposal { bytes: command.payload().len(), begun_ns };
         let token = self.add_proposal(Waiter::Call(future, Call::Proposal(sent)), sent.bytes);
         Proposal { token, command, deadline_ns }
     }
 
     /// Removes the waiter of `token`.
     pub fn take(&mut self, token: Token) -> Option<Waiter> {
-        let waiter = self.waiters.remove(token & !URGENT_TOKEN)?;
+        let waiter = self.waiters.remove(token & !(URGENT_TOKEN | COPY_TOKEN))?;
         if let Waiter::Call(_, Call::Proposal(sent)) | Waiter::Item { sent, .. } = &waiter {
             self.pending -= 1;
             self.pending_bytes -= sent.bytes;
@@ -125,9 +126,25 @@ impl PendingCalls {
         Some(waiter)
     }
 
+    /// Stores the result or the exception of an item of a list. If that was the last one, removes and returns the list.
+    pub fn end_item(&mut self, list: Token, position: usize, result: &Bound<'_, PyAny>) -> Option<ProposalList> {
+        let pending = self.lists.get_mut(list)?;
+        pending.results[position] = Some(result.clone().unbind());
+        pending.remaining -= 1;
+        if pending.remaining > 0 {
+            return None;
+        }
+        self.lists.remove(list)
+    }
+
+    /// Whether the pending proposals have reached one of their limits.
+    pub fn is_full(&self, max_pending_proposals: usize, max_pending_bytes: usize) -> bool {
+        self.pending >= max_pending_proposals || self.pending_bytes >= max_pending_bytes
+    }
+
     /// How many more proposals of the average size fit; 0 when full.
     pub fn room_left(&self, max_pending_proposals: usize, max_pending_bytes: usize) -> usize {
-        if self.pending >= max_pending_proposals || self.pending_bytes >= max_pending_bytes {
+        if self.is_full(max_pending_proposals, max_pending_bytes) {
             return 0;
         }
         let average_bytes = self.pending_bytes.checked_div(self.pending).unwrap_or(0).max(1);

@@ -84,6 +84,8 @@ pub struct Core {
     /// The context in which `apply` runs: a copy of the one in which the node was started.
     pub(super) context: OnceLock<Py<PyAny>>,
     pub(super) callbacks: ActiveCallbacks,
+    /// See `Lifecycle::ending_flag`.
+    pub(super) is_ending: Arc<AtomicBool>,
     pub(super) state: Mutex<State>,
 }
 

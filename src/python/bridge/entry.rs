@@ -19,6 +19,7 @@ const NANOS_PER_SECOND: f64 = 1e9;
 ///
 /// Construct one to test a state machine without a cluster: `Entry(1, 1, b"...")`. Raises ValueError if `timestamp` is
 /// negative or not finite. `timestamp_ns`, if given, replaces `timestamp`, and is exact to the nanosecond.
+// `unchecked::reuse_or_create` relies on a class without weak references, and without a `__dict__`.
 #[pyclass(frozen, module = "aioraft")]
 pub struct Entry {
     /// The entry's index in the log. Indexes grow from entry to entry, with gaps: the log also contains entries of the
@@ -52,15 +53,17 @@ pub struct Entry {
 
 impl Entry {
     /// Converts a command that the engine has committed.
+    #[inline(always)]
     pub fn from_applied(py: Python<'_>, applied: &AppliedCommand, version: Version) -> PyResult<Self> {
-        let header = applied.command.header();
+        let command = &applied.command;
+        let wall_ns = command.wall_ns();
         Ok(Self {
             index: epoch::qualify(applied.index, applied.term),
             term: applied.term,
-            data: to_bytes(py, applied.command.payload())?.unbind(),
-            timestamp_ns: header.timestamp_ns,
-            wall_time: (header.wall_ns != 0).then(|| header.wall_ns as f64 / NANOS_PER_SECOND),
-            kind: header.kind.bare() as u8,
+            data: to_bytes(py, command.payload())?.unbind(),
+            timestamp_ns: command.timestamp_ns(),
+            wall_time: (wall_ns != 0).then(|| wall_ns as f64 / NANOS_PER_SECOND),
+            kind: command.kind().bare() as u8,
             version,
         })
     }

@@ -6,7 +6,7 @@ use pyo3::types::PyType;
 use pyo3::IntoPyObjectExt as _;
 use pyo3::PyTraverseError;
 
-use super::task_future::TaskFuture;
+use super::task_future::{self, TaskFuture};
 use crate::exit::PythonCall;
 
 /// An asyncio future, or an object with the methods `end(result, exception)` and `done()`: a [`TaskFuture`], or the
@@ -20,6 +20,7 @@ pub struct Futures {
     running_loop: Py<PyAny>,
     create: Py<PyAny>,
     class: Py<PyType>,
+    any_resolved: Py<PyAny>,
     // Unbound functions of the future's class: a bound method for each future would cost an allocation.
     set_result: Py<PyAny>,
     set_exception: Py<PyAny>,
@@ -29,7 +30,9 @@ impl Futures {
     /// Looks up the functions with which this event loop's futures are created and resolved.
     pub fn new(event_loop: &Bound<'_, PyAny>) -> PyResult<Self> {
         let create = event_loop.getattr("create_future")?;
-        let class = create.call0()?.get_type();
+        let any_resolved = create.call0()?;
+        any_resolved.call_method1("set_result", (event_loop.py().None(),))?;
+        let class = any_resolved.get_type();
         Ok(Self {
             event_loop: event_loop.clone().unbind(),
             is_running: event_loop.getattr("is_running")?.unbind(),
@@ -38,6 +41,7 @@ impl Futures {
             set_result: class.getattr("set_result")?.unbind(),
             set_exception: class.getattr("set_exception")?.unbind(),
             class: class.unbind(),
+            any_resolved: any_resolved.unbind(),
         })
     }
 
@@ -46,10 +50,18 @@ impl Futures {
         self.event_loop.bind(py)
     }
 
+    /// An asyncio future whose result is None, always the same one.
+    pub fn any_resolved(&self, py: Python<'_>) -> Py<PyAny> {
+        self.any_resolved.clone_ref(py)
+    }
+
     /// Whether a caller on the loop's thread may use these futures: no other loop runs there.
     pub fn is_loop_current(&self, py: Python<'_>) -> PyResult<bool> {
-        let _call = PythonCall::begin();
         // A thread runs only one loop at a time. So if this loop runs, no other one does.
+        if task_future::is_resumed_on(&self.event_loop) {
+            return Ok(true);
+        }
+        let _call = PythonCall::begin();
         if self.is_running.bind(py).call0()?.is_truthy()? {
             return Ok(true);
         }
@@ -126,6 +138,7 @@ impl Futures {
         visit.call(&self.event_loop)?;
         visit.call(&self.is_running)?;
         visit.call(&self.running_loop)?;
+        visit.call(&self.any_resolved)?;
         visit.call(&self.create)
     }
 }

@@ -123,7 +123,7 @@ pub fn drain(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
     let (py, core) = (this.py(), this.get());
     let (groups, started) = (&core.groups, instant());
     // Once the node has stopped, the event loop does not call this function again, so this call must end all groups.
-    let has_node_stopped = core.state.lock().lifecycle.phase == Phase::Stopped;
+    let has_node_stopped = core.state.lock().lifecycle.phase() == Phase::Stopped;
     let (mut outcome, mut ends_turn) = (Ok(()), false);
     while let Some(group) = groups.pop_woken() {
         let found = groups.cores.lock().get(&group).map(|core| core.clone_ref(py));
@@ -132,7 +132,7 @@ pub fn drain(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
                 found.get().close_with(core);
             }
             outcome = drain::run(found.bind(py), SLICE).map(|ends| ends_turn = ends);
-            let has_stopped = found.get().state.lock().lifecycle.phase == Phase::Stopped;
+            let has_stopped = found.get().state.lock().lifecycle.phase() == Phase::Stopped;
             if has_stopped {
                 drop(groups.cores.lock().remove(&group));
                 outcome = outcome.and(Core::reap(found.bind(py)));
@@ -310,7 +310,7 @@ impl Groups {
         core.machine.group = Some(name.clone());
         core.identity.group_name = Some(name);
         core.logs.queue = Arc::clone(&node.logs.queue);
-        core.state.get_mut().lifecycle.phase = Phase::Running;
+        core.state.get_mut().lifecycle.set_phase(Phase::Running);
         core.state.get_mut().node_stats = Some(Arc::clone(&node.groups.stats));
         core.state.get_mut().first_calls = Arc::clone(&node.state.lock().first_calls);
         core.state.get_mut().begin_stretch();

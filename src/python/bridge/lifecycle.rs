@@ -1,5 +1,7 @@
 //! Stops a `Core`, and connects it to its event loop.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -41,8 +43,9 @@ pub enum Phase {
 /// A node's current phase, and the calls that wait for its next phase.
 #[derive(Default)]
 pub struct Lifecycle {
-    /// The current phase.
-    pub phase: Phase,
+    phase: Phase,
+    /// Set for good once the node may stop applying entries. The `Core` reads it before each entry, without the lock.
+    is_ending: Arc<AtomicBool>,
     /// The options of the driver, until `start` takes them.
     pub options: Option<Start>,
     /// The driver's thread, until it is joined.
@@ -54,7 +57,7 @@ pub struct Lifecycle {
     /// When the `drain` timeout of `close` expires. From then on committed entries are not applied.
     pub drain_until: Option<Instant>,
     /// Whether the remaining entries are left to the next start, even before that timeout.
-    pub has_abandoned_entries: bool,
+    has_abandoned_entries: bool,
     /// Until when to wait for the end of the driver's thread.
     pub join_until: Option<Instant>,
     /// Why the node stopped by itself, and the exception.
@@ -72,6 +75,42 @@ pub enum Refusal {
 }
 
 impl Lifecycle {
+    /// The current phase.
+    pub fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    /// Enters another phase.
+    pub fn set_phase(&mut self, phase: Phase) {
+        self.phase = phase;
+        if matches!(phase, Phase::Closing | Phase::Stopped) {
+            self.is_ending.store(true, Ordering::Release);
+        }
+    }
+
+    /// Leaves the remaining entries to the next start.
+    pub fn abandon_entries(&mut self) {
+        self.has_abandoned_entries = true;
+        self.is_ending.store(true, Ordering::Release);
+    }
+
+    /// A flag that is false as long as [`Self::has_stopped_applying`] is sure to be false.
+    pub fn ending_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_ending)
+    }
+
+    /// Whether committed entries are no longer applied, because the node has failed, the `drain` timeout of `close` has
+    /// passed, or the driver has ended during a slow write.
+    fn has_stopped_applying(&self) -> bool {
+        match self.phase {
+            _ if self.has_abandoned_entries => true,
+            Phase::New | Phase::Running => false,
+            Phase::Closing | Phase::Stopped => {
+                self.failure.is_some() || self.drain_until.is_some_and(|until| instant() >= until)
+            }
+        }
+    }
+
     /// Whether calls are accepted.
     pub fn check_running(&self) -> Result<(), Refusal> {
         match (self.phase, &self.failure) {
@@ -93,6 +132,12 @@ impl Lifecycle {
 }
 
 impl Core {
+    /// See [`Lifecycle::has_stopped_applying`].
+    #[inline]
+    pub(super) fn has_stopped_applying(&self) -> bool {
+        self.is_ending.load(Ordering::Acquire) && self.state.lock().lifecycle.has_stopped_applying()
+    }
+
     /// Makes the event loop call `_drain`, which handles the driver's messages (completions), while the waker is set.
     /// The driver's thread sets the waker when it has sent a completion.
     pub(super) fn watch(&self, this: &Bound<'_, Self>) -> PyResult<()> {
@@ -156,7 +201,7 @@ impl Core {
         self.request_close(Duration::ZERO);
         let mut state = self.state.lock();
         if state.lifecycle.phase == Phase::Running {
-            state.lifecycle.phase = Phase::Closing;
+            state.lifecycle.set_phase(Phase::Closing);
         }
     }
 
@@ -194,7 +239,7 @@ impl Core {
         self.machine.end(py);
         let mut state = self.state.lock();
         // Set the phase first: a call that another thread adds after `fail_all` would wait for ever.
-        state.lifecycle.phase = Phase::Stopped;
+        state.lifecycle.set_phase(Phase::Stopped);
         state.lifecycle.join_until = Some(instant() + JOIN_TIMEOUT);
         drop(state);
         self.fail_all(py, reason.map(|reason| (reason, None)));
@@ -206,7 +251,8 @@ impl Core {
         let until = node.state.lock().lifecycle.drain_until.unwrap_or_else(instant);
         let mut state = self.state.lock();
         if state.lifecycle.phase == Phase::Running {
-            (state.lifecycle.phase, state.lifecycle.drain_until) = (Phase::Closing, Some(until));
+            state.lifecycle.set_phase(Phase::Closing);
+            state.lifecycle.drain_until = Some(until);
         }
     }
 

@@ -27,6 +27,7 @@ use super::query_caller::QueryCaller;
 use super::replay::Replay;
 use super::result_copies::ResultCopies;
 use super::tail::Tail;
+use super::unchecked::{self, ReusableEntry};
 use crate::engine::command::CommandKind;
 use crate::engine::epoch;
 use crate::engine::replay::Stop;
@@ -252,6 +253,7 @@ impl Machine {
     }
 
     /// `method` has raised for one of `entries`.
+    #[cold]
     fn not_applied_error(&self, py: Python<'_>, method: &str, entries: &[AppliedCommand], error: PyErr) -> ApplyFailed {
         let (stopped, to_restart) = self.stop_phrases();
         if error.is_instance_of::<FailedAfterCommit>(py) {
@@ -320,14 +322,15 @@ impl Machine {
         }
     }
 
-    /// A command as `apply` gets it, as a Python object.
+    /// A command as `apply` gets it, as a Python object. It may take the place of the `previous` one.
     #[inline]
     pub fn entry_object<'py>(
         &self,
         py: Python<'py>,
         applied: &AppliedCommand,
-    ) -> Result<Bound<'py, Entry>, ApplyFailed> {
-        let entry = self.entry(py, applied).and_then(|entry| Bound::new(py, entry));
+        previous: Option<ReusableEntry<'py>>,
+    ) -> Result<ReusableEntry<'py>, ApplyFailed> {
+        let entry = self.entry(py, applied).and_then(|entry| unchecked::reuse_or_create(py, previous, entry));
         entry.map_err(|error| self.not_converted_error(applied.index, error))
     }
 
@@ -336,6 +339,7 @@ impl Machine {
         Entry::from_applied(py, applied, self.versions.current())
     }
 
+    #[cold]
     fn not_converted_error(&self, index: u64, error: PyErr) -> ApplyFailed {
         let (stopped, to_restart) = self.stop_phrases();
         let message = format!(
@@ -398,10 +402,11 @@ impl Machine {
     /// system call, a fault of its database, or an exception group with one of these), and those not meant for `apply`
     /// (KeyboardInterrupt). If `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
     pub fn apply<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<ApplyOutcome<'py>, ApplyFailed> {
-        self.apply_entry(applied, &self.entry_object(py, applied)?)
+        self.apply_entry(applied, self.entry_object(py, applied, None)?.object())
     }
 
     /// As [`Self::apply`], with the command's [`Self::entry_object`].
+    #[inline]
     pub fn apply_entry<'py>(
         &self,
         applied: &AppliedCommand,
@@ -412,14 +417,14 @@ impl Machine {
             |fast_path: &&FastPath| entry.get().is_application_entry_before(fast_path.due_ns.load(Ordering::Relaxed));
         let returned = match self.fast_path.as_ref().filter(may_bypass) {
             Some(fast_path) => {
-                let returned = fast_path.apply.bind(py).call1((entry,));
+                let returned = unchecked::call_with_one(fast_path.apply.bind(py), entry);
                 if let Err(error) = &returned {
                     self.replay.on_raised(py, applied.index, Some(error))?;
                 }
                 returned
             }
             None => {
-                let returned = self.apply_method.bind(py).call1((entry,));
+                let returned = unchecked::call_with_one(self.apply_method.bind(py), entry);
                 self.refresh_due_time(py);
                 returned
             }

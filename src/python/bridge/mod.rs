@@ -22,7 +22,7 @@
 //! | [`outbox`] | batches proposals, and reads, that are made together |
 //! | [`loop_waker`], [`descriptor`] | wakes the loop, through a file descriptor or a helper thread |
 //! | [`owner`] | checks that a call comes from the thread, process and interpreter that created the node |
-//! | [`entry`] | `Entry` |
+//! | [`entry`], [`unchecked`] | `Entry`; the unsafe code that reuses one, and passes it to `apply` |
 //! | [`rows`] | the rows of a `Table`, with their indexes and their digest |
 //! | [`weight`] | how much memory encoded data takes once Python has decoded it |
 //! | [`kernel_file`] | reads a file in /proc or /sys without releasing the GIL |
@@ -116,5 +116,6 @@ pub mod state;
 pub mod status;
 pub mod tail;
 pub mod task_future;
+pub mod unchecked;
 pub mod weight;
 pub mod world;

@@ -1,9 +1,12 @@
 //! `Slab`: stores values under tokens.
 
-use crate::port::{Token, UNCHECKED_TOKEN};
+use crate::port::Token;
 
-/// The highest generation. A generation never sets the bits `DRIVER_TOKEN`, `URGENT_TOKEN` and `UNCHECKED_TOKEN`.
-const GENERATION_MAX: u32 = (UNCHECKED_TOKEN >> 32) as u32 - 1;
+/// No token has this bit, or a higher one. Those are flags, such as `URGENT_TOKEN`.
+pub const LOWEST_FLAG: Token = 1 << 60;
+
+/// The highest generation.
+const GENERATION_MAX: u32 = (LOWEST_FLAG >> 32) as u32 - 1;
 
 /// Values by token. A token contains a slot and its generation, so that a late completion cannot reach the next value
 /// in that slot.
@@ -79,7 +82,7 @@ impl<T> Slab<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::port::{DRIVER_TOKEN, URGENT_TOKEN};
+    use crate::port::{DRIVER_TOKEN, UNCHECKED_TOKEN, URGENT_TOKEN};
 
     #[test]
     fn a_token_is_invalid_once_its_value_is_removed() {
@@ -100,14 +103,14 @@ mod tests {
     }
 
     #[test]
-    fn no_token_has_the_driver_bit_or_the_urgent_bit() {
+    fn no_token_has_a_flag() {
         let mut slab = Slab::default();
         let first = slab.insert(());
         slab.remove(first);
         slab.slots[0].generation = GENERATION_MAX;
         let last = slab.insert(());
-        assert_eq!(last & (DRIVER_TOKEN | URGENT_TOKEN | UNCHECKED_TOKEN), 0);
+        assert_eq!(last & (DRIVER_TOKEN | URGENT_TOKEN | UNCHECKED_TOKEN | LOWEST_FLAG), 0);
         assert_eq!(slab.remove(last), Some(()));
-        assert_eq!(slab.insert(()), first, "the generation wraps around after 2^29 values");
+        assert_eq!(slab.insert(()), first, "the generation wraps around after 2^28 values");
     }
 }

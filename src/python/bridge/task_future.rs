@@ -6,22 +6,40 @@
 //! Code that inspects what a task awaits can notice the difference. For example, anyio does not cancel a task whose
 //! `asyncio.Future` is done, but it does cancel one whose `TaskFuture` is done.
 
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use parking_lot::Mutex;
 use pyo3::exceptions::asyncio::{CancelledError, InvalidStateError};
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyStopIteration};
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyCFunction, PyDict};
 use pyo3::{PyTraverseError, PyVisit};
 
 use super::core::Core;
+use super::futures::Futures;
 use crate::exit::PythonCall;
-use crate::once::intern;
+use crate::once::{intern, FirstValue};
 use crate::port::Token;
+
+thread_local! {
+    /// The address of the event loop in whose callback this thread resumes tasks; otherwise 0.
+    static RESUMING_LOOP: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Whether the caller is a task that [`Wakeups`] has resumed on this loop. The loop is then running, and no call of its
+/// Python code is needed to find that out.
+#[inline]
+pub fn is_resumed_on(event_loop: &Py<PyAny>) -> bool {
+    RESUMING_LOOP.get() == event_loop.as_ptr().addr()
+}
 
 /// The future of a call. Only the task that made the call awaits it, and does so at once.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct TaskFuture {
     event_loop: Py<PyAny>,
+    /// Whether the task has yielded this future by `await`, and not by a bare `yield`. asyncio checks that.
+    is_blocking: AtomicBool,
     state: Mutex<FutureState>,
 }
 
@@ -30,8 +48,6 @@ struct FutureState {
     /// `None` while the future is pending.
     end: Option<FutureEnd>,
     task: Option<Callback>,
-    /// Whether the task has yielded this future by `await`, and not by a bare `yield`. asyncio checks that.
-    is_blocking: bool,
     /// The client's query that a cancellation of this future ends.
     query: Option<(Py<Core>, Token)>,
 }
@@ -52,7 +68,7 @@ struct Callback {
 impl TaskFuture {
     /// A pending future.
     pub fn new(event_loop: &Bound<'_, PyAny>) -> Self {
-        Self { event_loop: event_loop.clone().unbind(), state: Mutex::default() }
+        Self { event_loop: event_loop.clone().unbind(), is_blocking: AtomicBool::new(false), state: Mutex::default() }
     }
 
     /// Makes `cancel` end this query of a client.
@@ -81,12 +97,22 @@ impl TaskFuture {
         this.get().event_loop.call_method(py, intern!(py, "call_soon"), (function, this), Some(&keywords)).map(drop)
     }
 
-    /// Resumes the task now. It runs until its next `await`.
-    fn resume(this: &Bound<'_, Self>) -> PyResult<()> {
+    /// Resumes the task of a future that has a result. The task runs until its next `await`.
+    ///
+    /// A task calls `result()` on the argument of its callback, only to find out whether that raises. It then takes the
+    /// result from the future that it awaits. CPython's own task skips that call for an `asyncio.Future`, so it gets
+    /// `any_resolved`, which is one.
+    fn resume(this: &Bound<'_, Self>, any_resolved: &Bound<'_, PyAny>) -> PyResult<()> {
         let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };
         let py = this.py();
         let Some(Callback { function, context }) = this.get().state.lock().task.take() else { return Ok(()) };
-        context.call_method1(py, intern!(py, "run"), (function, this)).map(drop)
+        // The unbound function, because a bound method for each task would cost an allocation.
+        static RUN: FirstValue<Py<PyAny>> = FirstValue::new();
+        let run = RUN
+            .get_or_try_init(py, || py.import("contextvars")?.getattr("Context")?.getattr("run").map(Bound::unbind))?;
+        let is_native_task = function.bind(py).is_instance_of::<PyCFunction>();
+        let argument = if is_native_task { any_resolved } else { this.as_any() };
+        run.bind(py).call1((context, function, argument)).map(drop)
     }
 
     /// The result or the exception; `None` while the future is pending.
@@ -125,18 +151,18 @@ impl TaskFuture {
         if let Some(outcome) = slf.get().outcome(slf.py()) {
             return Err(PyStopIteration::new_err((outcome?,)));
         }
-        slf.get().state.lock().is_blocking = true;
+        slf.get().set_blocking(true);
         Ok(slf.clone())
     }
 
     #[getter(_asyncio_future_blocking)]
     fn is_blocking(&self) -> bool {
-        self.state.lock().is_blocking
+        self.is_blocking.load(Ordering::Relaxed)
     }
 
     #[setter(_asyncio_future_blocking)]
     fn set_blocking(&self, is_blocking: bool) {
-        self.state.lock().is_blocking = is_blocking;
+        self.is_blocking.store(is_blocking, Ordering::Relaxed);
     }
 
     /// As `asyncio.Future.get_loop`.
@@ -224,23 +250,45 @@ impl TaskFuture {
 
 /// A callback of the event loop, which resumes the tasks of resolved futures in order.
 #[pyclass(frozen, module = "aioraft._core")]
-#[derive(Default)]
 pub struct Wakeups {
+    /// See [`TaskFuture::resume`].
+    any_resolved: Py<PyAny>,
     futures: Mutex<Vec<Py<TaskFuture>>>,
 }
 
 #[pymethods]
 impl Wakeups {
     fn __call__(&self, py: Python<'_>) -> PyResult<()> {
-        let mut futures = std::mem::take(&mut *self.futures.lock()).into_iter();
-        let resumed = futures.try_for_each(|future| TaskFuture::resume(future.bind(py)));
+        let futures = std::mem::take(&mut *self.futures.lock());
+        let _resuming = futures.first().map(|future| Resuming::begin(&future.get().event_loop));
+        let mut futures = futures.into_iter();
+        let resumed =
+            futures.try_for_each(|future| TaskFuture::resume(&future.into_bound(py), self.any_resolved.bind(py)));
         // Futures are left only if a task raised KeyboardInterrupt or SystemExit, which stops the loop. Schedule their
         // tasks, because the loop may run again.
         futures.try_for_each(|future| TaskFuture::schedule(future.bind(py))).and(resumed)
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.any_resolved)?;
         self.futures.try_lock().map_or(Ok(()), |futures| futures.iter().try_for_each(|future| visit.call(future)))
+    }
+}
+
+/// Sets [`RESUMING_LOOP`] until it is dropped.
+struct Resuming {
+    previous: usize,
+}
+
+impl Resuming {
+    fn begin(event_loop: &Py<PyAny>) -> Self {
+        Self { previous: RESUMING_LOOP.replace(event_loop.as_ptr().addr()) }
+    }
+}
+
+impl Drop for Resuming {
+    fn drop(&mut self) {
+        RESUMING_LOOP.set(self.previous);
     }
 }
 
@@ -258,13 +306,18 @@ pub enum Resolver {
 
 impl Resolver {
     /// Resolves `future`, unless its task has cancelled it.
-    pub fn resolve(&mut self, future: &Bound<'_, TaskFuture>, result: Bound<'_, PyAny>) -> PyResult<()> {
+    pub fn resolve(
+        &mut self,
+        futures: &Futures,
+        future: &Bound<'_, TaskFuture>,
+        result: Bound<'_, PyAny>,
+    ) -> PyResult<()> {
         if !future.get().settle(FutureEnd::Result(result.unbind())) {
             return Ok(());
         }
         if let Self::Unused = self {
             // After an error, such as KeyboardInterrupt in the loop's code, the task must still be resumed.
-            *self = Self::begin(future.get().event_loop.bind(future.py())).or_else(|error| {
+            *self = Self::begin(future.py(), futures).or_else(|error| {
                 TaskFuture::schedule(future)?;
                 Err(error)
             })?;
@@ -276,12 +329,12 @@ impl Resolver {
         Ok(())
     }
 
-    fn begin(event_loop: &Bound<'_, PyAny>) -> PyResult<Self> {
-        let py = event_loop.py();
+    fn begin(py: Python<'_>, futures: &Futures) -> PyResult<Self> {
+        let event_loop = futures.event_loop(py);
         if event_loop.call_method0(intern!(py, "get_debug"))?.is_truthy()? {
             return Ok(Self::Separately);
         }
-        let wakeups = Py::new(py, Wakeups::default())?;
+        let wakeups = Py::new(py, Wakeups { any_resolved: futures.any_resolved(py), futures: Mutex::default() })?;
         event_loop.call_method1(intern!(py, "call_soon"), (&wakeups,))?;
         Ok(Self::Together(wakeups))
     }

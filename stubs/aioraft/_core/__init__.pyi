@@ -605,6 +605,11 @@ class Core:
         result or exception of each item, in order. If this raises, no item is proposed. All else is as for
         `propose_in_task`.
         """
+    def propose_unless_full(self, data: bytes | bytearray | memoryview, timeout: "float | None", copy: "bool", /) -> Awaitable[Any] | None:
+        """
+        Like `propose_in_task` for the state machine, but returns None while the node is `full`, and proposes nothing
+        then.
+        """
     def query(self, /, question: "bytes", kind: "int", stale: "bool", timeout: "float | None") -> Future[Any]:
         """
         For clients: query the application on the host, the node that serves this client. `kind` selects its state

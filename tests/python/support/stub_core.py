@@ -80,6 +80,9 @@ class StubCore:
         future.set_result(len(self.proposed))
         return future
 
+    def propose_unless_full(self, data: bytes, timeout: float | None, copy: bool) -> asyncio.Future[int] | None:
+        return None if self.full else self.propose_in_task(data, timeout)
+
     def propose_many(self, items: list[bytes], timeout: float | None, *_: object) -> asyncio.Future[list[Any]]:
         future: asyncio.Future[list[Any]] = asyncio.get_running_loop().create_future()
         results: list[Any] = []

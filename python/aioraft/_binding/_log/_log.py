@@ -109,10 +109,11 @@ class Log:
     ) -> Awaitable[Any]:
         """Send a command to the application's state machine. Await the result at once. See `Plain.wants_copy`."""
         core = self.route.core
-        if key is None and holding is None and not (core is None or self.can_move or core.full or STARTING):
+        if key is None and holding is None and not (core is None or self.can_move or STARTING):
             # No other step of `send` applies, and its coroutine would cost a tenth of such a proposal.
             seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            return core.propose_in_task(data, seconds, copy=True) if wants_copy else core.propose_in_task(data, seconds)
+            if (sent := core.propose_unless_full(data, seconds, wants_copy)) is not None:
+                return sent
         return self.send(Plain(data, key, wants_copy), timeout, holding)
 
     async def send(self, request: Any, timeout: Timeout, holding: Holding | None = None) -> Any:

@@ -10,6 +10,7 @@ use crate::bridge::clock::now_ns;
 use crate::bridge::errors::{self, NodeClosedError, ReentrantCallError, WrongLoopError};
 use crate::bridge::lifecycle::Refusal;
 use crate::bridge::owner::ForeignThread;
+use crate::bridge::state::State;
 use crate::port::Port;
 
 impl Core {
@@ -66,17 +67,28 @@ impl Core {
 
     pub(super) fn check_running(&self, py: Python<'_>) -> PyResult<()> {
         let admitted = self.state.lock().lifecycle.check_running();
-        admitted.map_err(|refusal| {
-            let error = refusal_error(refusal);
-            error.set_cause(py, self.failure_cause(py));
-            error
-        })
+        admitted.map_err(|refusal| self.refusal_with_cause(py, refusal))
     }
 
     /// The port of a running node.
     pub(in crate::bridge) fn running_port(&self, py: Python<'_>) -> PyResult<&Port> {
-        self.check_running(py)?;
-        self.port.get().ok_or_else(|| refusal_error(Refusal::New))
+        let admitted = self.admit_call(&self.state.lock());
+        admitted.map_err(|refusal| self.refusal_with_cause(py, refusal))
+    }
+
+    /// As [`Self::running_port`], for a caller that holds the lock.
+    #[inline]
+    pub(super) fn admit_call(&self, state: &State) -> Result<&Port, Refusal> {
+        state.lifecycle.check_running()?;
+        self.port.get().ok_or(Refusal::New)
+    }
+
+    /// The exception for a refused call. The state must not be locked.
+    #[cold]
+    pub(super) fn refusal_with_cause(&self, py: Python<'_>, refusal: Refusal) -> PyErr {
+        let error = refusal_error(refusal);
+        error.set_cause(py, self.failure_cause(py));
+        error
     }
 
     /// The exception that `apply` raised, if it stopped the node.

@@ -19,6 +19,7 @@ use crate::bridge::machines;
 use crate::bridge::owner::{self, Owner};
 use crate::bridge::settings::{duration, Settings};
 use crate::bridge::start::{JoinOptions, NodeOptions, Start};
+use crate::bridge::state::State;
 use crate::driver::client::{self, Address, ClientDialer};
 use crate::engine::epoch;
 use crate::hints::EventLoop;
@@ -209,6 +210,7 @@ impl Core {
     ) -> PyResult<Self> {
         // Before this core has sockets: noticed later, a fork would close them.
         owner::notice_fork(event_loop.py());
+        let state = State::default();
         Ok(Self {
             owner: Owner::current(),
             identity: CoreIdentity { node_id, takes_snapshots: snapshots, is_client: false, group_name: None },
@@ -225,7 +227,8 @@ impl Core {
             port: OnceLock::new(),
             context: OnceLock::new(),
             callbacks: ActiveCallbacks::default(),
-            state: Mutex::default(),
+            is_ending: state.lifecycle.ending_flag(),
+            state: Mutex::new(state),
         })
     }
 }

@@ -123,7 +123,7 @@ impl Core {
     fn leads(&self) -> PyResult<bool> {
         self.check_process()?;
         let state = self.state.lock();
-        Ok(state.lifecycle.phase == Phase::Running && state.leadership.view().3.is_some())
+        Ok(state.lifecycle.phase() == Phase::Running && state.leadership.view().3.is_some())
     }
 
     /// Wait until the version of `leadership` differs from `version`.

@@ -5,9 +5,8 @@ use pyo3::types::PyBytes;
 
 use super::checks::{is_expired, now_and_deadline};
 use super::Core;
-use crate::bridge::calls::{ProposalList, SentProposal, Waiter};
+use crate::bridge::calls::{ProposalList, SentProposal, Waiter, COPY_TOKEN};
 use crate::bridge::errors::{self, ProposalTooLargeError};
-use crate::bridge::futures::Futures;
 use crate::bridge::owner::ForeignThread;
 use crate::bridge::payload;
 use crate::bridge::payload::Prefix;
@@ -15,17 +14,17 @@ use crate::bridge::state::State;
 use crate::engine::command::{Command, CommandKind};
 use crate::hints::{AwaitableOf, Data, FutureOf, Items, Nothing};
 use crate::port::measures::Limit;
-use crate::port::{Proposal, Request, UNCHECKED_TOKEN};
+use crate::port::{Proposal, Request, Token, UNCHECKED_TOKEN};
 
-/// The arguments of `Core.propose_in_task`, besides the data and the timeout.
+/// How a command is proposed.
 #[derive(Default)]
-struct ProposalOptions<'a> {
-    kind: u8,
-    key: Option<&'a [u8]>,
-    is_unchecked: bool,
-    fence: Option<payload::Fence>,
+struct ProposalOptions {
+    /// The flags of its token.
+    flags: Token,
+    /// The only term in which it may be appended.
     term: Option<u64>,
-    wants_copy: bool,
+    /// Whether nothing is proposed while the node is full.
+    needs_room: bool,
 }
 
 /// What `Core.first_call` returns: the index of the call, whether it was accepted, and its kept outcome.
@@ -53,8 +52,12 @@ impl Core {
         key: Option<&[u8]>,
         fence: Option<payload::Fence>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        let options = ProposalOptions { kind, key, fence, ..ProposalOptions::default() };
-        Self::send_proposal(slf, &data, timeout, options, Futures::create).map(Into::into)
+        let (py, this) = (slf.py(), slf.get());
+        this.check_call(py)?;
+        let command = this.make_command(&data, kind, key, fence)?;
+        let future = this.futures.create(py)?;
+        Self::send_proposal(slf, &future, command, timeout, ProposalOptions::default())?;
+        Ok(future.into())
     }
 
     /// Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
@@ -79,10 +82,34 @@ impl Core {
         term: Option<u64>,
         copy: bool,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
-        // A client's results are copies already.
-        let wants_copy = copy && !slf.get().identity.is_client;
-        let options = ProposalOptions { kind, key, is_unchecked: unchecked, fence, term, wants_copy };
-        Self::send_proposal(slf, &data, timeout, options, Futures::create_for_task).map(Into::into)
+        let (py, this) = (slf.py(), slf.get());
+        this.check_call(py)?;
+        let command = this.make_command(&data, kind, key, fence)?;
+        let mut options = ProposalOptions { flags: this.copy_flag(copy), term, needs_room: false };
+        if unchecked && this.identity.is_client {
+            options.flags |= UNCHECKED_TOKEN;
+        }
+        let future = this.futures.create_for_task(py)?;
+        Self::send_proposal(slf, &future, command, timeout, options)?;
+        Ok(future.into())
+    }
+
+    /// Like `propose_in_task` for the state machine, but returns None while the node is `full`, and proposes nothing
+    /// then.
+    #[pyo3(signature = (data, timeout: "float | None", copy: "bool", /))]
+    fn propose_unless_full<'py>(
+        slf: &Bound<'py, Self>,
+        data: Data<'_, 'py>,
+        timeout: Option<f64>,
+        copy: bool,
+    ) -> PyResult<Option<AwaitableOf<'py, Py<PyAny>>>> {
+        let (py, this) = (slf.py(), slf.get());
+        this.check_call(py)?;
+        let command = this.copy_command(py, &data.0, Prefix::Kind(CommandKind::Application))?;
+        let options = ProposalOptions { flags: this.copy_flag(copy), term: None, needs_room: true };
+        let future = this.futures.create_for_task(py)?;
+        let is_sent = Self::send_proposal(slf, &future, command, timeout, options)?;
+        Ok(is_sent.then(|| future.into()))
     }
 
     /// For nodes: what became of the first command with the key of this `digest`, of which the entry at index `repeat`
@@ -123,10 +150,10 @@ impl Core {
         self.check_timeout(timeout)?;
         let mut state = self.state.lock();
         // The loop's thread may have failed all calls since the check above, and would never end this one.
-        if self.room_left(&state) == 0 || state.lifecycle.check_running().is_err() {
+        if self.is_full(&state) || state.lifecycle.check_running().is_err() {
             return Ok(false);
         }
-        let proposal = state.calls.propose(call, command, times, false);
+        let proposal = state.calls.propose(call, command, times);
         let unbatched = state.outbox.add_to_batch(proposal);
         drop(state);
         if let Some(proposal) = unbatched {
@@ -151,7 +178,7 @@ impl Core {
         term: Option<u64>,
         copy: bool,
     ) -> PyResult<FutureOf<'py, Vec<Py<PyAny>>>> {
-        let (py, wants_copy) = (items.0.py(), copy && !self.identity.is_client);
+        let py = items.0.py();
         self.check_call(py)?;
         let prefix = Prefix::Kind(payload::parse_kind(kind)?);
         let copies = items.0.try_iter()?.map(|item| self.copy_command(py, &item?, prefix));
@@ -179,9 +206,9 @@ impl Core {
             remaining: commands.len(),
         });
         let proposals = commands.into_iter().enumerate().map(|(position, command)| {
-            let sent = SentProposal { bytes: command.payload().len(), begun_ns, wants_copy };
+            let sent = SentProposal { bytes: command.payload().len(), begun_ns };
             let token = state.calls.add_proposal(Waiter::Item { list, position, sent }, sent.bytes);
-            Proposal { token, command, deadline_ns }
+            Proposal { token: token | self.copy_flag(copy), command, deadline_ns }
         });
         let proposals: Vec<_> = proposals.collect();
         drop(state);
@@ -199,7 +226,7 @@ impl Core {
     #[getter]
     fn full(&self) -> PyResult<bool> {
         self.check_owner()?;
-        Ok(self.room_left(&self.state.lock()) == 0)
+        Ok(self.is_full(&self.state.lock()))
     }
 
     /// Wait until the node is not `full`. The futures resolve in the order of the calls, a limited number at a time.
@@ -209,7 +236,7 @@ impl Core {
         self.running_port(py)?;
         let future = self.futures.create(py)?;
         let mut state = self.state.lock();
-        if state.room_waiters.is_empty() && self.room_left(&state) > 0 {
+        if state.room_waiters.is_empty() && !self.is_full(&state) {
             drop(state);
             self.futures.resolve(py, &future, py.None());
         } else {
@@ -222,37 +249,70 @@ impl Core {
 }
 
 impl Core {
-    /// Proposes `data`, and returns the future that `create` has made for it.
-    fn send_proposal<'py>(
-        slf: &Bound<'py, Self>,
-        data: &Data<'_, 'py>,
+    /// Registers `future` for a command and passes the command on, under one lock. Returns false if it lacks room.
+    #[inline]
+    fn send_proposal(
+        slf: &Bound<'_, Self>,
+        future: &Bound<'_, PyAny>,
+        command: Command,
         timeout: Option<f64>,
-        ProposalOptions { kind, key, is_unchecked, fence, term, wants_copy }: ProposalOptions<'_>,
-        create: impl FnOnce(&Futures, Python<'py>) -> PyResult<Bound<'py, PyAny>>,
-    ) -> PyResult<Bound<'py, PyAny>> {
+        ProposalOptions { flags, term, needs_room }: ProposalOptions,
+    ) -> PyResult<bool> {
         let (py, this) = (slf.py(), slf.get());
-        this.check_call(py)?;
+        let times = now_and_deadline(timeout)?;
+        let mut state = this.state.lock();
+        if needs_room && this.is_full(&state) {
+            return Ok(false);
+        }
+        let port = match this.admit_call(&state) {
+            Ok(port) => port,
+            Err(refusal) => {
+                drop(state);
+                return Err(this.refusal_with_cause(py, refusal));
+            }
+        };
+        if is_expired(timeout) {
+            state.stats.refused += 1;
+            return Err(errors::no_time_to_propose());
+        }
+        let mut proposal = state.calls.propose(future.clone().unbind(), command, times);
+        proposal.token |= flags;
+        if let Some(term) = term {
+            drop(state);
+            port.inbox.request(Request::ProposeInTerm { proposal, term });
+        } else {
+            let action = state.outbox.put(proposal);
+            drop(state);
+            Self::run_outbox_action(slf, port, action);
+        }
+        Ok(true)
+    }
+
+    fn make_command(
+        &self,
+        data: &Data<'_, '_>,
+        kind: u8,
+        key: Option<&[u8]>,
+        fence: Option<payload::Fence>,
+    ) -> PyResult<Command> {
         let prefix = match key {
             None => Prefix::Kind(payload::parse_kind(kind)?),
             Some(key) => Prefix::Key(payload::parse_key(key)?),
         };
-        let mut command = this.copy_command(py, &data.0, prefix)?;
-        if let Some(fence) = fence {
-            command = payload::add_fence(&command, fence)?;
+        let command = self.copy_command(data.0.py(), &data.0, prefix)?;
+        match fence {
+            None => Ok(command),
+            Some(fence) => payload::add_fence(&command, fence),
         }
-        let times = now_and_deadline(timeout)?;
-        let port = this.running_port(py)?;
-        this.check_timeout(timeout)?;
-        let future = create(&this.futures, py)?;
-        let mut proposal = this.state.lock().calls.propose(future.clone().unbind(), command, times, wants_copy);
-        if is_unchecked && this.identity.is_client {
-            proposal.token |= UNCHECKED_TOKEN;
+    }
+
+    /// The flag for the token of a proposal with the argument `copy`. A client's results are copies already.
+    fn copy_flag(&self, copy: bool) -> Token {
+        if copy && !self.identity.is_client {
+            COPY_TOKEN
+        } else {
+            0
         }
-        match term {
-            None => Self::send_in_batch(slf, port, proposal),
-            Some(term) => port.inbox.request(Request::ProposeInTerm { proposal, term }),
-        }
-        Ok(future)
     }
 
     fn copy_command(&self, py: Python<'_>, data: &Bound<'_, PyAny>, prefix: Prefix<'_>) -> PyResult<Command> {
@@ -274,7 +334,7 @@ impl Core {
         Ok(())
     }
 
-    fn room_left(&self, state: &State) -> usize {
-        state.calls.room_left(self.settings.max_pending_proposals, self.settings.max_pending_bytes)
+    fn is_full(&self, state: &State) -> bool {
+        state.calls.is_full(self.settings.max_pending_proposals, self.settings.max_pending_bytes)
     }
 }

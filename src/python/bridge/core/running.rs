@@ -45,7 +45,7 @@ impl Core {
             Ok(spawned) => spawned,
             Err(error) => {
                 this.unwatch(py);
-                this.state.lock().lifecycle.phase = Phase::Stopped;
+                this.state.lock().lifecycle.set_phase(Phase::Stopped);
                 return Err(errors::of_start(py, &Fatal::new(error.to_string())));
             }
         };
@@ -55,7 +55,7 @@ impl Core {
         let _ = this.port.set(spawned.port);
         let mut state = this.state.lock();
         state.lifecycle.thread = spawned.thread;
-        state.lifecycle.phase = Phase::Running;
+        state.lifecycle.set_phase(Phase::Running);
         state.lifecycle.start_waiter = Some(future.clone().unbind());
         drop(state);
         Ok(future.into())
@@ -92,10 +92,10 @@ impl Core {
         let future = this.futures.create(py)?;
         let until = instant().checked_add(drain);
         let mut state = this.state.lock();
-        if state.lifecycle.phase == Phase::New
-            || (state.lifecycle.phase == Phase::Stopped && state.lifecycle.thread.is_none())
+        if state.lifecycle.phase() == Phase::New
+            || (state.lifecycle.phase() == Phase::Stopped && state.lifecycle.thread.is_none())
         {
-            state.lifecycle.phase = Phase::Stopped;
+            state.lifecycle.set_phase(Phase::Stopped);
             let unused = state.lifecycle.options.take();
             drop(state);
             drop(unused);
@@ -105,9 +105,9 @@ impl Core {
         state.lifecycle.close_waiters.push(future.clone().unbind());
         let is_sooner = state.lifecycle.drain_until.is_none_or(|set| until.is_some_and(|until| until < set));
         let must_request_close =
-            state.lifecycle.phase == Phase::Running || (state.lifecycle.phase == Phase::Closing && is_sooner);
+            state.lifecycle.phase() == Phase::Running || (state.lifecycle.phase() == Phase::Closing && is_sooner);
         if must_request_close {
-            state.lifecycle.phase = Phase::Closing;
+            state.lifecycle.set_phase(Phase::Closing);
             state.lifecycle.drain_until = until;
         }
         let has_leadership_changed = state.leadership.resign(this.port.get().map_or(0, |port| port.cursor.applied()));
@@ -130,7 +130,7 @@ impl Core {
         if let Some((_, error)) = &state.lifecycle.failure {
             return Ok(Some(error.clone_ref(py)));
         }
-        let is_closed = state.lifecycle.phase == Phase::Stopped;
+        let is_closed = state.lifecycle.phase() == Phase::Stopped;
         drop(state);
         Ok(is_closed.then(|| refusal_error(Refusal::Closed).into_value(py)))
     }

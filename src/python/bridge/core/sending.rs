@@ -41,8 +41,14 @@ impl Core {
 
     /// Sends a proposal together with those of other tasks.
     pub(in crate::bridge) fn send_in_batch(slf: &Bound<'_, Self>, port: &Port, proposal: Proposal) {
-        let next = slf.get().state.lock().outbox.put(proposal);
-        match next {
+        let action = slf.get().state.lock().outbox.put(proposal);
+        Self::run_outbox_action(slf, port, action);
+    }
+
+    /// Does what the outbox of proposals has asked for. The state must not be locked.
+    #[inline]
+    pub(super) fn run_outbox_action(slf: &Bound<'_, Self>, port: &Port, action: OutboxAction<Proposal>) {
+        match action {
             OutboxAction::Wait => (),
             OutboxAction::Schedule => slf.get().schedule_flush(slf),
             OutboxAction::Send(proposal) => port.inbox.propose(proposal),

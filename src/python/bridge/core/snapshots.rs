@@ -92,7 +92,7 @@ impl Core {
         self.check_owner()?;
         let future = self.futures.create(py)?;
         let handle: Arc<dyn Wake> = Arc::new(LoopWakerHandle(Arc::clone(&self.waker)));
-        let is_running = matches!(self.state.lock().lifecycle.phase, Phase::Running | Phase::Closing);
+        let is_running = matches!(self.state.lock().lifecycle.phase(), Phase::Running | Phase::Closing);
         if !is_running {
             capture.get().abandon();
         }

@@ -293,11 +293,24 @@ def test_calls_from_another_event_loop_are_refused(kind: str, other_kind: str) -
     with asyncio.Runner(loop_factory=LOOPS[kind]) as runner:
         core = runner.run(started())
 
+        async def resumed_by_core() -> None:
+            await core.propose_in_task(b"x", DEADLINE)
+
+        async def before_any_proposal() -> None:
+            assert type(refusal(lambda: core.propose(b"x", DEADLINE))) is aioraft.WrongLoopError
+
+        runner.run(resumed_by_core())
+        run_on(other_kind, before_any_proposal())
+
         async def elsewhere() -> None:
+            # A task that a core has resumed is known to run on that core's loop, and on no other.
+            other = await started()
+            await other.propose_in_task(b"x", DEADLINE)
             for name, call in {**waiting_calls(core), "start": core.start, "close": lambda: core.close(0)}.items():
                 error = refusal(call)
                 assert type(error) is aioraft.WrongLoopError, name
                 assert "another event loop" in str(error)
+            await other.close(0)
 
         run_on(other_kind, elsewhere())
         between = core.propose(b"between two runs of its loop", DEADLINE)
@@ -372,6 +385,17 @@ async def test_wait_room_wakes_its_callers_in_order() -> None:
     await asyncio.gather(*waits, return_exceptions=True)
     assert order == [2, 3, 5, 6]
     assert not core.full
+    await core.close(0)
+
+
+@on_every_loop
+async def test_propose_unless_full_proposes_nothing_at_the_limit() -> None:
+    core = await started(config=aioraft.Config(max_pending_proposals=1))
+    pending = core.propose(b"first", None)
+    assert core.propose_unless_full(b"refused", None, False) is None
+    await pending
+    assert await core.propose_unless_full(b"second", None, False) == b"second"
+    assert core.applied == 2
     await core.close(0)
 
 

@@ -147,6 +147,15 @@ async def test_an_exception_that_may_differ_between_replicas_stops_the_node(erro
 
 
 @on_every_loop
+async def test_the_entries_before_a_fatal_one_are_answered_with_their_results() -> None:
+    core = await started(Scripted(raises(OSError("disk"))))
+    first, second, fatal, last = await core.propose_many([b"first", b"second", b"raise", b"last"], None)
+    assert (first, second) == (b"first", b"second")
+    assert type(fatal) is type(last) is aioraft.FatalError
+    await core.close(0)
+
+
+@on_every_loop
 async def test_recursion_without_end_stops_the_node() -> None:
     core = await started(Scripted(lambda _: recurse(0)))
     raised = await outcome(core.propose(b"x", None))

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import copy
 import gc
 import logging
 import time
+import traceback
 import weakref
 from typing import Any
 
@@ -52,6 +54,36 @@ async def test_failed_proposals_keep_their_place_among_the_others() -> None:
         results = await asyncio.gather(*map(propose, range(TASKS)), return_exceptions=True)
     assert ended == list(range(TASKS))
     assert [isinstance(it, aioraft.ApplyError) for it in results] == [not number % 3 for number in range(TASKS)]
+
+
+@pytest.mark.asyncio
+async def test_an_entry_that_the_application_keeps_never_changes() -> None:
+    """The object of an entry that nothing refers to is used again for the next one."""
+
+    class Keeping(aioraft.StateMachine[object]):
+        def apply(self, entry: aioraft.Entry) -> object:
+            number = int(entry.data)
+            originals[number] = copy.copy(entry)
+            if number % 5 == 1:
+                kept[number] = entry
+            if number % 5 == 2:
+                raise ValueError("its traceback keeps the entry")
+            return entry if number % 5 == 3 else entry.data
+
+    originals: dict[int, aioraft.Entry] = {}
+    kept: dict[int, aioraft.Entry] = {}
+    commands = [b"%d" % number for number in range(TASKS)]
+    async with Cluster(1, Keeping) as cluster:
+        results = await (await cluster.leader()).propose_many(commands, return_exceptions=True)
+    for number in range(0, TASKS, 5):
+        assert results[number] == commands[number]
+        assert kept[number + 1] == originals[number + 1]
+        *_, (frame, _) = traceback.walk_tb(results[number + 2].__cause__.__traceback__)
+        assert frame.f_locals["entry"] == originals[number + 2]
+        assert results[number + 3] == originals[number + 3]
+    with pytest.raises(TypeError):
+        weakref.ref(kept[1])
+    assert not hasattr(kept[1], "__dict__")
 
 
 @pytest.mark.asyncio
