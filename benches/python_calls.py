@@ -135,6 +135,7 @@ def count_binding() -> dict[str, dict[str, float]]:
     async def call_node(data_dir: str) -> None:
         async with aioraft.Node(id=1, members={1: "127.0.0.1:7001"}, data_dir=data_dir, state_machine=Echo()) as node:
             await count_calls("query", node.query)
+            await count_calls("propose", node.propose)
             following = asyncio.create_task(follow(node))
             await count_calls("propose with a reader", node.propose)
             following.cancel()
