@@ -530,6 +530,9 @@ fn disturbed_peer(node: &Node, event: &NetworkEvent) -> Option<NodeId> {
         NetworkEvent::Up { peer, .. } | NetworkEvent::Rerouted { peer, .. } => Some(*peer),
         NetworkEvent::Raft { from, group, messages } => {
             let Some(replica) = node.group(*group) else { return Some(*from) };
+            if replica.engine.is_log_full() {
+                return Some(*from);
+            }
             // raft-rs discards an append that begins before the commit index, even its new entries.
             let committed = replica.engine.committed();
             let is_discarded = |append: &Message| {

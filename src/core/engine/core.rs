@@ -531,7 +531,7 @@ impl Engine {
         self.observe_vote_request(&message);
         self.observe_vote_answer(&message);
         self.observe_rest_request(from, &mut message);
-        if self.writes.room == LogRoom::Full && message.msg_type == MessageType::MsgAppend as i32 {
+        if self.is_log_full() && message.msg_type == MessageType::MsgAppend as i32 {
             return Ok(());
         }
         if message.msg_type == MessageType::MsgReadIndex as i32 && self.is_confirmed_by_request(from) {

@@ -20,6 +20,11 @@ impl Engine {
         self.writes.room = room;
     }
 
+    /// Whether this replica drops its leader's appends for now.
+    pub fn is_log_full(&self) -> bool {
+        self.writes.room == LogRoom::Full
+    }
+
     /// Sets the size of the largest state that the disk has room to postpone a snapshot of.
     pub fn set_spare_disk_bytes(&mut self, bytes: u64) {
         self.snapshots.spare_disk_bytes = bytes;
