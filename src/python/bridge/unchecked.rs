@@ -1,5 +1,5 @@
-//! Two shortcuts past PyO3 for the call of `apply`, which every replica makes for every command. Together they save more
-//! than a tenth of the instructions of `propose_many`. Neither relies on the GIL.
+//! Two shortcuts past PyO3 for the call of `apply`, which every replica makes for every command. Together they save a
+//! quarter of the instructions of applying an entry, and a tenth of those of `propose_many`. Neither relies on the GIL.
 
 use std::sync::atomic::{fence, Ordering};
 
