@@ -470,7 +470,7 @@ impl Engine {
         let kind = command.kind();
         if kind == CommandKind::Membership {
             *run = SessionRun::default();
-            return self.apply_change(index, command.into_bytes(), None);
+            return self.apply_change(index, command, None);
         }
         if kind.is_for_engine() {
             *run = SessionRun::default();

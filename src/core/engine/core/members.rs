@@ -429,10 +429,9 @@ impl Engine {
     pub(super) fn apply_change(
         &mut self,
         index: u64,
-        bytes: Vec<u8>,
+        command: Command,
         voters: Option<&ConfChangeV2>,
     ) -> Result<(), Fault> {
-        let command = Command::from_bytes(bytes).map_err(|source| Fault::Entry { index, source })?;
         let verdict = self.applier.admit(index, &command)?;
         self.applier.advance_past(index, command.as_bytes().len());
         if verdict == Verdict::Skip && !mutants::on(Mutant::RepeatChange) {
@@ -485,7 +484,9 @@ impl Engine {
         let change = ConfChangeV2::decode(entry.data.as_slice());
         let change = change.map_err(|_| Fault::Unknown { what: "a membership change", index })?;
         if !change.leave_joint() {
-            return self.apply_change(index, change.context.clone(), Some(&change));
+            let command =
+                Command::from_bytes(change.context.clone()).map_err(|source| Fault::Entry { index, source })?;
+            return self.apply_change(index, command, Some(&change));
         }
         self.applier.advance_past(index, entry.data.len());
         // This fails if the configuration is no longer joint, because an earlier leader has appended the same entry.

@@ -294,6 +294,9 @@ impl Engine {
 
     /// Appends commands as the leader, all at once: each follower gets one message.
     pub(super) fn append(&mut self, leading: &mut LeaderState, mut commands: Vec<Command>, now: Now) -> bool {
+        if !self.accepts_proposals() {
+            return false;
+        }
         if commands.iter().any(|command| CommandKind::Upgrade.is_kind_of(command.as_bytes())) {
             self.merge_upgrade_requests(leading, &mut commands);
         }
@@ -303,9 +306,6 @@ impl Engine {
             command.set_time(stamp_ns, now.wall_ns);
             Entry { data: command.into_bytes(), ..Default::default() }
         });
-        if !self.accepts_proposals() {
-            return false;
-        }
         let is_appended = batches::propose(&mut self.raw, entries.collect(), &mut self.outbox);
         self.record_append(leading, is_appended);
         if is_appended && is_about_groups {

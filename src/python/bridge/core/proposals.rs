@@ -105,6 +105,7 @@ impl Core {
     ) -> PyResult<Option<AwaitableOf<'py, Py<PyAny>>>> {
         let (py, this) = (slf.py(), slf.get());
         this.check_call(py)?;
+        // On a full node this copy is wasted. Checking first would cost every other proposal a second lock.
         let command = this.copy_command(py, &data.0, Prefix::Kind(CommandKind::Application))?;
         let options = ProposalOptions { flags: this.copy_flag(copy), term: None, needs_room: true };
         let future = this.futures.create_for_task(py)?;
@@ -147,8 +148,8 @@ impl Core {
         let command = self.copy_command(py, &data.0, Prefix::Kind(CommandKind::Application))?;
         let times = now_and_deadline(timeout)?;
         let port = self.running_port(py)?;
-        self.check_timeout(timeout)?;
         let mut state = self.state.lock();
+        check_time_left(&mut state, timeout, 1)?;
         // The loop's thread may have failed all calls since the check above, and would never end this one.
         if self.is_full(&state) || state.lifecycle.check_running().is_err() {
             return Ok(false);
@@ -193,12 +194,9 @@ impl Core {
         if commands.is_empty() {
             return Ok(self.futures.resolved(py, Vec::<Py<PyAny>>::new())?.into());
         }
-        if is_expired(timeout) {
-            self.state.lock().stats.refused += commands.len() as u64;
-            return Err(errors::no_time_to_propose());
-        }
         let future = self.futures.create(py)?;
         let mut state = self.state.lock();
+        check_time_left(&mut state, timeout, commands.len())?;
         let results = std::iter::repeat_with(|| None).take(commands.len()).collect();
         let list = state.calls.lists.insert(ProposalList {
             future: future.clone().unbind(),
@@ -271,10 +269,7 @@ impl Core {
                 return Err(this.refusal_with_cause(py, refusal));
             }
         };
-        if is_expired(timeout) {
-            state.stats.refused += 1;
-            return Err(errors::no_time_to_propose());
-        }
+        check_time_left(&mut state, timeout, 1)?;
         let mut proposal = state.calls.propose(future.clone().unbind(), command, times);
         proposal.token |= flags;
         if let Some(term) = term {
@@ -325,16 +320,17 @@ impl Core {
         })
     }
 
-    /// Refuses a proposal for which no time is left.
-    fn check_timeout(&self, timeout: Option<f64>) -> PyResult<()> {
-        if is_expired(timeout) {
-            self.state.lock().stats.refused += 1;
-            return Err(errors::no_time_to_propose());
-        }
-        Ok(())
-    }
-
     fn is_full(&self, state: &State) -> bool {
         state.calls.is_full(self.settings.max_pending_proposals, self.settings.max_pending_bytes)
     }
+}
+
+/// Refuses `count` proposals if their timeout leaves no time to send them.
+#[inline]
+fn check_time_left(state: &mut State, timeout: Option<f64>, count: usize) -> PyResult<()> {
+    if is_expired(timeout) {
+        state.stats.refused += count as u64;
+        return Err(errors::no_time_to_propose());
+    }
+    Ok(())
 }
