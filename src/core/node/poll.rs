@@ -1,20 +1,36 @@
-//! Runs the engine of a group, and carries out its effects. All groups take this path. The first group adds a handler
-//! for the members, and one for the table of groups.
+//! Polls the engine of a group, and carries out its effects. All groups take this path. The main log adds a handler for
+//! the members, and one for the table of groups.
 
 use super::groups::REBUILD_TOKEN;
 use super::members::OWN;
 use super::{Node, Routes};
-use crate::engine::{level, CallEnd, Effect, Failure, Fault, GroupId, Leadership, PersistRequest, Token};
+use crate::engine::{level, CallEnd, Effect, Failure, Fault, GroupId, Leadership, Now, PersistRequest, Token};
 use crate::ids::{CLIENT_TOKEN, DRIVER_TOKEN};
 use crate::mutants::{self, Mutant};
 
 impl Node {
     pub(super) fn poll_group(&mut self, group: GroupId, routes: &dyn Routes) -> Result<(), Fault> {
-        let (now, is_first) = (self.now.clock, group == self.replica.group);
-        let is_past_deadline = self.group(group).is_some_and(|it| now.boottime_ns >= it.engine.next_deadline_ns());
+        let now = self.now.clock;
+        let Some(effects) = self.poll_engine(group, now, routes)? else { return Ok(()) };
+        self.run_effects(group, effects, routes)?;
+        let Some((replica, outputs)) = self.replica_and_outputs(group) else { return Ok(()) };
+        replica.answer_expired_overtaken(now.boottime_ns, outputs);
+        self.polled.push(group);
+        self.reschedule(group);
+        if self.clients(group).is_some() {
+            self.with_clients_no_wake(group, routes, |clients, context| clients.send_due_answers(context));
+        }
+        Ok(())
+    }
+
+    /// Passes what the node knows to the engine of a group, and polls it. Returns `None` if the group has no replica.
+    fn poll_engine(&mut self, group: GroupId, now: Now, routes: &dyn Routes) -> Result<Option<Vec<Effect>>, Fault> {
+        let Some(replica) = self.group(group) else { return Ok(None) };
+        // Only the error of a call that times out needs this text.
+        let is_past_deadline = now.boottime_ns >= replica.engine.next_deadline_ns();
         let obstacle = is_past_deadline.then(|| self.obstacle(routes));
         let spare_disk_bytes = self.spare_disk_bytes();
-        let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(()) };
+        let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(None) };
         replica.sync_applied_index();
         replica.engine.set_spare_disk_bytes(spare_disk_bytes);
         self.closing.fail_hopeless_calls(&mut replica.engine);
@@ -22,28 +38,24 @@ impl Node {
             replica.engine.set_no_leader_reason(obstacle);
         }
         let effects = replica.engine.poll(now)?;
-        effects.iter().for_each(|effect| replica.spans.follow(group, effect));
+        for effect in &effects {
+            replica.spans.follow(group, effect);
+        }
+        Ok(Some(effects))
+    }
+
+    fn run_effects(&mut self, group: GroupId, effects: Vec<Effect>, routes: &dyn Routes) -> Result<(), Fault> {
+        let is_main_log = group == self.replica.group;
         for effect in effects {
             match effect {
-                Effect::Groups(changed) if is_first => self.update_groups(&changed, routes)?,
+                Effect::Groups(changed) if is_main_log => self.update_groups(&changed, routes)?,
                 Effect::Persist(PersistRequest { format, .. }) if format > level::OLDEST_PEER => {
-                    // Rule R3: a member that is down now could return with the former release, and get this entry.
+                    // Rule R3: a member that is down now could return with the previous release, and get this entry.
                     self.members.borrow_mut().require_level(format);
                     self.run_effect(group, effect, routes);
                 }
                 effect => self.run_effect(group, effect, routes),
             }
-        }
-        let Some((replica, outputs)) = self.replica_and_outputs(group) else { return Ok(()) };
-        // If a proposal took effect inside an installed snapshot, its call has no result. The call normally ends once
-        // the application has received that state, but at the latest at its deadline.
-        if !mutants::on(Mutant::OvertakenOutlivesDeadline) {
-            replica.answer_expired_overtaken(now.boottime_ns, outputs);
-        }
-        self.polled.push(group);
-        self.reschedule(group);
-        if self.clients(group).is_some() {
-            self.with_clients_no_wake(group, routes, |clients, context| clients.send_due_answers(context));
         }
         Ok(())
     }
@@ -91,7 +103,10 @@ impl Node {
 
     /// A call that the node has made by itself has ended.
     fn finish_internal_call(&mut self, group: GroupId, effect: &Effect) {
-        if let Some((replica, _)) = self.replica_and_outputs(group).filter(|_| !mutants::on(Mutant::ChangeOnlyOnce)) {
+        if mutants::on(Mutant::ChangeOnlyOnce) {
+            return;
+        }
+        if let Some((replica, _)) = self.replica_and_outputs(group) {
             replica.internal_calls.finish(effect);
         }
     }
@@ -100,9 +115,10 @@ impl Node {
     fn answer_client_or_tool(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
         // `HostedClients` holds a client's answer until the application has reached its index. A tool is answered in
         // this round.
-        let Some((token, end)) = effect.into_end().filter(|(token, _)| !self.finish_table_change(*token)) else {
+        let Some((token, end)) = effect.into_end() else { return };
+        if self.finish_table_change(token) {
             return;
-        };
+        }
         if token == REBUILD_TOKEN {
             return self.finish_rebuild(group, &end);
         }
@@ -121,7 +137,7 @@ impl Node {
         }
     }
 
-    /// What an effect of the first group means for the whole node.
+    /// What an effect of the main log means for the whole node.
     fn note_cluster_effect(&mut self, effect: &Effect, routes: &dyn Routes) {
         match effect {
             Effect::Ended(token, CallEnd::Failed(_)) | Effect::AppliedWithoutResult { token, .. } => {

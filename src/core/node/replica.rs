@@ -16,6 +16,7 @@ use crate::engine::{
 };
 use crate::messages::admin::LockList;
 use crate::messages::Rejected;
+use crate::mutants::{self, Mutant};
 use crate::port::results::Results;
 use crate::port::{Completion, Cursor, Proposal, ReplayRequest, Request, SnapshotCounts};
 
@@ -332,10 +333,13 @@ impl Replica {
         outputs.push_back(Output::Deliver(group, completion));
     }
 
-    /// Ends the calls in `overtaken` whose deadlines have passed, although the application has not received their
-    /// effects yet.
+    /// Ends the calls in `overtaken` whose deadlines have passed. Their proposals took effect inside an installed
+    /// snapshot, and the application has not received that state yet.
     pub(super) fn answer_expired_overtaken(&mut self, now_ns: u64, outputs: &mut VecDeque<Output>) {
-        self.answer_overtaken(|it| it.deadline_ns <= now_ns, outputs);
+        if mutants::on(Mutant::OvertakenOutlivesDeadline) {
+            return;
+        }
+        self.answer_overtaken(|call| call.deadline_ns <= now_ns, outputs);
     }
 
     /// Ends all calls in `overtaken`, because the node ends.

@@ -51,7 +51,7 @@ pub trait Environment {
     /// The bytes of entries that wait for the application of a group; `None` if no entries can be delivered to it.
     fn unapplied_bytes(&self, group: GroupId) -> Option<usize>;
 
-    /// The sum of these bytes over all groups but the *first group*, which is the node's own.
+    /// The sum of these bytes over all groups, without the main log.
     fn unapplied_bytes_of_groups(&self) -> usize;
 
     /// Entries were delivered to the application of a group. If `has_withheld`, its queue is full and more may be
@@ -67,6 +67,7 @@ pub trait Environment {
 /// # Errors
 /// The node must stop.
 pub fn round<E: Environment>(environment: &mut E) -> Result<ControlFlow<()>, E::Stop> {
+    // 1. Take in what has happened since the last round.
     let now = environment.now();
     environment.node().begin_round(now);
     environment.pass_disk_results()?;
@@ -78,6 +79,7 @@ pub fn round<E: Environment>(environment: &mut E) -> Result<ControlFlow<()>, E::
     environment.pass_network_events();
     environment.between_steps()?;
 
+    // 2. Tick, and let each engine handle its Readies.
     let now = environment.now();
     let has_ticked = environment.with_routes(|node, routes| node.poll(now, routes))?;
     if has_ticked {
@@ -85,25 +87,30 @@ pub fn round<E: Environment>(environment: &mut E) -> Result<ControlFlow<()>, E::
     }
     environment.run_outputs()?;
     environment.between_steps()?;
+
+    // 3. Begin the write, and send the messages.
     environment.write_batch();
     environment.between_steps()?;
     environment.send_packets();
     environment.between_steps()?;
 
-    // Last, because entries may have to be read from the log. The disk and the peers work meanwhile.
+    // 4. Deliver committed entries. This is last, because they may have to be read from the log: the disk and the peers
+    // work meanwhile.
     deliver_entries(environment)?;
     environment.run_outputs()?;
     environment.send_completions(has_ticked);
 
     let node = environment.node();
-    match node.exclusion() {
-        Some(ended) => Err(ended.into()),
-        None if node.is_drained() => Ok(ControlFlow::Break(())),
-        None => Ok(ControlFlow::Continue(())),
+    if let Some(exclusion) = node.exclusion() {
+        return Err(exclusion.into());
     }
+    if node.is_drained() {
+        return Ok(ControlFlow::Break(()));
+    }
+    Ok(ControlFlow::Continue(()))
 }
 
-/// Delivers to each application the entries that its engine has applied, as far as its queue has room (rule C1).
+/// Delivers to each application the entries that its engine has applied, as far as its queue has capacity (rule C1).
 fn deliver_entries(environment: &mut impl Environment) -> Result<(), Fault> {
     let mut queued_total = environment.unapplied_bytes_of_groups();
     for group in environment.node().take_polled_groups() {

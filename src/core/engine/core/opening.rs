@@ -7,10 +7,11 @@ use raft::RawNode;
 
 use super::elections::Elections;
 use super::exports::Exports;
+use super::poll::APPLIED_BYTES_PER_POLL;
 use super::repairs::Repairs;
 use super::rest::Rest;
 use super::upgrades::Upgrades;
-use super::{Engine, Peers, Writes, APPLIED_BYTES_PER_POLL};
+use super::{Engine, Peers, Writes};
 use crate::engine::applier::{Applier, Origin};
 use crate::engine::bookmark::Bookmark;
 use crate::engine::calls::Calls;

@@ -16,7 +16,8 @@ use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
 use super::failures::{FAILED_CONTEXT, MENDED_CONTEXT};
-use super::{send_effect, Engine};
+use super::ready::send_effect;
+use super::Engine;
 use crate::engine::calls::Waiter;
 use crate::engine::{CallEnd, Effect, Failure, NodeId, ReplicatedState, FIRST_GROUP};
 use crate::mutants::{self, Mutant};

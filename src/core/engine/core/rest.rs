@@ -11,10 +11,11 @@
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, INVALID_ID};
 
+use super::ready::send_effect;
 use super::repairs::is_of_repair;
 use super::timekeeping::TIME_CONTEXT;
 use super::upgrades::is_upgrade_report;
-use super::{preferred_leader, send_effect, Engine};
+use super::{preferred_leader, Engine};
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 

@@ -1,5 +1,5 @@
-//! The steps of a node's round (one pass of its main loop), on the real disk, network and ports. A port holds the
-//! queues between the driver and the application of one Raft group.
+//! The steps of a node's round (one iteration of its main loop), on the real disk, network and application channels.
+//! [`crate::node::round`] orders them.
 
 use prost::Message as _;
 use tokio::time::Instant;
@@ -42,7 +42,8 @@ impl Environment for Driver {
         if let Some(failure) = report.failure {
             return Err(failure.into());
         }
-        let (has_readies, has_record) = (!report.durable.groups.is_empty(), report.durable.node_record.is_some());
+        let has_readies = !report.durable.groups.is_empty();
+        let has_record = report.durable.node_record.is_some();
         self.node.handle_durable(report.durable);
         if has_readies {
             self.node.handle_durable_batch(self.data.figures.durable_batch);
@@ -94,11 +95,7 @@ impl Environment for Driver {
                     self.network.answer_read(connection, call, index, answer);
                 }
                 Output::SendToClient { connection, answer } => self.send_to_client(connection, &answer),
-                Output::AnswerStatus { group, connection, call } => {
-                    let status = self.service().status_for_client(group, connection);
-                    let (index, status) = (status.application_applied, status.encode_to_vec());
-                    self.network.send_to_client(connection, Reply::Answered { call, index, answer: &status });
-                }
+                Output::AnswerStatus { group, connection, call } => self.answer_status(group, connection, call),
                 Output::RefuseClient { connection, reason } => {
                     self.network.refuse_client(connection, Refusal::new(RefusalCode::Busy, reason));
                 }
@@ -160,5 +157,14 @@ impl Environment for Driver {
         if !self.is_application_hung() {
             self.ports.push();
         }
+    }
+}
+
+impl Driver {
+    fn answer_status(&mut self, group: GroupId, connection: u64, call: u64) {
+        let status = self.service().status_for_client(group, connection);
+        let index = status.application_applied;
+        let answer = status.encode_to_vec();
+        self.network.send_to_client(connection, Reply::Answered { call, index, answer: &answer });
     }
 }
