@@ -1,6 +1,8 @@
 //! What only old data, or the clients and tools of earlier releases, need. It stays: what users have stored opens in
 //! every later release, and a client or tool states no release. [`level`] says what a release can read.
 
+pub mod phrases;
+
 use crate::engine::epoch::INDEX_BITS;
 use crate::engine::{level, ReplicatedState};
 use crate::messages::wire::Fields;

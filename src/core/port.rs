@@ -26,7 +26,7 @@ pub(crate) use self::counters::message_with_counters;
 pub use self::counters::{EngineCounters, LogCounters};
 pub use self::messages::{
     ApplicationAnswer, Completion, Exclusion, Fatal, GroupListing, GroupOrder, Listing, Proposal, ReplayRequest,
-    Request, UnstartedClient, CLAIM_TEXT_BYTES_MAX, COPY_MOVED_REASON, UNCHECKED_TOKEN, URGENT_TOKEN,
+    Request, UnstartedClient, CLAIM_TEXT_BYTES_MAX, UNCHECKED_TOKEN, URGENT_TOKEN,
 };
 use self::results::Results;
 pub use self::status::{

@@ -6,12 +6,13 @@ use super::calls::{PendingCall, Question};
 use super::in_flight::InFlight;
 use super::leaderless::NUDGE;
 use super::link::{Connection, Host, Link};
-use super::roaming::{judge_trial, says_no_copy, CATCH_UP};
+use super::roaming::{judge_trial, CATCH_UP};
 use super::session::{Client, HEARTBEAT};
 use super::sessionless::SESSIONLESS;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::versions;
 use crate::engine::{epoch, NodeId};
+use crate::former::phrases::GroupUnavailable;
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
 use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailure, Reply, DEFERRED_BIT};
@@ -90,7 +91,7 @@ impl<C: Connection> Client<C> {
                     self.fatal = Some(Fatal::new(reason.clone()));
                 }
                 if host.address.is_local() {
-                    self.roamer.lacks_own_copy = says_no_copy(&reason);
+                    self.roamer.lacks_own_copy = GroupUnavailable::parse(&reason) == GroupUnavailable::NoUsableReplica;
                 }
                 self.failures.is_redirected = !addresses.is_empty();
                 self.hosts.follow_redirect(addresses.lines().map(|address| Address::Tcp(printable(address))).collect());

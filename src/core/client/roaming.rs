@@ -196,12 +196,6 @@ impl<C: Connection> Client<C> {
     }
 }
 
-/// Whether the reason of a [`Reply::NoGroup`] lasts, unlike that of a node that hangs, starts or closes. Hosts
-/// show that only by these words.
-pub(super) fn says_no_copy(reason: &str) -> bool {
-    ["has no copy", "has moved", "has stopped, because"].iter().any(|words| reason.contains(words))
-}
-
 /// Handles an answer of a node on trial. `member` is the worker's own node.
 ///
 /// # Errors

@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::versions::{SqlDigest, VersionHistory};
 use super::NodeId;
+use crate::former::phrases::StopReason;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::GroupState;
 
@@ -76,7 +77,7 @@ pub struct Stop {
     /// Whether a check has failed.
     #[prost(bool, tag = "2")]
     pub is_check: bool,
-    /// The error's message.
+    /// The error's message. Parts of it are a stored format ([`crate::former::phrases`]).
     #[prost(string, tag = "3")]
     pub reason: String,
     /// The last entry that may be at fault; 0 if only `index` is known. Release 0.3.0 drops this field.
@@ -84,24 +85,18 @@ pub struct Stop {
     pub batch_end: u64,
 }
 
-/// These parts of [`Stop::reason`] are a stored format. Release 0.3.0 writes the first one too. It also keeps and shows
-/// the reason after a rollback, where it would drop a new field.
-const IN_BATCH: &str = ", for this entry or a later one of its batch";
-const STALLED: &str = " was stalled";
-
 impl Stop {
     /// `method` has raised an exception of this `class`, for one of the entries from `first` through `last`.
     pub fn raised(method: &str, class: &str, first: u64, last: u64) -> Self {
-        Self::among(first, last, format!("{method} raised {class}"))
+        Self::among(first, last, StopReason::format_exception(method, class, first != last))
     }
 
     /// `method` is stalled in one of the entries from `first` through `last` (rule H4).
     pub fn stalled(method: &str, first: u64, last: u64) -> Self {
-        Self::among(first, last, format!("{method}{STALLED}"))
+        Self::among(first, last, StopReason::format_stall(method, first != last))
     }
 
-    fn among(first: u64, last: u64, event: String) -> Self {
-        let reason = if first == last { event } else { event + IN_BATCH };
+    fn among(first: u64, last: u64, reason: String) -> Self {
         Self { index: first, is_check: false, reason, batch_end: last }
     }
 
@@ -121,12 +116,12 @@ impl Stop {
 
     /// Whether `index` is the entry at fault, and not just the first one of its batch.
     pub fn is_exact(&self) -> bool {
-        !self.reason.contains(IN_BATCH)
+        !StopReason::parse(&self.reason).is_in_batch
     }
 
     /// Whether the entry has only taken long. It might have ended, and other nodes may have applied it.
     pub fn is_stall(&self) -> bool {
-        !self.is_check && self.reason.contains(STALLED)
+        !self.is_check && StopReason::parse(&self.reason).is_stall
     }
 }
 

@@ -10,7 +10,7 @@ use crate::engine::membership::Change;
 use crate::engine::{CallEnd, Failure, Fault, GroupId};
 use crate::messages::client::ReadFailure;
 use crate::port::results::Results;
-use crate::port::{transfer_timeout_ns, Completion, Cursor, Proposal, ReplayRequest, Request, COPY_MOVED_REASON};
+use crate::port::{transfer_timeout_ns, Completion, Cursor, Fatal, Proposal, ReplayRequest, Request};
 
 /// The groups share a budget for entries that wait for their applications. One group may use the budget divided by
 /// this.
@@ -32,11 +32,11 @@ impl Node {
         results: Arc<Results>,
         takes_snapshots: bool,
         routes: &dyn Routes,
-    ) -> Result<(), String> {
+    ) -> Result<(), Fatal> {
         let found = self.groups.get(group).filter(|replica| !replica.engine.is_sealed());
-        let Some(replica) = found else { return Err("the group was removed".into()) };
+        let Some(replica) = found else { return Err(Fatal::new("the group was removed".into())) };
         if self.groups.has_moved_away(group) {
-            return Err(COPY_MOVED_REASON.into());
+            return Err(Fatal::replica_moved());
         }
         // The previous application, if there was one, has received entries that the new one lacks. So delivery starts
         // again, with the whole state.
@@ -145,7 +145,7 @@ impl Node {
     pub(super) fn close_application(
         &mut self,
         group: GroupId,
-        reason: Option<&str>,
+        reason: Option<Fatal>,
         problem: ReadFailure,
         reason_for_clients: &str,
     ) {
@@ -154,7 +154,7 @@ impl Node {
             // Without an application no snapshot can be taken, so a new member catches up from the log.
             replica.engine.set_snapshots_possible(false);
         }
-        self.push_output(Output::CloseGroup { group, reason: reason.map(str::to_owned) });
+        self.push_output(Output::CloseGroup { group, reason });
         self.redirect_group_clients(group, problem, reason_for_clients);
     }
 

@@ -13,7 +13,7 @@ use crate::messages::client::ReadFailure;
 use crate::messages::wire::OutgoingMessage;
 use crate::messages::{GroupReport, Rejected, Source};
 use crate::port::measures::Limit;
-use crate::port::Completion;
+use crate::port::{Completion, Fatal};
 use crate::storage::snapshot::SnapshotName;
 
 /// An action for the environment. Actions are carried out in order, and the process may end between any two.
@@ -52,8 +52,8 @@ pub enum Output {
     CloseGroup {
         /// The group.
         group: GroupId,
-        /// Why, in one sentence; `None` if the application has asked for it.
-        reason: Option<String>,
+        /// Why; `None` if the application has asked for it.
+        reason: Option<Fatal>,
     },
     /// Answer a request of an operator's tool, if it is still connected.
     AnswerTool(Caller, ToTool),

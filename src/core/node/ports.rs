@@ -12,7 +12,7 @@ use self::status::{GroupStatusVersion, StatusState};
 use super::Node;
 use crate::engine::{Fault, GroupId, FIRST_GROUP};
 use crate::port::measures::Histogram;
-use crate::port::{Completion, Fatal, InboxBatch, Listing, Port, Request, COPY_MOVED_REASON};
+use crate::port::{Completion, Fatal, InboxBatch, Listing, Port, Request};
 use crate::storage::LogStats;
 
 /// The ports of the groups that an application uses.
@@ -94,9 +94,9 @@ impl GroupPorts {
     }
 
     /// Closes a group's port, and sends `Completion::Stopped` to its application.
-    pub fn close(&mut self, group: GroupId, reason: Option<String>) {
+    pub fn close(&mut self, group: GroupId, reason: Option<Fatal>) {
         if let Some(port) = self.ports.remove(&group) {
-            port.stop(reason.map(Fatal::new));
+            port.stop(reason);
         }
     }
 
@@ -153,10 +153,10 @@ impl PortService<'_> {
         let (cursor, results) = (port.cursor.clone(), port.results.clone());
         match self.node.open_group(group, cursor, results, takes_snapshots, self.network.routes()) {
             Ok(()) => {
-                self.ports.close(group, Some(COPY_MOVED_REASON.to_owned()));
+                self.ports.close(group, Some(Fatal::replica_moved()));
                 self.ports.insert(group, port);
             }
-            Err(reason) => port.completions.push(&mut vec![Completion::Stopped { fatal: Some(Fatal::new(reason)) }]),
+            Err(reason) => port.completions.push(&mut vec![Completion::Stopped { fatal: Some(reason) }]),
         }
     }
 

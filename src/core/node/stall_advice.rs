@@ -1,10 +1,8 @@
 //! What an operator should do about a stall. Peers send only a description of their work, so the advice depends on that.
 
 use crate::engine::epoch;
+use crate::former::phrases::{StalledWork, MIGRATION_PREFIX};
 use crate::messages::MigrationReport;
-
-/// Peers recognize a migration by this prefix, so it must not change.
-const MIGRATION_PREFIX: &str = "migration ";
 
 const FOR_CODE: &str = "find the blocking code with `py-spy dump` (docs/operations/recovery.md#a-command-hangs)";
 
@@ -23,13 +21,10 @@ pub(super) fn describe_migration(migrations: &MigrationReport, index: u64) -> Op
 
 /// The advice for a member that is stalled in `work`. `has_database`: the main log holds the SQL of a `Database`.
 pub(super) fn advice_for(work: &str, has_database: bool) -> &'static str {
-    let is_entry_of_main_log = work.strip_prefix("entry ").is_some_and(|index| index.parse::<u64>().is_ok());
-    if work.starts_with(MIGRATION_PREFIX) {
-        FOR_MIGRATION
-    } else if has_database && is_entry_of_main_log {
-        FOR_WRITE
-    } else {
-        FOR_CODE
+    match StalledWork::parse(work) {
+        StalledWork::Migration => FOR_MIGRATION,
+        StalledWork::MainLogEntry if has_database => FOR_WRITE,
+        StalledWork::MainLogEntry | StalledWork::Other => FOR_CODE,
     }
 }
 

@@ -583,15 +583,20 @@ pub struct Fatal {
     pub exclusion: Option<Exclusion>,
     /// The disk failed while the node ran. Only another process can open the data directory again.
     pub is_disk_failure: bool,
+    /// Only this node's replica of a group has ended, because it has moved to another member.
+    pub has_replica_moved: bool,
 }
-
-/// The [`Fatal::message`] for the application of a group whose replica has moved to another member.
-pub const COPY_MOVED_REASON: &str = "this node's replica of the group has moved to another node";
 
 impl Fatal {
     /// A reason with only a message: not a misconfiguration, a removal from the cluster or a disk failure.
     pub fn new(message: String) -> Self {
-        Self { message, is_misconfigured: false, exclusion: None, is_disk_failure: false }
+        Self { message, is_misconfigured: false, exclusion: None, is_disk_failure: false, has_replica_moved: false }
+    }
+
+    /// The reason for the application of a group whose replica has moved to another member.
+    pub fn replica_moved() -> Self {
+        let message = "this node's replica of the group has moved to another node";
+        Self { has_replica_moved: true, ..Self::new(message.to_owned()) }
     }
 }
 

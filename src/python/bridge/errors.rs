@@ -2,13 +2,13 @@
 
 #![allow(missing_docs)] // import_exception! takes no docs: see python/aioraft/_binding/_errors.py
 
+use aioraft_core::former::phrases::RefusalCause;
 use pyo3::exceptions::{PyKeyboardInterrupt, PySystemExit};
 use pyo3::import_exception;
 use pyo3::prelude::*;
 
 use super::state::PendingOutcome;
-use crate::engine::{LOCK_LOST_REASON, TERM_ENDED_REASON};
-use crate::port::{Exclusion, Failure, Fatal, COPY_MOVED_REASON};
+use crate::port::{Exclusion, Failure, Fatal};
 
 macro_rules! import_exceptions {
     ($($module:expr => $name:ident,)*) => {
@@ -72,7 +72,7 @@ pub fn of_proposal(failure: Failure) -> PyErr {
             "the proposal may be applied, now or later, or never: {reason}; a retry is safe only if both attempts \
              have the same idempotency `key` (for a command of an object: `aioraft.using(object, key=...)`)"
         )),
-        Failure::Refused { reason } if reason == LOCK_LOST_REASON || reason == TERM_ENDED_REASON => {
+        Failure::Refused { reason } if RefusalCause::parse(&reason) == RefusalCause::FenceEnded => {
             LockLostError::new_err((reason, false))
         }
         Failure::Refused { reason } => NotCommittedError::new_err(reason),
@@ -224,7 +224,7 @@ pub fn of_start(py: Python<'_>, fatal: &Fatal) -> PyErr {
 pub fn fatal_error(reason: &Fatal, committed: Option<bool>) -> PyErr {
     let arguments = (reason.message.clone(), committed);
     match reason.exclusion {
-        None if reason.message == COPY_MOVED_REASON => CopyMovedError::new_err(arguments),
+        None if reason.has_replica_moved => CopyMovedError::new_err(arguments),
         None => FatalError::new_err((arguments.0, arguments.1, reason.is_disk_failure)),
         Some(Exclusion::Removed) => RemovedError::new_err(arguments),
         Some(Exclusion::Superseded) => SupersededError::new_err(arguments),

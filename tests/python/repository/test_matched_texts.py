@@ -13,13 +13,14 @@ ERRORS = "python/aioraft/_binding/_former/errors.py"
 OUTCOMES = "python/aioraft/_binding/_wire/_outcomes.py"
 STATUS = "python/aioraft/_binding/_wire/_status.py"
 GROUP_CLIENTS = "src/core/node/group_clients.rs"
-ROAMING = "src/core/client/roaming.rs"
+CORE_PHRASES = "src/core/former/phrases.rs"
 
 PHRASES = {
     "this id is retired": ("src/core/node/admin/members.rs", ERRORS),
     "has stopped": (GROUP_CLIENTS, ERRORS),
-    "has no copy": (GROUP_CLIENTS, ROAMING),
-    "has moved": ("src/core/node/groups/table.rs", ROAMING),
+    ", because ": (GROUP_CLIENTS, CORE_PHRASES),
+    "has no copy": (GROUP_CLIENTS, CORE_PHRASES),
+    "has moved": ("src/core/node/groups/table.rs", CORE_PHRASES),
     "TLS only": ("src/io/transport/tls/secure.rs", "python/aioraft/_cli/_connect.py"),
     "; force makes": ("src/core/engine/quorum.rs", "python/aioraft/_cli/_cluster/_members.py"),
     ", which cannot be sent to a client: ": (OUTCOMES, ERRORS),
@@ -30,9 +31,12 @@ PHRASES = {
     '"the migrated state{where} may differ on node {node}, which has not answered yet"': (STATUS,),
     '"the queue is full, with"': ("python/aioraft/objects/_former/queue_errors.py",),
     '"the call was not applied: the lock given as `holding` had ended before it"': ("src/core/engine/coordination.rs",),
-    '", for this entry or a later one of its batch"': ("src/core/engine/replay.rs",),
-    '"migration "': ("src/core/node/stall_advice.rs", "python/aioraft/_web/page/verdict.js"),
-    '" was stalled"': ("src/core/engine/replay.rs",),
+    '"the call was not applied, and never will be: this node no longer leads in the term that it was holding"': (
+        "src/core/engine/proposals/term_fence.rs",
+    ),
+    '", for this entry or a later one of its batch"': (CORE_PHRASES,),
+    '"migration "': (CORE_PHRASES, "python/aioraft/_web/page/verdict.js"),
+    '" was stalled"': (CORE_PHRASES,),
 }
 """Each phrase, with the files of its writer and its reader, or the one file that defines it for both."""
 

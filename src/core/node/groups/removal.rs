@@ -10,7 +10,7 @@ use crate::messages::client::ReadFailure;
 use crate::node::group_clients::GROUP_REMOVED_REASON;
 use crate::node::members::{INTERNAL_CALL_TIMEOUT, OWN};
 use crate::node::Node;
-use crate::port::{Completion, DRIVER_TOKEN};
+use crate::port::{Completion, Fatal, DRIVER_TOKEN};
 
 /// The token of the calls that remove sealed groups from the table. Their outcome shows in the table.
 pub(super) const REMOVAL_TOKEN: Token = DRIVER_TOKEN | 1 << 60;
@@ -62,7 +62,8 @@ impl Node {
     /// began after the removal.
     fn close_sealed_group(&mut self, group: GroupId) {
         self.fail_tool_calls(group, GROUP_REMOVED_REASON);
-        self.close_application(group, Some(GROUP_REMOVED_REASON), ReadFailure::Refused, GROUP_REMOVED_REASON);
+        let reason = Fatal::new(GROUP_REMOVED_REASON.to_owned());
+        self.close_application(group, Some(reason), ReadFailure::Refused, GROUP_REMOVED_REASON);
         self.deliver(Completion::GroupRemoved { group });
     }
 }

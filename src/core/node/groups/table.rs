@@ -9,7 +9,7 @@ use crate::node::group_clients::GROUP_REMOVED_REASON;
 use crate::node::members::OWN;
 use crate::node::poll::is_tool_token;
 use crate::node::{Node, Output, Routes, WriteTask};
-use crate::port::{Completion, COPY_MOVED_REASON};
+use crate::port::{Completion, Fatal};
 
 impl Node {
     /// Adapts this node's replicas after the `changed` groups were created, moved or removed in the table.
@@ -112,7 +112,7 @@ impl Node {
         if !self.group(group).is_some_and(|replica| matches!(replica.application, Application::Open(_))) {
             return self.redirect_group_clients(group, ReadFailure::Elsewhere, for_clients);
         }
-        self.close_application(group, Some(COPY_MOVED_REASON), ReadFailure::Elsewhere, for_clients);
+        self.close_application(group, Some(Fatal::replica_moved()), ReadFailure::Elsewhere, for_clients);
     }
 
     fn remove_group(&mut self, group: GroupId) {
@@ -132,7 +132,8 @@ impl Node {
             self.groups.survey.with_locks.remove(&group);
             self.groups.put_to_rest(group);
             self.groups.share_memory();
-            self.close_application(group, Some(GROUP_REMOVED_REASON), ReadFailure::Refused, GROUP_REMOVED_REASON);
+            let reason = Fatal::new(GROUP_REMOVED_REASON.to_owned());
+            self.close_application(group, Some(reason), ReadFailure::Refused, GROUP_REMOVED_REASON);
         }
         self.deliver(Completion::GroupRemoved { group });
         if is_here {
