@@ -11,6 +11,7 @@ use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use super::admin_answers::{joined, optional_id, to_exception, wrong_answer_error};
 use super::changes::{self, ChangeRow};
 use super::dicts::AsDict;
 use super::errors::{AdminError, RaftError};
@@ -29,8 +30,7 @@ use crate::hints::{AnyDict, FutureOf};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::messages::admin::groups::{Filter, GroupOperation, ListGroups, RemoveGroup, ReviveGroup};
 use crate::messages::admin::{
-    self as messages, AdminOperation, Answer, Changed, Join, Joined, ListLocks, Member, MemberList, Problem,
-    ProblemKind, Release, Repair, Status,
+    self as messages, AdminOperation, Answer, Changed, Join, ListLocks, Member, MemberList, Release, Repair, Status,
 };
 use crate::storage::snapshot::backup::BackupSummary;
 use crate::transport::admin::client::{CallError, ToolCall};
@@ -492,14 +492,6 @@ impl AdminClient {
     }
 }
 
-/// The result of `AdminClient.join`.
-pub(super) fn joined(answer: Result<Answer, CallError>) -> PyResult<(NodeId, BTreeMap<NodeId, String>)> {
-    match answer.map_err(to_exception)? {
-        Answer::Joined(Joined { id, members }) => Ok((id, members)),
-        _ => Err(wrong_answer_error()),
-    }
-}
-
 fn backup_row(downloaded: Downloaded) -> BackupRow {
     let Downloaded { index, written: BackupSummary { bytes, checksum }, groups, groups_without_copy } = downloaded;
     (index, bytes, checksum, groups, groups_without_copy)
@@ -513,42 +505,6 @@ fn client_row(ListedClient { session, silent_ns, connection, .. }: ListedClient)
 
 fn panic_error() -> PyErr {
     RaftError::new_err("the thread that sent the request panicked: please report this")
-}
-
-fn wrong_answer_error() -> PyErr {
-    AdminError::new_err((
-        "the node's answer does not match the request, which may have been carried out: check that before you retry",
-        "unknown",
-    ))
-}
-
-fn to_exception(error: CallError) -> PyErr {
-    let message = error.to_string();
-    match error {
-        CallError::Unreachable(_) => AdminError::new_err((message, "unreachable")),
-        CallError::Refused(_) => AdminError::new_err((message, "turned-away")),
-        CallError::Lost(_) => AdminError::new_err((message, "lost")),
-        CallError::Problem(problem) => {
-            let kind = match problem.kind() {
-                ProblemKind::Unknown => "unknown",
-                ProblemKind::Refused if problem.is_retired => "retired",
-                ProblemKind::Refused if problem.is_older_build => "older-build",
-                ProblemKind::Refused => "refused",
-                ProblemKind::NotLeader => "not-leader",
-                ProblemKind::TimedOut => "timed-out",
-                ProblemKind::Closed => "closed",
-                ProblemKind::Unsupported => "unsupported",
-                ProblemKind::Forming => "forming",
-            };
-            let Problem { leader, leader_address, .. } = problem;
-            AdminError::new_err((message, kind, optional_id(leader), optional_id(leader).map(|_| leader_address)))
-        }
-    }
-}
-
-/// The id, or `None` for 0.
-fn optional_id(id: NodeId) -> Option<NodeId> {
-    Some(id).filter(|id| *id != 0)
 }
 
 /// The status as a dict, with the names of its fields as keys.

@@ -7,7 +7,6 @@ use pyo3::exceptions::{PyKeyboardInterrupt, PySystemExit};
 use pyo3::import_exception;
 use pyo3::prelude::*;
 
-use super::state::PendingOutcome;
 use crate::port::{Exclusion, Failure, Fatal};
 
 macro_rules! import_exceptions {
@@ -209,6 +208,17 @@ pub fn of_snapshot(failure: Failure) -> PyErr {
 /// The exception of a snapshot whose timeout is already over.
 pub fn no_time_for_snapshot() -> PyErr {
     SnapshotTimeoutError::new_err("timeout = 0: no time was left to take a snapshot; use a timeout above 0")
+}
+
+/// The known outcome of a proposal that is still pending when the node ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PendingOutcome {
+    /// It is unknown whether the proposal is or will be applied.
+    Unknown,
+    /// The call was still waiting in `Core.wait_room`, so nothing is committed.
+    NotCommitted,
+    /// Any other call, such as a read.
+    NoProposal,
 }
 
 /// The exception of `start` for a node that could not start.

@@ -2,7 +2,7 @@
 //! `Core`, the Python object that takes its calls and handles its completions (committed entries and results of calls).
 //! The event loop calls only the node's `Core`, which then lets the groups' `Core`s handle their completions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -21,7 +21,7 @@ use super::drain;
 use super::group_rows::GroupRow;
 use super::lifecycle::Phase;
 use super::locks::{GroupLockRow, TimerRow};
-use super::loop_waker::LoopWakerHandle;
+use super::loop_waker::{LoopWakerHandle, WokenGroups};
 use super::share::SLICE;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{check_kind_and_name, TableAction};
@@ -34,9 +34,6 @@ use crate::port::{GroupListing, GroupOrder, Listing, Request};
 /// A group's id, kind and name, whether this node has a replica, and whether that replica is moving away. Kind and name
 /// are `None` for a removed group.
 type ChangeRow = (GroupId, Option<String>, Option<String>, bool, bool);
-
-/// The groups that have completions to handle, by the numbers of their `Core`s ([`next_number`]).
-pub type WokenGroups = Mutex<BTreeSet<u64>>;
 
 /// The `Core`s of a node's groups.
 #[derive(Default)]

@@ -11,11 +11,10 @@ use pyo3::types::PyDict;
 
 use super::clock::instant;
 use super::core::Core;
-use super::errors;
+use super::errors::{self, PendingOutcome};
 use super::futures::Future;
 use super::owner::ForeignThread;
 use super::start::Start;
-use super::state::PendingOutcome;
 use crate::exit::PythonCall;
 use crate::port::{Fatal, Request};
 
@@ -154,7 +153,7 @@ impl Core {
             Ok(_) => Ok(()),
             Err(error) if error.is_instance_of::<PyNotImplementedError>(py) => {
                 let target = py.import("weakref")?.call_method1("ref", (this,))?;
-                Ok(self.waker.use_thread(event_loop.clone().unbind(), target.unbind())?)
+                Ok(self.waker.use_thread(event_loop.clone().unbind(), target.unbind(), schedule_threadsafe)?)
             }
             Err(error) => Err(error),
         }
@@ -361,4 +360,10 @@ impl Drop for Core {
         // The thread ends by itself. Joining it here could block the interpreter.
         drop(thread);
     }
+}
+
+/// For the waker's thread. Fails if `target` is None, because the node or client has been freed.
+fn schedule_threadsafe(target: &Bound<'_, PyAny>, event_loop: &Bound<'_, PyAny>) -> PyResult<()> {
+    let target = target.cast::<Core>()?;
+    target.get().call_drain(target, event_loop, "call_soon_threadsafe")
 }

@@ -8,7 +8,7 @@ use std::os::windows::io::BorrowedSocket;
 use pyo3::prelude::*;
 
 use super::errors::ConfigError;
-use super::start::Listen;
+use crate::driver::Listen;
 use crate::system::holders::Holders;
 
 /// Return the process that listens on this TCP port, such as "process 4711 (python3)", or "" if this user has no right

@@ -1,18 +1,27 @@
 //! Wakes the event loop from any thread, without the GIL.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
 use aioraft_io::monitor::Monitor;
+use parking_lot::Mutex;
 use pyo3::prelude::*;
 
-use super::core::Core;
 use super::descriptor::Descriptor;
-use super::groups::WokenGroups;
-use super::machines::{self, Readable};
 use crate::exit::attach;
 use crate::once::intern;
 use crate::port::Wake;
+
+/// The groups that have completions to handle, by the numbers of their `Core`s.
+pub type WokenGroups = Mutex<BTreeSet<u64>>;
+
+/// The simulated descriptors that have become readable.
+pub type Readable = Arc<Mutex<Vec<i32>>>;
+
+/// Has an event loop handle the completions of a node or client soon. Any thread may call it. The arguments are the node
+/// or client, and its loop.
+pub type ScheduleThreadsafe = fn(&Bound<'_, PyAny>, &Bound<'_, PyAny>) -> PyResult<()>;
 
 /// Makes the event loop call `Core._drain`, which handles the node's completions: committed entries and call results.
 ///
@@ -36,11 +45,12 @@ enum Target {
 impl LoopWaker {
     /// A waker that is not set.
     pub fn new() -> io::Result<Self> {
-        let target = match machines::new_descriptor() {
-            Some((number, readable)) => Target::Simulated(number, readable),
-            None => Target::Descriptor(Descriptor::new()?),
-        };
-        Ok(Self { target, thread: OnceLock::new() })
+        Ok(Self { target: Target::Descriptor(Descriptor::new()?), thread: OnceLock::new() })
+    }
+
+    /// A waker in a simulated process. It adds the descriptor `number` to `readable` to wake the loop.
+    pub fn simulated(number: i32, readable: Readable) -> Self {
+        Self { target: Target::Simulated(number, readable), thread: OnceLock::new() }
     }
 
     /// A waker for a group. It wakes the loop through the waker of its node.
@@ -104,14 +114,14 @@ impl LoopWaker {
         self.thread.get().is_some()
     }
 
-    /// Uses a thread in place of the descriptor. It calls `event_loop.call_soon_threadsafe(target()._drain)` once for
-    /// all wake-ups since its last call. `target` is a weak reference, so that the thread keeps only the loop alive.
-    pub fn use_thread(&self, event_loop: Py<PyAny>, target: Py<PyAny>) -> io::Result<()> {
+    /// Uses a thread in place of the descriptor. It calls `schedule(target(), event_loop)` once for all wake-ups since
+    /// its last call. `target` is a weak reference, so that the thread keeps only the loop alive.
+    pub fn use_thread(&self, event_loop: Py<PyAny>, target: Py<PyAny>, schedule: ScheduleThreadsafe) -> io::Result<()> {
         let thread = Arc::new(WakerThread::default());
         if self.thread.set(Arc::clone(&thread)).is_ok() {
             std::thread::Builder::new()
                 .name("aioraft-waker".to_owned())
-                .spawn(move || run_thread(&thread, event_loop, target))?;
+                .spawn(move || run_thread(&thread, event_loop, target, schedule))?;
         }
         Ok(())
     }
@@ -162,13 +172,13 @@ impl WakerThread {
     }
 }
 
-fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>) {
+fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>, schedule: ScheduleThreadsafe) {
     while thread.wait() {
         // This is `None` if the interpreter is exiting, and an error if the loop was closed or the `Core` is gone.
         // The thread ends in both cases.
         let is_closed = attach(|py| -> PyResult<bool> {
-            let target = target.bind(py).call0()?.cast_into::<Core>()?;
-            target.get().call_drain(&target, event_loop.bind(py), "call_soon_threadsafe")?;
+            let target = target.bind(py).call0()?;
+            schedule(&target, event_loop.bind(py))?;
             // A loop that closes during that call may keep the callback, and so this thread would keep the `Core`.
             event_loop.bind(py).call_method0(intern!(py, "is_closed"))?.is_truthy()
         });

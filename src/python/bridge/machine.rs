@@ -18,7 +18,6 @@ use self::upgrades::Versions;
 use super::batch_progress;
 use super::capture::Capture;
 use super::chunks::Restoring;
-use super::core::Core;
 use super::entry::Entry;
 use super::errors::{refuses_build, ApplyError, FailedAfterCommit, UnreadableResultError};
 use super::long_answer::LongAnswer;
@@ -379,7 +378,7 @@ impl Machine {
     /// Begins a client's wait, or ends it if there is no `question`. Python calls `Core.answer_wait` later.
     pub fn wait(
         &self,
-        core: &Bound<'_, Core>,
+        core: &Bound<'_, PyAny>,
         caller: QueryCaller,
         question: Option<Vec<u8>>,
     ) -> Result<(), ApplyFailed> {
@@ -505,7 +504,7 @@ impl Machine {
 
     /// Takes a snapshot of the applied state. `capture` gets the snapshot, or the reason why it failed. Returns only
     /// errors that the event loop must raise, such as KeyboardInterrupt.
-    pub fn capture(&self, core: &Bound<'_, Core>, capture: Arc<dyn capture::Capture>) -> PyResult<()> {
+    pub fn capture(&self, core: &Bound<'_, PyAny>, capture: Arc<dyn capture::Capture>) -> PyResult<()> {
         let py = core.py();
         let capture = Bound::new(py, Capture::new(capture))?;
         self.snapshots.bind(py).call_method1("take", (core, &self.object, capture)).map(drop)

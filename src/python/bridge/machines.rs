@@ -3,18 +3,17 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aioraft_sim::hosted::{address, Host, Owner};
-use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use super::admin::joined;
+use super::admin_answers::joined;
 use super::clock::{self, SimulatedClocks};
 use super::errors::RaftError;
 use super::futures::{Future, Futures};
+use super::loop_waker::{LoopWaker, Readable};
 use super::start::Start;
 use crate::messages::admin::{AdminOperation, Answer};
 use crate::node::identity::NodeRecord;
@@ -23,9 +22,6 @@ use crate::transport::admin::client::ToolCall;
 
 /// Each machine has an address in one network of 256.
 const MACHINES_MAX: usize = 255;
-
-/// The simulated descriptors that have become readable.
-pub type Readable = Arc<Mutex<Vec<i32>>>;
 
 /// No Python code runs while this is borrowed.
 struct Simulation {
@@ -62,11 +58,11 @@ pub fn is_simulated() -> bool {
     in_process(|_, _| ()).is_some()
 }
 
-/// In a simulated process: a new descriptor, and the list to which it is added when it becomes readable.
-pub fn new_descriptor() -> Option<(i32, Readable)> {
+/// In a simulated process: a waker with a new simulated descriptor.
+pub fn new_waker() -> Option<LoopWaker> {
     in_process(|it, _| {
         it.last_descriptor -= 1;
-        (it.last_descriptor, it.readable.clone())
+        LoopWaker::simulated(it.last_descriptor, it.readable.clone())
     })
 }
 

@@ -56,6 +56,7 @@
 //! the GIL to make two steps one: a check and the change that it allows share one lock.
 
 pub mod admin;
+pub mod admin_answers;
 pub mod batch_progress;
 pub mod call_queue;
 pub mod call_stats;

@@ -6,8 +6,10 @@ use std::time::Duration;
 use pyo3::prelude::*;
 
 use super::errors::ConfigError;
-use super::start::{AdminFrom, Rights, TlsFiles, Tuning};
+use crate::node::{AdminFrom, Tuning};
 use crate::storage::Retention;
+use crate::transport::tls::certificate::Rights;
+use crate::transport::tls::TlsFiles;
 
 /// The fields of `Config` that Rust code needs.
 pub struct Settings {

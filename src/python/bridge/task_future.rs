@@ -16,7 +16,6 @@ use pyo3::prelude::*;
 use pyo3::types::{PyCFunction, PyDict};
 use pyo3::{PyTraverseError, PyVisit};
 
-use super::core::Core;
 use super::futures::Futures;
 use crate::exit::PythonCall;
 use crate::once::{intern, FirstValue};
@@ -49,7 +48,17 @@ struct FutureState {
     end: Option<FutureEnd>,
     task: Option<Callback>,
     /// The client's query that a cancellation of this future ends.
-    query: Option<(Py<Core>, Token)>,
+    query: Option<CancellableQuery>,
+}
+
+/// A client's query, and how to end it.
+pub struct CancellableQuery {
+    /// The client that has sent the query.
+    pub client: Py<PyAny>,
+    /// Identifies the query.
+    pub token: Token,
+    /// Called with the client and the token when the future is cancelled.
+    pub cancel: fn(&Bound<'_, PyAny>, Token),
 }
 
 enum FutureEnd {
@@ -72,8 +81,8 @@ impl TaskFuture {
     }
 
     /// Makes `cancel` end this query of a client.
-    pub fn set_query(&self, client: Py<Core>, token: Token) {
-        self.state.lock().query = Some((client, token));
+    pub fn set_query(&self, query: CancellableQuery) {
+        self.state.lock().query = Some(query);
     }
 
     /// Ends a pending future. Returns false if it had ended before.
@@ -210,8 +219,8 @@ impl TaskFuture {
         let was_pending = slf.get().settle(FutureEnd::Cancelled(msg));
         if was_pending {
             let query = slf.get().state.lock().query.take();
-            if let Some((client, token)) = query {
-                client.get().cancel_query(token);
+            if let Some(CancellableQuery { client, token, cancel }) = query {
+                cancel(client.bind(slf.py()), token);
             }
             Self::schedule(slf)?;
         }
@@ -234,7 +243,7 @@ impl TaskFuture {
             visit.call(function)?;
             visit.call(context)?;
         }
-        visit.call(state.query.as_ref().map(|(client, _)| client))?;
+        visit.call(state.query.as_ref().map(|query| &query.client))?;
         match &state.end {
             Some(FutureEnd::Result(held) | FutureEnd::Cancelled(Some(held))) => visit.call(held),
             Some(FutureEnd::Exception(error)) => visit.call(error),

@@ -18,9 +18,11 @@ use crate::bridge::machine::Machine;
 use crate::bridge::machines;
 use crate::bridge::owner::{self, Owner};
 use crate::bridge::settings::{duration, Settings};
-use crate::bridge::start::{JoinOptions, NodeOptions, Start};
+use crate::bridge::start::Start;
 use crate::bridge::state::State;
 use crate::driver::client::{self, Address, ClientDialer};
+use crate::driver::options::JoinOptions;
+use crate::driver::NodeOptions;
 use crate::engine::epoch;
 use crate::hints::EventLoop;
 use crate::ids::GroupId;
@@ -67,7 +69,7 @@ impl Core {
         catch_up_entries: u64,
         machine_presence: i32,
     ) -> PyResult<Self> {
-        let waker = Arc::new(LoopWaker::new()?);
+        let waker = Arc::new(new_waker()?);
         let mut settings = Settings::read(config)?;
         settings.tuning.catch_up_entries = catch_up_entries;
         let given = settings.tuning.retention.as_mut().map(|retention| &mut retention.memory_bytes);
@@ -137,7 +139,7 @@ impl Core {
     ) -> PyResult<Self> {
         let host = group.as_ref().map(|(host, ..)| (host.clone_ref(r#loop.0.py()), groups::next_number()));
         let waker = match &host {
-            None => LoopWaker::new()?,
+            None => new_waker()?,
             Some((host, number)) => host.get().waker_of_group(*number),
         };
         let mut core = Self::new_unstarted(
@@ -231,4 +233,8 @@ impl Core {
             state: Mutex::new(state),
         })
     }
+}
+
+fn new_waker() -> std::io::Result<LoopWaker> {
+    machines::new_waker().map_or_else(LoopWaker::new, Ok)
 }

@@ -9,7 +9,7 @@ use super::Core;
 use crate::bridge::calls::Call;
 use crate::bridge::errors;
 use crate::bridge::payload;
-use crate::bridge::task_future::TaskFuture;
+use crate::bridge::task_future::{CancellableQuery, TaskFuture};
 use crate::engine::epoch;
 use crate::hints::{AwaitableOf, FutureOf};
 use crate::port::{ApplicationAnswer, Request, Roaming, Token, Work};
@@ -68,7 +68,8 @@ impl Core {
         let (port, begun_ns, deadline_ns) = slf.get().port_and_deadline(slf.py(), timeout, errors::no_time_to_read)?;
         let request = |token| Request::Query { token, kind, is_stale: stale, payload: question.to_vec(), deadline_ns };
         let (future, token) = Self::send_read(slf, port, Call::Query(begun_ns), request)?;
-        future.cast_exact::<TaskFuture>()?.get().set_query(slf.clone().unbind(), token);
+        let query = CancellableQuery { client: slf.clone().into_any().unbind(), token, cancel: Self::cancel_query };
+        future.cast_exact::<TaskFuture>()?.get().set_query(query);
         Ok(future.into())
     }
 
@@ -173,11 +174,16 @@ impl Core {
 
 impl Core {
     /// Ends a client's query whose task was cancelled, so that the client no longer stays at its host for it (rule H5).
-    pub(in crate::bridge) fn cancel_query(&self, token: Token) {
-        let Some(port) = self.port.get().filter(|_| self.owner.check().is_ok()) else { return };
+    fn cancel_query(client: &Bound<'_, PyAny>, token: Token) {
+        let Ok(client) = client.cast::<Self>() else { return };
+        let this = client.get();
+        let Some(port) = this.port.get() else { return };
+        if this.owner.check().is_err() {
+            return;
+        }
         // The driver must get the query before its cancellation.
-        self.flush();
-        let waiter = self.state.lock().calls.take(token);
+        this.flush();
+        let waiter = this.state.lock().calls.take(token);
         if waiter.is_some() {
             port.inbox.request(Request::CancelQuery { token });
         }

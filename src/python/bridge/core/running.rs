@@ -14,12 +14,15 @@ use crate::bridge::errors::{self, RaftError};
 use crate::bridge::groups;
 use crate::bridge::lifecycle::{Phase, Refusal};
 use crate::bridge::loop_waker::LoopWakerHandle;
+use crate::bridge::machines;
 use crate::bridge::settings::duration;
 use crate::bridge::share::SliceEnd;
-use crate::bridge::start::start;
+use crate::bridge::start::Start;
+use crate::driver::client;
+use crate::driver::thread::{SpawnError, Spawned};
 use crate::exit::PythonCall;
 use crate::hints::{FutureOf, Nothing};
-use crate::port::{Fatal, Request};
+use crate::port::{Fatal, Request, Wake};
 
 #[pymethods]
 impl Core {
@@ -41,7 +44,7 @@ impl Core {
         if let Some((host, number)) = &this.host {
             host.get().groups.add(*number, slf.clone().unbind());
         }
-        let spawned = match start(options, Box::new(LoopWakerHandle(Arc::clone(&this.waker)))) {
+        let spawned = match start_driver(options, Box::new(LoopWakerHandle(Arc::clone(&this.waker)))) {
             Ok(spawned) => spawned,
             Err(error) => {
                 this.unwatch(py);
@@ -206,5 +209,24 @@ impl Core {
             SliceEnd::Finished
         };
         state.share.end(end);
+    }
+}
+
+/// Starts the driver's thread. `application` wakes the event loop when the driver has completions.
+fn start_driver(start: Start, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
+    if machines::is_simulated() {
+        let port = machines::start(start, application).ok_or_else(|| std::io::Error::other("its world has ended"))?;
+        return Ok(Spawned { port, thread: None });
+    }
+    match start {
+        Start::Node(options) => crate::driver::spawn(*options, application),
+        #[cfg(feature = "echo")]
+        Start::Echo(options) => crate::bridge::echo::spawn(*options, application),
+        Start::Client(options) => client::spawn(*options, application),
+        Start::SharedThreadClient(options, home) => {
+            let (port, client) = client::create_unstarted(*options, home.status, application);
+            home.inbox.request(Request::Client(client));
+            Ok(Spawned { port, thread: None })
+        }
     }
 }
