@@ -7,6 +7,8 @@ use pyo3::prelude::*;
 use super::Drain;
 use crate::bridge::call_stats::CallOutcome;
 use crate::bridge::calls::{self, ProposalList, Waiter};
+use crate::bridge::core::Core;
+use crate::bridge::futures::Futures;
 use crate::bridge::machine::{self, ApplyOutcome};
 use crate::bridge::state::State;
 use crate::bridge::task_future::Resolver;
@@ -33,7 +35,7 @@ enum Caller {
 
 impl Drain<'_> {
     /// Keeps the `outcome` of an entry for its caller: in `proposals` if that is in this process. Logs an exception that
-    /// has no caller. `copy` is the encoded result, if the state machine has made one.
+    /// has no caller. `copy` is the encoded result, if the state machine has encoded it.
     #[inline(always)]
     pub(super) fn keep_for_caller<'py>(
         &mut self,
@@ -51,7 +53,7 @@ impl Drain<'_> {
         }
         let Some(token) = applied.token else { return };
         let outcome = match outcome {
-            // The next entry may change the result. Without a copy, the caller encodes the result itself.
+            // The next entry may change the result. If it is not encoded here, the caller encodes it.
             Ok(result) if calls::wants_copy(token) => {
                 let copy = copy.or_else(|| self.reported(py, self.core.machine.copy_result(&result)));
                 Ok(copy.unwrap_or(result))
@@ -103,7 +105,7 @@ impl Drain<'_> {
                     self.core.futures.resolve(py, list.future.bind(py), list.results);
                 }
                 (Caller::Waiting(Waiter::Call(future, _)), Ok(result)) => {
-                    self.resolve_in_order(future.into_bound(py), result)
+                    self.resolve_in_order(future.into_bound(py), result);
                 }
                 (Caller::Waiting(waiter), outcome) => self.fail_proposal(py, waiter, &applied, outcome),
             }
@@ -139,5 +141,33 @@ fn take_caller(state: &mut State, proposal: &AppliedProposal<'_>, now_ns: u64) -
             state.calls.end_item(list, position, result).map_or(Caller::Absent, Caller::Finished)
         }
         (Some(waiter), _) => Caller::Waiting(waiter),
+    }
+}
+
+impl Core {
+    /// Logs that `apply` raised for an entry whose result no caller on this node receives, unless that is a declared
+    /// refusal.
+    fn log_apply_error(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
+        if self.machine.is_refusal(py, applied, error) {
+            return;
+        }
+        let index = applied.index;
+        if let Ok(summary) = error.get_type(py).call_method1("__sql_error_summary__", (error.value(py),)) {
+            let message = "the SQL of the entry at index %d has failed (%s), and has changed nothing: `aioraft log \
+                           --sql` shows it";
+            return self.logs.loggers.error(py, "apply", (message, index, summary), ("index", index), None);
+        }
+        let message =
+            "apply raised for the entry at index %d; the entry counts as applied. If this exception is meant to \
+             reject the command, declare its class with raises=, and it is not logged";
+        self.logs.loggers.error(py, "apply", (message, index), ("index", index), Some(error));
+    }
+
+    fn is_cancelled(&self, py: Python<'_>, waiter: &Waiter) -> bool {
+        if let Waiter::Item { list, .. } = waiter {
+            let future = self.state.lock().calls.lists.get_mut(*list).map(|list| list.future.clone_ref(py));
+            return future.is_none_or(|future| Futures::is_done(py, &future));
+        }
+        waiter.future().is_none_or(|future| Futures::is_done(py, future))
     }
 }
