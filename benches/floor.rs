@@ -1,4 +1,4 @@
-//! The floor: the least that three durable copies cost on this machine, without Raft and without Python.
+//! The baseline: the minimum cost of three durable replicas on this machine, without Raft and without Python.
 //!
 //!     floor NUMBER ID=HOST:PORT,ID=HOST:PORT,... DATA_DIR
 //!

@@ -1,5 +1,5 @@
-//! Fuzzes the first frames of an unauthenticated dialer: refusals and offers. An offer introduces its sender, and has
-//! a report on how far the sender's cluster is formed.
+//! Fuzzes the first frames of an unauthenticated dialer: refusals and offers. An offer introduces its sender, and
+//! reports the bootstrap progress of the sender's cluster.
 
 #![no_main]
 

@@ -50,8 +50,8 @@ impl World {
                 let at = world.now + world.rng.u64(MS / 100..MS / 5);
                 world.schedule(at, ScheduledEvent::Turn(pid));
             }
-            // As in a real process, the application wakes its node at once if it has room for more entries again, or if
-            // the node waits for its applied index.
+            // As in a real process, the application wakes its node at once if it has capacity for more entries again,
+            // or if the node waits for its applied index.
             let after = process.application.unapplied_bytes;
             world.plan.tuning.has_room_again(before, after) || process.node.is_closing() || process.awaits_application()
         });

@@ -1,4 +1,4 @@
-//! Runs in which the cluster chooses its voters. Machines join by name, and are later shut down or lost for good. No
+//! Runs in which the cluster chooses its voters. Machines join by name, and are later shut down or lost permanently. No
 //! operator changes a role. In some runs the seeds return, after a stop of everything or on empty disks.
 
 use std::collections::BTreeSet;
@@ -103,7 +103,7 @@ impl Plan {
         for machine in 0..seeds {
             add(38 * SECOND + rng.u64(0..within), Fault::SeedReturns { machine, has_disk });
             if !has_disk {
-                // So late that the founders have had the time to form a cluster.
+                // Late enough for the initial members to have bootstrapped the cluster.
                 let ask = PlannedChange::JoinByName { machine };
                 add(43 * SECOND, Fault::Change { at: Target::LeaderOr(seeds), ask, timeout: None, twice: false });
             }
@@ -112,9 +112,9 @@ impl Plan {
 }
 
 impl World {
-    /// Ends a machine for good: after a hand-over, or without `departure` at once.
+    /// Stops a machine permanently: after a hand-over, or without `departure` at once.
     pub(super) fn scale_in(&mut self, machine: MachineId, departure: Option<Departure>) {
-        // A shortened plan may lack the machines that should take over.
+        // A shrunk plan may lack the machines that should take over.
         if self.figures.joined < self.plan.spares as u64 {
             return;
         }

@@ -126,7 +126,7 @@ fn print_transcript(seed: u64, edition: u32) -> ExitCode {
     ExitCode::from(u8::from(outcome.violation.is_some()))
 }
 
-/// Prints how to repeat a failure, and the shortest schedule of faults that still fails.
+/// Prints how to reproduce a failure, and the shortest schedule of faults that still fails.
 fn report_failure(plan: &Plan, violation: &Violation) {
     let edition = if plan.edition == EDITION { String::new() } else { format!(" EDITION={}", plan.edition) };
     println!("\nFAILED: seed {}, commit {}; again with: make sim SEED={}{edition}", plan.seed, git_commit(), plan.seed);

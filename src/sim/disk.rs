@@ -67,7 +67,7 @@ impl BatchDisk {
         contents.batches.truncate(kept);
     }
 
-    /// The process is killed: only the batch that was being written can be torn. A torn batch is cut off.
+    /// The process is killed: only the batch that was being written can be torn. A torn batch is discarded.
     pub fn kill(&self, writing: bool, rng: &mut Rng) {
         let mut contents = self.0.lock();
         if writing && contents.batches.len() > contents.synced && rng.bool() {
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_real_log_keeps_what_was_synced_and_its_torn_end_is_cut_off() {
+    fn a_real_log_keeps_what_was_synced_and_its_torn_end_is_truncated() {
         let mut left = std::collections::BTreeSet::new();
         for seed in 0..40 {
             let mut disk = Disk::new(true);

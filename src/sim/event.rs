@@ -117,9 +117,9 @@ pub enum MachineEvent<'a> {
     LinkDisturbed { one: NodeId, other: NodeId },
     /// A leader gives another node a read index.
     AnsweredRead { round: &'a [u8], term: u64, to: NodeId, index: u64 },
-    /// The node has a replica of this Raft group. Not reported for the first group, which is the cluster's own log.
+    /// The node has a replica of this Raft group. Not reported for the main log.
     GroupAdded { group: GroupId, name: &'a str },
-    /// The node's copy of a group has moved away, perhaps while work under a lock in it went on.
+    /// The node's replica of a group has moved away, perhaps while work under a lock in it went on.
     CopyMoved { group: GroupId, holds_lock: bool },
     /// A client asks for the removal of a group.
     GroupRemoval { group: GroupId },
@@ -143,7 +143,7 @@ pub enum MachineEvent<'a> {
     Digest { applied: u64, digest: u64 },
     /// A hash of the application's state after all entries up to `applied`.
     ApplicationDigest { applied: u64, digest: u64 },
-    /// A backup of the moment after entry `index` has given these two hashes.
+    /// A point-in-time backup as of entry `index` has given these two hashes.
     Moment { index: u64, engine: u64, application: u64 },
     /// `commits()` returned these entries: all after `after`, up to `through`.
     Commits { after: u64, through: u64, entries: &'a [AppliedCommand] },
@@ -151,7 +151,7 @@ pub enum MachineEvent<'a> {
     MemoryUsage { sizes: &'a crate::engine::EngineSizes, open_calls: usize },
     /// A leader's record of its followers in this term. Its own log ends at `last`.
     FollowerProgress { term: u64, last: u64, peers: &'a [crate::engine::FollowerIndexes] },
-    /// The node has stored the identities of its cluster's founders.
+    /// The node has stored the identities of its cluster's initial members.
     Founders(&'a crate::engine::formation::Identities),
     /// The process or its application was paused, and continues now.
     Resumed,
@@ -185,7 +185,7 @@ pub enum IdleWork {
     Message(GroupId),
     /// It sends another packet.
     Report,
-    /// Its replica of this group, which is not the first one, gets a tick.
+    /// Its replica of this group, which is not the main log, gets a tick.
     Tick(GroupId),
     /// It writes to its disk.
     Write,
@@ -278,7 +278,7 @@ pub struct FinalClusterState {
     pub shown_leaderless: u64,
     /// Healthy machines, each with a healthy and connected member that its status does not count, and the reason.
     pub shown_impaired: Vec<(MachineId, NodeId, Impairment)>,
-    /// The machines whose status tells of twins.
+    /// The machines whose status reports cloned nodes.
     pub showing_twins: Vec<MachineId>,
     /// The logs on the healthy machines, unless they are never compacted by size.
     pub logs: Vec<FinalLog>,
@@ -292,7 +292,7 @@ pub struct FinalLog {
     /// The bytes of its applied entries, without the first `snapshot_trail` entries.
     pub bytes: u64,
     pub bytes_with_trail: u64,
-    /// The size of its snapshot, if the disk has room for a log of that size; otherwise 0.
+    /// The size of its snapshot, if the disk has space for a log of that size; otherwise 0.
     pub allowance: u64,
     pub is_taking_snapshot: bool,
 }

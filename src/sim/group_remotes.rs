@@ -1,5 +1,5 @@
-//! The calls of a *remote*, a process without a replica, to a Raft group other than the first group (the one that every
-//! cluster has). The rest of a remote's workload is in `remotes`.
+//! The calls of a *remote client*, a process without a replica, to a Raft group other than the main log. The rest of a
+//! remote client's workload is in `remotes`.
 
 use super::event::MachineEvent;
 use super::network::FIRST_REMOTE;

@@ -1,5 +1,5 @@
-//! Simulates further Raft groups and their clients. Every node has a replica of the *first group*, whose state has the
-//! table of the further groups. A process has an application for each group of which it has a replica. Clients on all
+//! Simulates further Raft groups and their clients. Every node has a replica of the main log, whose state has the table
+//! of the further groups. A process has an application for each group of which it has a replica. Clients on all
 //! machines create groups by name, propose unique numbers to them, and sometimes remove a group.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,12 +90,12 @@ pub struct ProcessGroups {
     pub inbox: Vec<(GroupId, Proposal)>,
     pub requests: Vec<(GroupId, Request)>,
     /// What the applications have answered since the last round. An empty list only signals that the application has
-    /// room for more entries.
+    /// capacity for more entries.
     pub answers: BTreeMap<GroupId, Vec<ApplicationAnswer>>,
 }
 
 impl ProcessGroups {
-    /// Whether a caller that opens this group now gets this node's copy.
+    /// Whether a caller that opens this group now gets this node's replica.
     pub fn is_routed_to_copy(&self, group: GroupId) -> bool {
         let route = self.routes.name_of(group).and_then(|(kind, name)| self.routes.route(kind, name));
         route == Some((group, Route::Copy))
@@ -235,7 +235,7 @@ impl World {
         number
     }
 
-    /// The application of the first group learns that there is another group, and uses it.
+    /// The application of the main log learns that there is another group, and uses it.
     pub(super) fn open_group_application(
         &mut self,
         machine: MachineId,
@@ -265,7 +265,7 @@ impl World {
         }
     }
 
-    /// The application of the first group learns that a group was removed, or has no replica here.
+    /// The application of the main log learns that a group was removed, or has no replica here.
     pub(super) fn close_group_application(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
         if let Some(application) = process.groups.applications.remove(&group) {
             self.end_locks_of_copy(machine, process, &application.locks);
@@ -279,7 +279,7 @@ impl World {
         process.groups.requests.push((group, Request::Close { drain: std::time::Duration::ZERO }));
     }
 
-    /// A failed copy has got the state of a healthy one.
+    /// A failed replica has received the state of a healthy one.
     pub(super) fn reopen_group_application(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
         let name = process.groups.routes.name_of(group).map(|(_, name)| name.to_owned());
         if let Some(name) = name.filter(|_| !process.groups.applications.contains_key(&group)) {
@@ -287,7 +287,7 @@ impl World {
         }
     }
 
-    /// A copy has moved away. Reports whether the application relied on a lock in it.
+    /// A replica has moved away. Reports whether the application relied on a lock in it.
     pub(super) fn report_move(&mut self, machine: MachineId, process: &Process, group: GroupId) {
         let holds_lock = process.groups.applications.get(&group).is_some_and(|it| it.locks.holds_any());
         self.report(machine, &MachineEvent::CopyMoved { group, holds_lock });

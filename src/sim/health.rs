@@ -1,7 +1,7 @@
-//! Machines that half work: disks that hang for good or are all slow, a node that takes long to catch up, a build that
-//! is going to be refused, and a cut link. Once such a fault has lasted for a while, an operator trusts the status of some
-//! node, and stops as many sound machines as it tolerates. `checkers::progress` checks that commands commit all the same.
-//! In other runs, applications stall, and `checkers::stalls` checks who leads.
+//! Partial failures: disks that hang permanently or are all slow, a node that takes long to catch up, a build that is
+//! going to be refused, and a partial network partition. Once such a fault has lasted for a while, an operator trusts
+//! the status of some node, and stops as many healthy machines as it tolerates. `checkers::progress` checks that
+//! commands commit nevertheless. In other runs, applications stall, and `checkers::stalls` checks who leads.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub const FAULTS_BEGIN: Time = 10 * SECOND;
 /// take a moment.
 const SHOWN_WITHIN: Time = (HUNG_WRITE_ELECTION_TIMEOUTS as Time + 5) * ELECTION_TIMEOUT;
 
-/// On sound disks, a command commits within this time: a hung leader hands over, its successor may lose the election,
+/// On healthy disks, a command commits within this time: a hung leader hands over, its successor may lose the election,
 /// and votes may be split.
 const COMMIT_WITHIN: Time = 25 * ELECTION_TIMEOUT;
 
@@ -34,7 +34,7 @@ const WRITES_PER_FAILOVER: Time = 12;
 /// When slow snapshots arrive. The leader keeps its log until then, which `checkers::bounds` allows only for a while.
 pub const SLOW_SNAPSHOTS_ARRIVE: Time = FAULTS_BEGIN + 17 * SECOND;
 
-/// The time of a write on a disk that hangs for good.
+/// The time of a write on a disk that hangs permanently.
 pub const FOR_GOOD: Time = 1000 * SECOND;
 
 /// How long a stalled application is blocked. The blocks of other runs are shorter.
@@ -62,11 +62,11 @@ impl Plan {
         let asked = rng.usize(0..self.nodes);
         let [from, to] = [1, 2].map(|offset| (asked + offset) % self.nodes);
         self.add_at_beginning(Fault::Cut { from, to, one_way: rng.bool(), lasts: HEALED_AT - FAULTS_BEGIN });
-        // A cut link drops its packets, so its ends notice it only by the silence.
+        // A partitioned link drops its packets, so its ends notice it only by the silence.
         self.faults.push(scheduled(FAULTS_BEGIN + 4 * SHOWN_WITHIN, Fault::StopTolerated { asked }));
     }
 
-    /// Makes this a run with machines that half work.
+    /// Makes this a run with partial failures.
     pub(super) fn draw_half_working_machines(&mut self, rng: &mut Rng) {
         self.draw_steady_load(rng);
         let machine = rng.usize(0..self.nodes);
@@ -92,7 +92,7 @@ impl Plan {
                 shown_at += down;
             }
             _ => {
-                // In some runs one disk stays sound. As a candidate, that node knows nothing of slow writes.
+                // In some runs one disk stays healthy. As a candidate, that node knows nothing of slow writes.
                 let fsync = *pick(rng, &[12, 30, 60, 90]) * ELECTION_TIMEOUT / 10;
                 let sound = rng.bool().then_some(machine);
                 for slow in (0..self.nodes).filter(|other| Some(*other) != sound) {

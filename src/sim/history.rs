@@ -33,7 +33,7 @@ pub struct Histories {
 pub struct Judgement {
     /// How many histories were checked.
     pub histories: u64,
-    /// Histories that are not linearizable. Each is cut off at the first moment at which it is wrong.
+    /// Histories that are not linearizable. Each is truncated at the first moment at which it is wrong.
     pub wrong: Vec<(Key, Vec<HistoryCall>)>,
     /// Objects whose histories took too long to check.
     pub undecided: Vec<Key>,
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_history_is_cut_off_where_it_goes_wrong() {
+    fn a_wrong_history_is_truncated_where_it_goes_wrong() {
         let later = "0 call 50 0 read\n0 ok 60 7\n1 call 70 0 write 9\n1 ok 80 8\n2 call 55 0 write 5\n2 ok 90 9\n";
         let (key, calls) = judge(&[WRITER, later]).wrong.remove(0);
         let known = calls.iter().map(|call| (call.called, call.ended)).collect::<Vec<_>>();

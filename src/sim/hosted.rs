@@ -60,7 +60,7 @@ pub fn address(machine: usize) -> SocketAddr {
 pub(crate) enum HostedEvent {
     /// An application has called the node on this machine.
     NodeCalled(MachineId),
-    /// An application has called the client of this remote.
+    /// An application has called this remote client.
     ClientCalled(usize),
     /// The file of a snapshot is complete, or has failed.
     Captured(ProcessId, Captured),

@@ -290,7 +290,7 @@ impl World {
         }
     }
 
-    /// Whether every other founding member would refuse this machine's node if it ran from a disk copy with this boot
+    /// Whether every other initial member would refuse this machine's node if it ran from a disk copy with this boot
     /// number, because each has recorded a later boot of the node. docs/reference/guarantees.md has the other cases.
     fn is_known_to_be_old(&self, machine: MachineId, boot: u64) -> bool {
         let id = self.machines[machine].node;
@@ -436,7 +436,7 @@ impl World {
         let machine = self.resolve_fixed(target);
         let id = self.machines[machine].node;
         if id != machine as NodeId + 1 {
-            // This node joined later, so it was not started with the founding list of members.
+            // This node joined later, so it was not started with the list of initial members.
             return;
         }
         let mut members = self.machines[machine].launch.listed.clone();

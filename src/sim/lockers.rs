@@ -2,7 +2,7 @@
 //! renews its leases while its event loop runs. It decides by [`crate::caller`], as `aioraft.coordination` does, with a
 //! clock that drifts (rule L1). A claim is one request for a lock: it first waits for the lock, and then holds it.
 //!
-//! In some runs applications also use locks in their copies of groups, which move.
+//! In some runs applications also use locks in their replicas of groups, which move.
 
 mod sharers;
 
@@ -60,7 +60,7 @@ pub struct ApplicationLocks {
 }
 
 impl ApplicationLocks {
-    /// The locks of a node's new copy of a group. Groups with the same `lineage` share their locks (rule G7).
+    /// The locks of a node's new replica of a group. Groups with the same `lineage` share their locks (rule G7).
     pub fn of_copy(numbers: ClaimNumbers, lineage: u64) -> Self {
         Self { numbers, first_name: FIRST_GROUP_LOCK | (lineage * SHARED_LOCKS), ..Self::default() }
     }
@@ -98,7 +98,7 @@ pub struct LockCalls {
     pub rng: fastrand::Rng,
     /// The last number given to a call or to the name of a new lock.
     pub count: u64,
-    /// The lock that a node's application got last in the first group.
+    /// The lock that a node's application got last in the main log.
     pub last_grant: Option<(u64, Holder)>,
 }
 
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// Gives some commands a fence with the newest grant, which may have ended, or may end while they are under way.
+    /// Gives some commands a fence with the newest grant, which may have ended, or may end while they are in flight.
     pub(super) fn maybe_fence(&mut self, machine: MachineId, call: Token, command: Command) -> Command {
         let (locks, percent) = (&mut self.callers.locks, self.plan.fenced_percent);
         let grant = locks.last_grant.filter(|_| percent > 0 && self.now < HEALED_AT && locks.rng.u32(0..100) < percent);
@@ -219,7 +219,8 @@ impl World {
         self.propose_lock_action(process, group, LockCall::Release { claim }, &CoordinationAction::Release { claim });
     }
 
-    /// A copy of a group has ended. The work under its locks is cancelled, and its claims are left to the next copy.
+    /// A replica of a group has ended. The work under its locks is cancelled, and its claims are left to the next
+    /// replica.
     pub(super) fn end_locks_of_copy(&mut self, machine: MachineId, process: &mut Process, locks: &ApplicationLocks) {
         process.groups.inbox.retain(|(_, proposal)| !locks.pending.contains_key(&proposal.token));
         for (claim, Claim { name, .. }) in &locks.claims {
@@ -262,7 +263,7 @@ impl World {
         }
     }
 
-    /// Moves replicated time forward. All nodes and clients count as alive, so no lock may end by it (rule L1).
+    /// Moves cluster time forward. All nodes and clients count as alive, so no lock may end by it (rule L1).
     pub(super) fn skip_time(&mut self, machine: MachineId, by_ns: Time) {
         let live_nodes = self.machines.iter().map(|it| it.node).collect();
         let action = SessionAction::SkipTime { by_ns, live_nodes, dead_clients: Vec::new() };

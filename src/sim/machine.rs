@@ -59,7 +59,7 @@ pub struct MachineStorage {
     pub snapshots: Arc<dyn SnapshotStore>,
     /// What a durable state machine has saved (rule D2).
     pub saved_state: Option<SavedState>,
-    /// What it had saved at its last bookmark (rule D5).
+    /// What it had saved at its last metadata snapshot (rule D5).
     pub synced_state: Option<SavedState>,
     /// Earlier copies of what it stores, by the time at which they were made.
     pub copies: BTreeMap<Time, StorageImage>,
@@ -253,7 +253,7 @@ pub struct Process {
     pub reported: ReportedState,
     pub planned_end: PlannedEnd,
     pub application: Application,
-    /// The applications of all groups except the first one (the cluster's own log), which `application` serves.
+    /// The applications of all groups except the main log, which `application` serves.
     pub groups: ProcessGroups,
     /// Set if the application is a real one. `application` and `groups` are idle then.
     pub hosted: Option<HostedNode>,

@@ -79,8 +79,7 @@ impl World {
         self.report(machine, &MachineEvent::Members(view));
     }
 
-    /// The latest membership that any node knows, or the initial members (the founders) if no node has completed the
-    /// formation of the cluster yet.
+    /// The latest membership that any node knows, or the initial members if no node has completed the bootstrap yet.
     pub(super) fn newest_members(&self) -> NewestMembers {
         let processes =
             self.machines.iter().filter(|machine| !machine.has_old_disk).filter_map(|it| it.process.as_ref());
@@ -118,8 +117,8 @@ impl World {
             })
     }
 
-    /// Lets a founder take part again whose disk was lost before the cluster formed, if the cluster has then formed
-    /// with the new, empty disk.
+    /// Readmits an initial member whose disk was lost before the bootstrap, if the cluster has then bootstrapped with
+    /// the new, empty disk.
     pub(super) fn readmit(&mut self, machine: MachineId, process: &Process) {
         let machine_state = &mut self.machines[machine];
         if machine_state.is_written_off && !machine_state.has_old_disk {

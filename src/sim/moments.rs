@@ -1,6 +1,6 @@
-//! Logs that retain compacted entries, and backups of earlier moments (rules A1 to A3). An operator keeps some snapshots
-//! as bases, and brings one of them to a random moment with the log of a random node. `checkers::digests` compares the
-//! result with the state that the replicas had there.
+//! Logs that retain compacted entries, and point-in-time backups (rules A1 to A3). An operator keeps some snapshots as
+//! bases, and rolls one of them forward to a random point in time with the log of a random node. `checkers::digests`
+//! compares the result with the state that the replicas had there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl Moments {
         self.bases.push(base);
     }
 
-    /// Writes the snapshot of a random moment; `None` if this node's log does not lead there.
+    /// Writes the snapshot of a random point in time; `None` if this node's log does not lead there.
     fn write(&mut self, node: &Node) -> Option<Arc<dyn SnapshotFile>> {
         let base = Arc::clone(self.rng.choice(&self.bases)?);
         let mut source = NodeAtOnce(node);
@@ -98,7 +98,7 @@ impl LogSource for NodeAtOnce<'_> {
 }
 
 impl World {
-    /// Sometimes keeps this process's snapshot as a base, or writes a backup of an earlier moment with its log.
+    /// Sometimes keeps this process's snapshot as a base, or writes a point-in-time backup with its log.
     pub(super) fn back_up_moment(&mut self, pid: ProcessId) {
         let (machine, moments) = (&self.machines[pid.machine], &mut self.callers.moments);
         let Some(process) = machine.process.as_ref().filter(|_| moments.rng.u32(0..BACKUP_EVERY) == 0) else { return };

@@ -181,9 +181,9 @@ pub struct PeerConnections {
     pub reported: Option<ConnectionId>,
     /// The open connections that are or were the route.
     used_routes: BTreeSet<ConnectionId>,
-    /// The pause before the next attempt to dial.
+    /// The backoff before the next attempt to dial.
     pub pause: Time,
-    /// Whether an attempt to dial is under way or scheduled.
+    /// Whether an attempt to dial is in progress or scheduled.
     pub is_dialling: bool,
     /// Whether the peer has announced the end of its connections. Only nodes of real applications do.
     pub has_said_goodbye: bool,

@@ -1,5 +1,5 @@
-//! A node's calls to a group of which it has no copy, or only one that is moving away. They go through a session on a
-//! host, for which the process runs the real client, as a *remote* does. That client ends with the process.
+//! A node's calls to a group of which it has no replica, or only one that is moving away. They go through a session on
+//! a host, for which the process runs the real client, as a remote client does. That client ends with the process.
 
 use super::clock::Time;
 use super::event::MachineEvent;

@@ -30,7 +30,7 @@ const ID_STEP: NodeId = 1000;
 /// A request that will be repeated.
 #[derive(Clone, Debug)]
 pub(super) struct ChangeRetry {
-    /// The machine through which it is repeated.
+    /// The machine through which it is retried.
     at: MachineId,
     request: ChangeRequest,
     timeout: Option<Time>,
@@ -123,24 +123,24 @@ impl World {
         let promotes = request.changes.iter().any(|change| matches!(change, Change::Promote(_)));
         let timeout = if promotes || request.is_impossible { timeout.or(Some(3 * SECOND)) } else { timeout };
         if twice {
-            // The answer was lost or is late: the operator repeats the request, through the same node or another one.
+            // The answer was lost or is late: the operator retries the request, through the same node or another one.
             let retry = self.retry_on_any_machine(&request, timeout);
             let later = self.now + self.rng.u64(1..3000) * MS;
             self.schedule(later, ScheduledEvent::RetryChange(Box::new(retry)));
         }
-        // A machine that joins by name repeats its request until it is a member, or until the node that it asks is
+        // A machine that joins by name retries its request until it is a member, or until the node that it asks is
         // down.
         let repeats = request.is_by_name() || !request.is_impossible && self.rng.bool();
         let retry = repeats.then(|| self.retry_on_any_machine(&request, timeout));
         self.call_for_change(machine, request, timeout, retry);
     }
 
-    /// The same request, to be repeated through any machine.
+    /// The same request, to be retried through any machine.
     fn retry_on_any_machine(&mut self, request: &ChangeRequest, timeout: Option<Time>) -> ChangeRetry {
         ChangeRetry { at: self.rng.usize(0..self.plan.machines()), request: request.clone(), timeout }
     }
 
-    /// The operator repeats a request.
+    /// The operator retries a request.
     pub(super) fn retry_change(&mut self, retry: ChangeRetry) {
         let ChangeRetry { at, request, timeout } = retry;
         if self.now < HEALED_AT
@@ -488,7 +488,7 @@ impl World {
             for (id, address) in &mut launch.listed {
                 addresses.get(id).into_iter().for_each(|new| address.clone_from(new));
             }
-            // The list of a founder must not change until it has formed the cluster.
+            // The list of an initial member must not change until it has bootstrapped the cluster.
             launch.listed_if_formed.clone_from(&members);
             self.kill(machine, down);
         }

@@ -1,4 +1,5 @@
-//! Runs the real [`Client`] of a *remote*, a process without a replica, as `driver::client` does in a real process.
+//! Runs the real [`Client`] of a *remote client*, a process without a replica, as `driver::client` does in a real
+//! process.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::messages::Address;
 use crate::node::ClockReading;
 use crate::port::{Completion, InboxBatch, Status};
 
-/// An event of a remote.
+/// An event of a remote client.
 #[derive(Debug)]
 pub(super) enum RemoteEvent {
     /// Its application takes a turn.
@@ -46,7 +47,7 @@ pub(super) struct RunningClient {
 }
 
 impl World {
-    /// Starts a client of this group; `None` for the first group. It dials the machine `first` before the others.
+    /// Starts a client of this group; `None` for the main log. It dials the machine `first` before the others.
     pub(super) fn start_remote_client(&mut self, remote: usize, group: Option<GroupId>, first: Option<MachineId>) {
         let rng = &mut self.callers.remotes.rng;
         let mut addresses = (0..self.plan.machines()).map(given_address).collect::<Vec<_>>();
@@ -64,7 +65,7 @@ impl World {
         self.start_client(remote, settings);
     }
 
-    /// Starts the client of a remote.
+    /// Starts the [`Client`] of a remote client.
     pub(super) fn start_client(&mut self, remote: usize, settings: ClientSettings) {
         let (now, timeout) = (self.remote_moment(remote), settings.silence_timeout.as_nanos() as Time);
         let running = RunningClient {
@@ -80,7 +81,7 @@ impl World {
         self.wake_remote(remote, self.now);
     }
 
-    /// The clocks of remotes show the virtual time, unless they run on a machine.
+    /// The clocks of remote clients show the virtual time, unless they run on a machine.
     fn remote_moment(&self, remote: usize) -> ClockReading {
         if let Some(machine) = self.machine_of_remote(remote) {
             return self.moment(machine);

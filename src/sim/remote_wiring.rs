@@ -1,5 +1,5 @@
-//! The connections between *remotes* (clients without a replica) and nodes, and their faults. A connection keeps the
-//! order of each direction until it breaks. This file stands in for `transport::client`.
+//! The connections between *remote clients* (processes without a replica) and nodes, and their faults. A connection
+//! keeps the order of each direction until it breaks. This file stands in for `transport::client`.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -292,7 +292,7 @@ impl World {
         self.schedule_at_client(connection, RemoteEvent::Reply(connection, frame));
     }
 
-    /// Schedules an event behind the replies that are on their way.
+    /// Schedules an event after the replies that are in flight.
     fn schedule_at_client(&mut self, connection: ConnectionId, event: RemoteEvent) {
         let latency = self.draw_remote_latency();
         let Some(wire) = self.callers.remotes.wires.get_mut(&connection) else { return };

@@ -1,4 +1,4 @@
-//! The workload of *remotes*: processes without a replica, which use the cluster through the real client. Their
+//! The workload of *remote clients*: processes without a replica, which use the cluster through the real client. Their
 //! applications propose, query, hold locks, block their event loops, and close their clients with calls pending.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +33,7 @@ const BURST: (usize, usize) = (600, 40);
 /// How long after the last fault connections still break, and applications request locks.
 const CHURN_DURATION: Time = 3 * SECOND;
 
-/// All remotes.
+/// All remote clients.
 pub(super) struct Remotes {
     pub rng: Rng,
     pub all: Vec<Remote>,
@@ -63,8 +63,8 @@ pub(super) struct Remote {
     pub blocked_until: Time,
     /// When its application makes many calls at once.
     burst_at: Option<Time>,
-    /// Whether the client uses another Raft group than the first group (the one that every node has). That other group
-    /// is `group`, once the client has chosen it.
+    /// Whether the client uses a Raft group other than the main log. That other group is `group`, once the client has
+    /// chosen it.
     uses_group: bool,
     pub group: Option<GroupId>,
     last_token: Token,
@@ -80,7 +80,7 @@ pub(super) enum RemoteCall {
         call: Token,
         is_read: bool,
     },
-    /// Propose this number to a group other than the first one.
+    /// Propose this number to a group other than the main log.
     Number {
         number: u64,
     },
@@ -222,8 +222,8 @@ impl World {
         }
     }
 
-    /// Sometimes breaks or stalls the client's connections, cuts it off for about as long as its session lasts, blocks
-    /// its application, or closes it.
+    /// Sometimes breaks or stalls the client's connections, partitions it for about as long as its session lasts,
+    /// blocks its application, or closes it.
     fn disturb_remote(&mut self, remote: usize) {
         if self.now >= HEALED_AT + CHURN_DURATION {
             return;

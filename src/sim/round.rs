@@ -105,7 +105,7 @@ impl Environment for RunningProcess<'_> {
                 format!("node {}: durable through Ready {number}", process.id)
             });
         }
-        // A node reaches a stage of the cluster's formation only when it has durably recorded that stage.
+        // A node reaches a stage of the cluster's bootstrap only when it has durably recorded that stage.
         let before = answer.durable.node_record.map(|_| process.node.members.borrow().formation.stage().clone());
         process.node.handle_durable(answer.durable);
         if before.is_some_and(|before| *process.node.members.borrow().formation.stage() != before) {

@@ -87,10 +87,10 @@ fn the_leaders_of_busy_groups_go_to_different_nodes() {
     assert!(shared_preferences > 0, "no seed gave both groups the same preferred leader");
 }
 
-/// Checks that the faults have an effect: packets are really lost and repeated, and a client that switches to another
+/// Checks that the faults have an effect: packets are lost and duplicated, and a client that switches to another
 /// node really sends commands twice.
 #[test]
-fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
+fn packets_are_lost_late_and_duplicated_and_so_are_clients_commands() {
     /// The first seed in which remote clients (processes without a replica) use groups. About one seed in thirty does.
     const FIRST_SEED: u64 = 43;
     let mut total = RunFigures::default();
@@ -252,7 +252,7 @@ fn v3_a_drain_that_ends_at_its_deadline_strands_a_group() {
     assert_eq!(found.map(|it| it.checker), Some("clean stops strand no group"));
 }
 
-/// The runs with machines that half work, and a fault of each of these kinds.
+/// The runs with partial failures, and a fault of each of these kinds.
 fn runs_with(kinds: &[IsFault]) -> impl Iterator<Item = Plan> + '_ {
     let has = |plan: &Plan, is_kind: &IsFault| plan.faults.iter().any(|scheduled| is_kind(&scheduled.fault));
     (1..).map(Plan::new).filter(move |plan| plan.commit_within.is_some() && kinds.iter().all(|kind| has(plan, kind)))
@@ -261,7 +261,7 @@ fn runs_with(kinds: &[IsFault]) -> impl Iterator<Item = Plan> + '_ {
 type IsFault = fn(&Fault) -> bool;
 
 #[test]
-fn h1_h2_h3_commands_commit_beside_machines_that_half_work() {
+fn h1_h2_h3_commands_commit_despite_partial_failures() {
     let hung_leader: IsFault = |fault| matches!(fault, Fault::HangDisk { target: Target::LeaderOr(_) });
     let restart: IsFault = |fault| matches!(fault, Fault::Crash { .. });
     let long_absence: IsFault = |fault| matches!(fault, Fault::Crash { down, .. } if *down > SECOND);
@@ -337,7 +337,7 @@ fn h4_a_leader_that_stays_stalled_after_the_others_have_resumed_hands_over() {
 }
 
 #[test]
-fn m9_members_notice_that_they_have_admitted_different_twins() {
+fn m9_members_notice_that_they_have_admitted_different_clones() {
     let with_twins = || (1..).map(Plan::new).filter(Plan::has_twins);
     on_all_processors(with_twins().take(rounds(6, 60)), |plan| {
         let violation = run(&plan, false).violation;
@@ -350,7 +350,7 @@ fn m9_members_notice_that_they_have_admitted_different_twins() {
 }
 
 #[test]
-fn a1_a2_a_backup_of_an_earlier_moment_has_the_state_that_replicas_had_then() {
+fn a1_a2_a_point_in_time_backup_has_the_state_that_replicas_had_then() {
     let with_retention = || (1..).map(Plan::new).filter(|plan| plan.tuning.retention.is_some());
     let total = parking_lot::Mutex::new(RunFigures::default());
     on_all_processors(with_retention().take(rounds(4, 200)), |plan| {

@@ -14,7 +14,7 @@ use crate::engine::{GroupId, FIRST_GROUP};
 const SLOW: Range<Time> = 29 * SECOND..34 * SECOND;
 
 impl Plan {
-    /// Gives an autoscaler's cluster groups whose new copies need a snapshot, which outlasts a hand-over's deadline.
+    /// Gives an autoscaler's cluster groups whose new replicas need a snapshot, which outlasts a hand-over's deadline.
     pub(super) fn draw_slow_moves(&mut self, rng: &mut Rng) {
         (self.groups, self.replicas) = (2, 3);
         self.move_time = *pick(rng, &[3, 5, 8]) * SECOND;

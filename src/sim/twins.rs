@@ -1,6 +1,6 @@
-//! Twins that different peers admit (rule M9). While a *witness* is down, a machine's disk is copied, and its node
-//! restarts. Later the copy runs where only the witness reaches it. Two of five are no majority, so no log parts, and all
-//! checkers still hold. `checkers::twins` checks that the members notice once they meet.
+//! Cloned nodes that different peers admit (rule M9). While one member, the *observer*, is down, a machine's disk is
+//! copied, and its node restarts. Later the clone runs where only the observer reaches it. Two of five are no majority,
+//! so no logs diverge, and all checkers still hold. `checkers::twins` checks that the members notice once they meet.
 
 use fastrand::Rng;
 
@@ -11,7 +11,7 @@ use super::plan::{scheduled, Crash, Fault, Plan, Target};
 use super::world::World;
 
 impl Plan {
-    /// Makes this a run with twins. It needs five nodes.
+    /// Makes this a run with a cloned node. It needs five nodes.
     pub(super) fn draw_twins(&mut self, rng: &mut Rng) {
         self.draw_steady_load(rng);
         let machine = rng.usize(0..self.nodes);
@@ -20,7 +20,7 @@ impl Plan {
         let kill = |machine, down| Fault::Crash { target: Target::Machine(machine), kind: Crash::Kill, after: 0, down };
         let apart = Fault::Partition { mask: 1 << machine | 1 << witness, one_way: false, lasts: 12 * SECOND };
         self.faults.push(scheduled(at(0), kill(witness, 12 * SECOND)));
-        // Either twin may be the one that has started more often.
+        // Either clone may be the one that has started more often.
         let restarts = (0..rng.u64(1..3)).map(|number| scheduled(at(4 + 2 * number), kill(machine, 100 * MS)));
         self.faults.extend(restarts);
         self.faults.extend([scheduled(at(9), apart), scheduled(at(10), Fault::Twin { machine, copied: at(3) })]);
@@ -28,7 +28,7 @@ impl Plan {
         self.faults.push(scheduled(at(19), Fault::TwinEnds { machine }));
     }
 
-    /// Whether this is a run with twins.
+    /// Whether this is a run with a cloned node.
     pub(super) fn has_twins(&self) -> bool {
         self.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::Twin { .. }))
     }
@@ -46,7 +46,7 @@ impl World {
         (self.machines[machine].should_run, self.machines[machine].starts_at) = (false, None);
     }
 
-    /// Whether the status of the node on this machine tells of twins.
+    /// Whether the status of the node on this machine reports cloned nodes.
     pub(super) fn shows_twins(&self, machine: MachineId) -> bool {
         self.machines[machine].process.as_ref().is_some_and(|process| process.node.describe_twins().next().is_some())
     }

@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// An attempt to dial has failed, or a connection has ended: schedules the next attempt after a pause.
+    /// An attempt to dial has failed, or a connection has ended: schedules the next attempt after a backoff.
     fn redial(&mut self, pid: ProcessId, peer: NodeId, attempt_duration: Time) {
         let jitter = self.rng.f64() / 2.0 + 0.5;
         let most = if self.plan.edition >= 38 { self.plan.tuning.redial_max().as_nanos() as Time } else { REDIAL_MAX };
@@ -387,7 +387,7 @@ impl World {
         }
         let (peer, recipient) = (connection.hellos[sender].from, connection.hellos[sender].to);
         let is_lost = self.network.loss_per_mille > 0 && self.rng.u32(0..1000) < self.network.loss_per_mille;
-        // Nodes rely on TCP for these reports, and repeat them only on a new connection.
+        // Nodes rely on TCP for these reports, and resend them only on a new connection.
         if is_lost && !matches!(packet, Packet::Groups(_)) {
             self.figures.lost += 1;
             self.report(from, &MachineEvent::LinkDisturbed { one: peer, other: recipient });

@@ -1,5 +1,5 @@
 //! The clients on each machine. A client calls its node and waits for the outcome, as a careful user would: it may
-//! repeat a call that was certainly not committed, but repeats no other call.
+//! retry a call that was certainly not committed, but retries no other call.
 
 use std::collections::BTreeMap;
 

@@ -93,13 +93,13 @@ pub(super) enum ScheduledEvent {
     Snapshot(ProcessId, MachineId, Box<Message>, Arc<dyn SnapshotFile>),
     /// The operator uses a tool.
     Operator,
-    /// The operator repeats a request.
+    /// The operator retries a request.
     RetryChange(Box<ChangeRetry>),
     /// The operator recovers the cluster from this machine.
     Recover(MachineId),
     /// A disk is copied for a later fault.
     Copy(usize),
-    /// A node has handed its votes over, and closes for good.
+    /// A node has handed its votes over, and closes permanently.
     HandedOver(MachineId),
     /// An event that only real applications cause.
     Hosted(Box<HostedEvent>),
@@ -116,9 +116,9 @@ pub struct RunFigures {
     pub calls: u64,
     /// Calls that were answered.
     pub answered: u64,
-    /// Commands applied in the first group, which is the cluster's own log, summed over all machines.
+    /// Commands applied in the main log, summed over all machines.
     pub applied: u64,
-    /// Commands applied in groups besides the first one.
+    /// Commands applied in groups other than the main log.
     pub applied_in_groups: u64,
     /// Starts of a process.
     pub starts: u64,
@@ -138,7 +138,7 @@ pub struct RunFigures {
     pub released: u64,
     /// Backups that an operator has got.
     pub backups: u64,
-    /// Backups of an earlier moment that were written and checked.
+    /// Point-in-time backups that were written and checked.
     pub moments: u64,
     /// Clusters that were recovered after they had lost their quorum.
     pub recovered: u64,
@@ -162,11 +162,11 @@ pub struct RunFigures {
     pub repeated: u64,
     /// Calls of clients without a replica.
     pub remote_calls: u64,
-    /// Answered calls of clients without a replica to groups besides the first one.
+    /// Answered calls of clients without a replica to groups other than the main log.
     pub remote_calls_of_groups: u64,
     /// Unused sessions that their clients have closed.
     pub rests: u64,
-    /// Requests of resting clients to be served by another host.
+    /// Requests of hibernating clients to be served by another host.
     pub attached: u64,
     /// Commands of clients without a replica, to any group, that were sent more than once.
     pub resent_commands: u64,
@@ -209,7 +209,7 @@ pub(super) struct Callers {
     pub locks: LockCalls,
     /// Clients without a replica.
     pub remotes: Remotes,
-    /// Clients of groups besides the first one.
+    /// Clients of groups other than the main log.
     pub group_clients: GroupClients,
     /// The operator, who changes the members.
     pub operator: Operator,
@@ -217,13 +217,13 @@ pub(super) struct Callers {
     pub moments: Moments,
 }
 
-/// How far the founders, the cluster's first members, have come in forming it.
+/// The initial members' progress in bootstrapping the cluster.
 #[derive(Default)]
 pub(super) struct FormationProgress {
-    /// Whether a founder's disk was wiped before all had formed the cluster. Then the others may wait for that founder
-    /// for ever.
+    /// Whether an initial member's disk was wiped before all had completed the bootstrap. Then the others may wait for
+    /// that member for ever.
     pub may_never_form: bool,
-    /// How many stages of the cluster's formation are durable, counted over all nodes.
+    /// How many stages of the cluster's bootstrap are durable, counted over all nodes.
     pub stages: u32,
 }
 
@@ -407,7 +407,7 @@ impl World {
         self.events.add(at.max(self.now), event);
     }
 
-    /// A node has stored a stage of the cluster's formation: faults may be scheduled for that moment.
+    /// A node has stored a stage of the cluster's bootstrap: faults may be scheduled for that moment.
     pub(super) fn handle_stage_stored(&mut self) {
         self.formation.stages += 1;
         for (number, scheduled) in self.plan.faults.clone().into_iter().enumerate() {
@@ -462,13 +462,13 @@ impl World {
                     let (leader, term) = process.node.first().engine.leader();
                     (leader == Some(process.id)).then_some((term, candidate))
                 };
-                // A former leader may not know the newest term.
+                // A previous leader may not know the newest term.
                 (0..self.plan.machines()).filter_map(leads).max().map_or(machine, |(_, leader)| leader)
             }
         }
     }
 
-    /// The list of members with which the founders are started.
+    /// The list of members with which the initial members are started.
     pub(super) fn founders(&self) -> BTreeMap<NodeId, String> {
         (0..self.plan.nodes).map(|machine| (machine as NodeId + 1, address(machine, PORT))).collect()
     }
@@ -586,7 +586,7 @@ impl World {
         }
     }
 
-    /// The groups that are moving to a voter which is down for good, according to the table of the cluster's leader.
+    /// The groups that are moving to a voter which is permanently down, according to the table of the cluster's leader.
     fn blocked_moves(&self) -> BTreeSet<GroupId> {
         let leader = self.resolve(Target::LeaderOr(0));
         let Some(process) = &self.machines[leader].process else { return BTreeSet::new() };

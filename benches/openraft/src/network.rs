@@ -1,4 +1,4 @@
-//! Frames of bincode over TCP. Appends are pipelined on a lasting connection; any other call has one of its own.
+//! Frames of bincode over TCP. Appends are pipelined on a persistent connection; any other call has one of its own.
 
 use std::io;
 
@@ -186,7 +186,7 @@ impl RaftNetworkV2<Types> for Peer {
     {
         Box::pin(async move {
             self.idle = Some(self.pipe().await.map_err(unreachable)?);
-            // The pipe is back in `idle` whenever nothing is under way, so that a later stream can use it.
+            // The pipe is back in `idle` whenever nothing is in flight, so that a later stream can use it.
             let results = stream::unfold(Some((self, input.fuse(), None, 0)), |state| async {
                 let (peer, mut input, busy, mut under_way) = state?;
                 let mut busy: Option<Pipe> = busy;

@@ -55,8 +55,8 @@ const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// this.
 ///
 /// Its methods but `join` and `identify` release the GIL and block for little more than `timeout` seconds. They raise
-/// `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
-/// completes a request that it has begun. May be used from any thread.
+/// `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call promptly, but
+/// the node completes a request that it has begun. May be used from any thread.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct AdminClient {
     address: String,
@@ -74,7 +74,7 @@ impl AdminClient {
         Ok(Self { address, cluster, tls: tls.map(tls_files).transpose()?, is_cancelled: Arc::default() })
     }
 
-    /// End the pending calls of all threads within a moment. Each raises `AdminError`.
+    /// End the pending calls of all threads promptly. Each raises `AdminError`.
     fn give_up(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
@@ -148,12 +148,12 @@ impl AdminClient {
         downloaded.map(backup_row).map_err(|error| PyOSError::new_err(error.to_string()))
     }
 
-    /// Write a backup of an earlier moment to `file`, from the backup `base` and the members' logs. The moment is `at`:
-    /// a wall time in nanoseconds, or with `is_index` an index. With `group`, only that group is brought there, and
-    /// without `has_groups` only the cluster's own log. Return what `backup` does, and the wall time of the backup's
-    /// last entry, if that is known.
+    /// Write a point-in-time backup to `file`, from the backup `base` and the members' logs. The target is `at`: a wall
+    /// time in nanoseconds, or with `is_index` an index. With `group`, only that group is rolled forward to it, and
+    /// without `has_groups` only the main log. Return what `backup` does, and the wall time of the backup's last entry,
+    /// if that is known.
     ///
-    /// If the log does not lead from `base` to that moment, the `AdminError` has a `reach`.
+    /// If the log does not lead from `base` to that target, the `AdminError` has a `reach`.
     #[pyo3(signature = (
         file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None,
         has_groups: "bool" = true
@@ -290,7 +290,7 @@ impl AdminClient {
         }
     }
 
-    /// As `clients`, for the groups of which the node has a copy. Each session comes with its group, as "kind/name".
+    /// As `clients`, for the groups of which the node has a replica. Each session comes with its group, as "kind/name".
     #[pyo3(signature = (timeout: "float"))]
     fn group_clients(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<(String, ClientRow)>, bool)> {
         match self.call(py, AdminOperation::GroupClients(()), timeout)? {
@@ -303,8 +303,8 @@ impl AdminClient {
     }
 
     /// Return the holders of the groups' locks with `text` in their names, whether the node knows more, and whether
-    /// other nodes have more than they have reported to it. Each is ("kind/name", the node from whose copy it was read,
-    /// the holder as in `Core.locks`).
+    /// other nodes have more than they have reported to it. Each is ("kind/name", the node from whose replica it was
+    /// read, the holder as in `Core.locks`).
     #[pyo3(signature = (text: "str", timeout: "float"))]
     fn group_locks(&self, py: Python<'_>, text: String, timeout: f64) -> PyResult<(Vec<GroupLockRow>, bool, bool)> {
         match self.call(py, AdminOperation::GroupLocks(text), timeout)? {
@@ -323,8 +323,8 @@ impl AdminClient {
         }
     }
 
-    /// Continue a group without its lost copies, or without `confirmed` only plan that. Return "node", "lost", "commit"
-    /// and "last_index".
+    /// Recover a group's quorum without its lost replicas, or without `confirmed` only plan that. Return "node",
+    /// "lost", "commit" and "last_index".
     #[pyo3(signature = (group: "tuple[str, str]", confirmed: "bool", timeout: "float"))]
     fn revive_group<'py>(
         &self,
@@ -353,7 +353,7 @@ impl AdminClient {
         }
     }
 
-    /// End the node's drain. Return at once how far that is, as `drain` does.
+    /// End the node's drain. Return its progress at once, as `drain` does.
     #[pyo3(signature = (timeout: "float"))]
     fn cancel_drain<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<AnyDict<'py>> {
         match self.call(py, AdminOperation::CancelDrain(()), timeout)? {

@@ -18,7 +18,7 @@ impl GroupRoutes {
         Self(Mutex::default())
     }
 
-    /// Record what `Groups.follow` has reported. Return True if this node's copy must be opened, False if it must be
+    /// Record what `Groups.follow` has reported. Return True if this node's replica must be opened, False if it must be
     /// closed, and otherwise None.
     fn record(&self, group: GroupId, kind: &str, name: &str, has_copy: bool, is_leaving: bool) -> Option<bool> {
         self.0.lock().record(group, kind, name, has_copy, is_leaving).map(|change| change == CopyChange::Open)
@@ -30,7 +30,7 @@ impl GroupRoutes {
     }
 
     /// Return None if the group is not known. Otherwise return its id, whether its calls go to a session instead of
-    /// this node's copy, and whether that session tries this node first.
+    /// this node's replica, and whether that session tries this node first.
     fn route(&self, kind: &str, name: &str) -> Option<(GroupId, bool, bool)> {
         let (group, route) = self.0.lock().route(kind, name)?;
         Some((group, route != Route::Copy, route == Route::HostHereFirst))
@@ -41,7 +41,7 @@ impl GroupRoutes {
         self.0.lock().name_of(group).map(|(kind, name)| (kind.to_owned(), name.to_owned()))
     }
 
-    /// Return the id and name of each group of this kind, oldest first, and whether this node has a copy.
+    /// Return the id and name of each group of this kind, oldest first, and whether this node has a replica.
     fn of_kind(&self, kind: &str) -> Vec<(GroupId, String, bool)> {
         self.0.lock().of_kind(kind).map(|(group, name, route)| (group, name.to_owned(), route != Route::Host)).collect()
     }
@@ -51,13 +51,13 @@ impl GroupRoutes {
         self.0.lock().count(kind)
     }
 
-    /// Return the numbers for the claims of this node's newest copy of a group. Call this once for each copy.
+    /// Return the numbers for the claims of this node's newest replica of a group. Call this once for each replica.
     fn claims_for_copy(&self, group: GroupId) -> ClaimNumbers {
         ClaimNumbers(self.0.lock().claims_for_copy(group))
     }
 }
 
-/// Numbers the claims of a node, of a client's session, or of one copy of a group. Private.
+/// Numbers the claims of a node, of a client's session, or of one replica of a group. Private.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct ClaimNumbers(caller::ClaimNumbers);
 
@@ -73,12 +73,12 @@ impl ClaimNumbers {
         self.0.next_claim()
     }
 
-    /// Record a claim that may still be in the group's table, and that this copy can no longer release.
+    /// Record a claim that may still be in the group's table, and that this replica can no longer release.
     fn leave_over(&self, claim: ClaimId) {
         self.0.leave_over(claim);
     }
 
-    /// Take the claims that earlier copies have left over. This copy must release them.
+    /// Take the claims that earlier replicas have left over. This replica must release them.
     fn take_left_over(&self) -> Vec<ClaimId> {
         self.0.take_left_over()
     }

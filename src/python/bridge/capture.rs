@@ -65,7 +65,7 @@ impl Capture {
         self.inner.is_bookmark()
     }
 
-    /// Set the position of the state that a bookmark stands for. Call this before `open`.
+    /// Set the position of the state that a metadata snapshot refers to. Call this before `open`.
     #[pyo3(signature = (index: "int", term: "int"))]
     fn set_position(&self, index: u64, term: u64) {
         self.inner.set_extra_meta(Bookmark { index: epoch::plain(index), term }.encode_for_snapshot());
@@ -84,8 +84,8 @@ impl Capture {
         self.inner.open(if chunked { SnapshotForm::Chunks } else { SnapshotForm::Bytes });
     }
 
-    /// Write a chunk. A large one is kept alive and not copied. Never blocks. Returns False if there is no room for
-    /// more: then wait with `Core.wait_capture_room` or `wait_room` before the next chunk.
+    /// Write a chunk. A large one is kept alive and not copied. Never blocks. Returns False if the buffer is full: then
+    /// wait with `Core.wait_capture_room` or `wait_room` before the next chunk.
     fn write(&self, chunk: Chunk<'_, '_>) -> PyResult<bool> {
         let bytes = chunk.0.cast_exact::<PyBytes>()?;
         if bytes.as_bytes().len() <= COPIED_BYTES_MAX {
@@ -96,7 +96,7 @@ impl Capture {
         Ok(self.inner.write(Box::new(PyBackedBytes::from(bytes.to_owned()))))
     }
 
-    /// Block until there is room, without the GIL. Do not call this on the event loop's thread.
+    /// Block until the buffer has free space, without the GIL. Do not call this on the event loop's thread.
     fn wait_room(&self, py: Python<'_>) {
         py.detach(|| self.inner.wait_for_room());
     }

@@ -28,10 +28,10 @@ type TickRow = (u64, u64, bool, u64, bool);
 /// `aioraft.Node.election` and `aioraft.Node.every`.
 ///
 /// A claim is a request to hold the name of a lock, an election or a timer. The caller chooses its number, which must
-/// be unique since the node's start, also across the copies of a group that the node has had. The node repeats a command until it is applied; there is no deadline. A future
-/// resolves when the state machine on this node has applied everything up to the answer. So the new holder of a lock
-/// sees what earlier holders have written. Cancelling stops the waiting, not the work. Concurrent calls can take effect
-/// in any order.
+/// be unique since the node's start, also across the replicas of a group that the node has had. The node retries a
+/// command until it is applied; there is no deadline. A future resolves when the state machine on this node has applied
+/// everything up to the answer. So the new holder of a lock sees what earlier holders have written. Cancelling stops
+/// the waiting, not the work. Concurrent calls can take effect in any order.
 ///
 /// Futures fail with `NodeClosedError` or `FatalError` when the node ends, and with `AppliedWithoutResultError` if the
 /// node learns only from a snapshot that the command was applied. Methods raise these errors if they are known
@@ -59,9 +59,8 @@ impl Claims {
 
     /// Claim `name`, which may have `permits` holders. The future resolves with the fencing token, or with 0 if the
     /// claim has to wait. The claim expires when this node has called neither `acquire` nor `renew` for `ttl` seconds
-    /// of replicated time (the clock that the leaders' timestamps in the log define). Raises ValueError if `name` is
-    /// empty or longer than 1,024 bytes, or `permits` or `ttl` is 0. `note` says who holds the lock and why; it has at
-    /// most 1,024 bytes.
+    /// of cluster time. Raises ValueError if `name` is empty or longer than 1,024 bytes, or `permits` or `ttl` is 0.
+    /// `note` says who holds the lock and why; it has at most 1,024 bytes.
     #[pyo3(signature = (name: "str", claim: "int", permits: "int", ttl: "float", note: "str" = String::new()))]
     fn acquire<'py>(
         &self,
@@ -155,11 +154,11 @@ impl Claims {
     }
 
     /// Claim a tick, one run of a timer, which is due at `at` (nanoseconds). `claim` must hold the timer's name. This
-    /// succeeds if `at` is later than the last claimed tick. If `replicated` is true, replicated time must also have
-    /// reached `at`. The future resolves with the last claimed tick: (at, fencing token, done, replicated time in
+    /// succeeds if `at` is later than the last claimed tick. If `replicated` is true, cluster time must also have
+    /// reached `at`. The future resolves with the last claimed tick: (at, fencing token, done, cluster time in
     /// nanoseconds, whether this call has claimed it). It fails with `LockLostError` if the claim does not hold the
     /// name. With `done`, the tick is also marked as done. The cluster remembers the last tick for `keep` nanoseconds
-    /// of replicated time after the name's last claim has ended; 0 means for ever.
+    /// of cluster time after the name's last claim has ended; 0 means for ever.
     #[pyo3(signature = (claim: "int", at: "int", replicated: "bool", done: "bool" = false, keep: "int" = 0))]
     fn tick<'py>(
         &self,
@@ -181,7 +180,7 @@ impl Claims {
         self.propose(py, &CoordinationAction::FinishTick { claim, at_ns: at })
     }
 
-    /// For `aioraft.testing`: move replicated time forward by `by` nanoseconds. The claims of `live_nodes` are renewed,
+    /// For `aioraft.testing`: move cluster time forward by `by` nanoseconds. The claims of `live_nodes` are renewed,
     /// and all sessions but `dead_clients`. The future fails with `NotCommittedError` unless this node leads.
     #[pyo3(signature = (by: "int", live_nodes: "list[int]", dead_clients: "list[int]"))]
     fn skip_time<'py>(

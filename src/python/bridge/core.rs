@@ -64,7 +64,7 @@ use crate::port::{Activity, Port, Work};
 /// node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
 /// name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
 /// calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay.ReplayCheck`.
-/// `bookmarks` says that the state machine has `make_durable`.
+/// `bookmarks` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
 #[pyclass(frozen, weakref, module = "aioraft._core")]
 pub struct Core {
     pub(super) owner: Owner,
@@ -79,7 +79,7 @@ pub struct Core {
     pub(super) machine: Machine,
     pub(super) waker: Arc<LoopWaker>,
     pub(super) logs: Logs,
-    /// The port: the queues to and from the driver's thread. Set by `start`.
+    /// The application channel: the queues to and from the driver's thread. Set by `start`.
     pub(super) port: OnceLock<Port>,
     /// The context in which `apply` runs: a copy of the one in which the node was started.
     pub(super) context: OnceLock<Py<PyAny>>,
@@ -89,13 +89,13 @@ pub struct Core {
     pub(super) state: Mutex<State>,
 }
 
-/// Identifies a `Core`: a node or a client, in the first group (the cluster's own log) or in another Raft group.
+/// Identifies a `Core`: a node or a client, in the main log or in another Raft group.
 pub(super) struct CoreIdentity {
     pub node_id: u64,
     takes_snapshots: bool,
     /// A client has no state machine of its own.
     pub(super) is_client: bool,
-    /// Set for a group besides the first one.
+    /// Set for a group other than the main log.
     pub group_name: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Plain values of the other crates, which know nothing of Python, as dicts.
+//! Converts plain structs of the other crates, which do not depend on PyO3, to Python dicts.
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

@@ -68,7 +68,7 @@ impl Entry {
         })
     }
 
-    /// Whether this entry comes from `Node.propose`, and its replicated time is before `timestamp_ns`.
+    /// Whether this entry comes from `Node.propose`, and its cluster time is before `timestamp_ns`.
     pub fn is_application_entry_before(&self, timestamp_ns: u64) -> bool {
         self.kind == CommandKind::Application as u8 && self.timestamp_ns < timestamp_ns
     }

@@ -13,7 +13,7 @@ macro_rules! import_exceptions {
     ($($module:expr => $name:ident,)*) => {
         $(import_exception!($module, $name);)*
 
-        /// Look up all exceptions that the core raises. Private.
+        /// Look up all exceptions that the extension module raises. Private.
         ///
         /// PyO3 would look each one up when it is first raised, and a fork by another thread at that moment would
         /// leave the child unable to raise it.

@@ -46,7 +46,7 @@ impl Faults {
         self.0.heal();
     }
 
-    /// End `node` within a moment, as if its process were killed. Its calls fail with `FatalError`.
+    /// End `node` promptly, as if its process were killed. Its calls fail with `FatalError`.
     #[pyo3(signature = (node: "int"))]
     fn crash(&self, node: u64) {
         self.0.crash(node);

@@ -1,7 +1,7 @@
-//! `FirstCalls`: what became of the commands with an idempotency key that this node has applied (rule S6).
+//! `FirstCalls`: caches the outcomes of the commands with an idempotency key that this node has applied (rule S6).
 //!
-//! The replicated state only knows that a key is used ([`crate::engine::keys`]). What `apply` made of the command is
-//! known to each node that has applied it, and stays in that node's memory: no log or snapshot has it.
+//! The replicated state only knows that a key is used ([`crate::engine::keys`]). The outcome of `apply` for the command
+//! is known to each node that has applied it, and stays in that node's memory: no log or snapshot has it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,7 +10,7 @@ use crate::engine::command::Key;
 /// The memory of a node for the first calls in all its groups. Beyond it, the oldest are forgotten.
 const BYTES_MAX: usize = 32 << 20;
 
-/// The memory for one call, without its kept outcome: its items in the map and the queue, and the room that these
+/// The memory for one call, without its kept outcome: its items in the map and the queue, and the capacity that these
 /// leave unused.
 const CALL_BYTES: usize = 192;
 
@@ -66,7 +66,7 @@ impl FirstCalls {
     /// Remembers a call. It replaces an earlier one with this key, which must have expired.
     pub fn insert(&mut self, stretch: Stretch, key: Key, call: FirstCall, now_ns: u64) {
         let id = (stretch, key.digest.to_le_bytes());
-        // A key expires in replicated time, which stands still during an outage. So this clock gives it longer.
+        // A key expires in cluster time, which stands still during an outage. So this clock gives it longer.
         let forget_at_ns = now_ns.saturating_add(key.ttl_ns.saturating_mul(2));
         self.oldest_first.push_back(Queued { id, index: call.index, forget_at_ns });
         self.bytes += call.bytes();
@@ -85,7 +85,8 @@ impl FirstCalls {
         self.bytes -= forgotten.map_or(CALL_BYTES, |call| call.bytes());
     }
 
-    /// The call of which the entry at index `repeat` is a repeat. The stretch must have reached that entry.
+    /// The original call, of which the entry at index `repeat` is a duplicate. The stretch must have reached that
+    /// entry.
     pub fn find(&self, stretch: Stretch, digest: [u8; 16], repeat: u64) -> Option<&FirstCall> {
         // A later call has used the key again, after it had expired.
         self.calls.get(&(stretch, digest)).filter(|call| call.index <= repeat)
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn s6_a_repeat_never_gets_the_outcome_of_another_use_of_its_key() {
+    fn s6_a_retry_never_gets_the_outcome_of_another_use_of_its_key() {
         let mut calls = FirstCalls::default();
         let (stretch, later_stretch) = (calls.new_stretch(), calls.new_stretch());
         insert(&mut calls, stretch, 7, 10, 0, 0);

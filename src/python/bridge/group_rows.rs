@@ -6,7 +6,7 @@ use crate::messages::admin::groups::{GroupCopy, ListedGroup};
 /// A group: its id, its kind, its name, its members, and the replica on the node that answered, if there is one.
 pub type GroupRow = (GroupId, String, String, Vec<NodeId>, Option<CopyRow>);
 
-/// A node's replica (copy) of a group: the leader, the bytes of the log and of the snapshot, the recent rate of applied
+/// A node's replica of a group: the leader, the bytes of the log and of the snapshot, the recent rate of applied
 /// commands per second, and whether the group's state machine has failed on that node.
 pub type CopyRow = (Option<NodeId>, u64, u64, f64, bool);
 

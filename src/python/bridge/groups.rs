@@ -1,6 +1,6 @@
-//! `Groups`: all Raft groups of a node except the first group, which is the cluster's own. Each group has its own
-//! `Core`, the Python object that takes its calls and handles its completions (committed entries and results of calls).
-//! The event loop calls only the node's `Core`, which then lets the groups' `Core`s handle their completions.
+//! `Groups`: all Raft groups of a node except the main log. Each group has its own `Core`, the Python object that takes
+//! its calls and handles its completions (committed entries and results of calls). The event loop calls only the node's
+//! `Core`, which then lets the groups' `Core`s handle their completions.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -38,7 +38,7 @@ type ChangeRow = (GroupId, Option<String>, Option<String>, bool, bool);
 /// The `Core`s of a node's groups.
 #[derive(Default)]
 pub struct GroupCores {
-    /// The proposals to all copies that this node has had.
+    /// The proposals to all replicas that this node has had.
     pub stats: Arc<Mutex<CallStats>>,
     woken: Arc<WokenGroups>,
     cores: Mutex<BTreeMap<u64, Py<Core>>>,
@@ -47,7 +47,7 @@ pub struct GroupCores {
     last_served: AtomicU64,
     /// The callback of `Groups.follow`, for created and removed groups.
     on_change: OnceLock<Py<PyAny>>,
-    /// Its callback for rebuilt copies.
+    /// Its callback for rebuilt replicas.
     on_rebuilt: OnceLock<Py<PyAny>>,
     /// The changes that occurred before `on_change` was set.
     buffered_changes: Mutex<Vec<ChangeRow>>,
@@ -62,7 +62,7 @@ impl GroupCores {
         }
     }
 
-    /// Reports that a failed copy has got the state of a healthy one.
+    /// Reports that a failed replica has received the state of a healthy one.
     pub fn report_rebuilt(&self, py: Python<'_>, group: GroupId) {
         if let Some(Err(error)) = self.on_rebuilt.get().map(|on_rebuilt| on_rebuilt.call1(py, (group,))) {
             error.write_unraisable(py, None);
@@ -114,8 +114,8 @@ pub fn next_number() -> u64 {
     NEXT_NUMBER.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Handles the completions of the groups besides the first one, for about `length` in total. Returns only errors
-/// that the event loop must raise.
+/// Handles the completions of the groups other than the main log, for about `length` in total. Returns only errors that
+/// the event loop must raise.
 pub fn drain(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
     let (py, core) = (this.py(), this.get());
     let (groups, started) = (&core.groups, instant());
@@ -153,9 +153,9 @@ pub fn drain(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
     outcome
 }
 
-/// The groups of a cluster besides the first one, for a node or a client. Private: use `aioraft.Node.groups`.
+/// The groups of a cluster other than the main log, for a node or a client. Private: use `aioraft.Node.groups`.
 ///
-/// Its futures raise the same errors as those of `Claims`, the class for locks. A command is repeated until it is
+/// Its futures raise the same errors as those of `Claims`, the class for locks. A command is retried until it is
 /// applied, and takes effect once.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct Groups {
@@ -170,8 +170,8 @@ impl Groups {
     }
 
     /// Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
-    /// copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.
-    /// For a removed group, kind and name are None. `on_rebuilt` gets the id of a group whose failed copy can be opened
+    /// replica, and whether that replica is moving to another node. `follower` is called again when these change. For a
+    /// removed group, kind and name are None. `on_rebuilt` gets the id of a group whose failed replica can be opened
     /// again. Call `follow` only once.
     fn follow(&self, py: Python<'_>, follower: Py<PyAny>, on_rebuilt: Py<PyAny>) -> PyResult<()> {
         let core = self.core.get();
@@ -183,7 +183,7 @@ impl Groups {
         Ok(())
     }
 
-    /// From now on, clients of this node can use the groups of this kind. A group that they create has a copy on
+    /// From now on, clients of this node can use the groups of this kind. A group that they create has a replica on
     /// `replicas` members; 0 means all.
     #[pyo3(signature = (kind: "str", replicas: "int"))]
     fn offer(&self, py: Python<'_>, kind: String, replicas: u64) -> PyResult<()> {
@@ -210,8 +210,8 @@ impl Groups {
     }
 
     /// Create the group of this kind and name. The future resolves with its id, even if it already exists, or with 0 if
-    /// there are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is
-    /// empty or longer than 255 bytes.
+    /// there are too many groups. `replicas` members get a replica; 0 means all. Raises ValueError if `kind` or `name`
+    /// is empty or longer than 255 bytes.
     #[pyo3(signature = (kind: "str", name: "str", replicas: "int" = 0))]
     fn create<'py>(&self, py: Python<'py>, kind: String, name: String, replicas: u64) -> PyResult<FutureOf<'py, u64>> {
         check_kind_and_name(&kind, &name).map_err(PyValueError::new_err)?;
@@ -267,7 +267,7 @@ impl Groups {
     }
 
     /// List at most `most` timers of this node's replicas, without waking any. Each is (id of the group, name of the
-    /// lock, `at` of the last tick, whether that is done, `keep`, the holder's note or None, replicated time now).
+    /// lock, `at` of the last tick, whether that is done, `keep`, the holder's note or None, cluster time now).
     #[pyo3(signature = (most: "int"))]
     fn timers<'py>(&self, py: Python<'py>, most: usize) -> PyResult<FutureOf<'py, Vec<TimerRow>>> {
         let core = self.core.get();
@@ -276,8 +276,8 @@ impl Groups {
     }
 
     /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
-    /// name in errors. Call this once each time this node gets a copy of the group. The group's `Core` ends with that
-    /// of the node.
+    /// name in errors. Call this once each time this node gets a replica of the group. The group's `Core` ends with
+    /// that of the node.
     #[pyo3(signature = (
         group: "int", name: "str", state_machine, batch: "bool" = false, snapshots: "bool" = false
     ))]

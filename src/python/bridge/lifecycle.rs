@@ -43,7 +43,8 @@ pub enum Phase {
 #[derive(Default)]
 pub struct Lifecycle {
     phase: Phase,
-    /// Set for good once the node may stop applying entries. The `Core` reads it before each entry, without the lock.
+    /// Set permanently once the node may stop applying entries. The `Core` reads it before each entry, without the
+    /// lock.
     is_ending: Arc<AtomicBool>,
     /// The options of the driver, until `start` takes them.
     pub options: Option<Start>,
@@ -276,7 +277,7 @@ impl Core {
         drop(state);
         drop(unused);
         let cause = self.failure_cause(py);
-        // Fail each snapshot that waits for room, then wake the task that writes it.
+        // Fail each snapshot that waits for buffer space, then wake the task that writes it.
         for (capture, future) in captures {
             capture.get().abandon();
             self.futures.resolve(py, future.bind(py), py.None());

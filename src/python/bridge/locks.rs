@@ -6,7 +6,7 @@ use crate::port::{HeldClaim, ListedTimer};
 /// The holder of a lock, as `Core.locks` returns it.
 pub type LockRow = (String, u64, u64, Option<u64>, usize, String);
 
-/// The holder of a lock in a group: "kind/name", the node from whose copy it was read, and the holder.
+/// The holder of a lock in a group: "kind/name", the node from whose replica it was read, and the holder.
 pub type GroupLockRow = (String, u64, LockRow);
 
 /// A timer, as `Groups.timers` returns it.

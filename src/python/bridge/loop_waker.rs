@@ -103,7 +103,7 @@ impl LoopWaker {
         }
     }
 
-    /// Whether the loop calls `_drain` again and again until the waker is cleared. If not, an unfinished drain must
+    /// Whether the loop calls `_drain` repeatedly until the waker is cleared. If not, an unfinished dispatch must
     /// schedule the next one.
     pub fn is_level_triggered(&self) -> bool {
         !self.has_thread() && matches!(self.target, Target::Descriptor(_))

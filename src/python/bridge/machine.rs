@@ -90,7 +90,7 @@ pub struct Machine {
     keep_outcome: Option<Py<PyAny>>,
     /// `Replica.on_exception`, if the application has a state machine.
     on_exception: Option<Py<PyAny>>,
-    /// `Replica.on_end`, if the state machine has a folder.
+    /// `Replica.on_end`, if the state machine has a directory.
     on_end: Option<Py<PyAny>>,
     /// The version of the state, and the one that this build knows.
     pub versions: Versions,
@@ -186,7 +186,7 @@ impl Machine {
         self.keep_outcome.is_some()
     }
 
-    /// Encodes the outcome of a keyed command for its repeats; `None` if it is not to be kept, or cannot be.
+    /// Encodes the outcome of a keyed command for its retries; `None` if it is not to be kept, or cannot be.
     pub fn keep_outcome(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> PyResult<Option<Box<[u8]>>> {
         let Some(keep) = &self.keep_outcome else { return Ok(None) };
         let kept = match outcome {
@@ -548,7 +548,8 @@ impl Machine {
         Err(ApplyFailed { message, cause, stop: None })
     }
 
-    /// Applies the next commands of a snapshot's tail, whose results nobody waits for. Returns whether none were left.
+    /// Applies the next commands of a snapshot's tail, whose results no caller waits for. Returns whether none were
+    /// left.
     ///
     /// Only the first start of a restored node has a tail, and that shows no state until its snapshot is restored.
     fn apply_tail(&self, py: Python<'_>, tail: &mut Tail) -> Result<bool, ApplyFailed> {

@@ -1,4 +1,4 @@
-//! `Core.metrics()`.
+//! Builds the result of `Core.metrics()`.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
@@ -17,7 +17,7 @@ pub struct ApplicationMetrics {
     pub pending: usize,
     /// The bytes of the pending proposals.
     pub pending_bytes: usize,
-    /// Calls that wait for room for a proposal.
+    /// Calls that wait for capacity to propose.
     pub waiting: usize,
     /// Changes of the leader.
     pub leader_changes: u64,

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_proposal_since_the_last_drain_starts_a_batch() {
+    fn the_second_proposal_since_the_last_dispatch_starts_a_batch() {
         let mut outbox = Outbox::default();
         assert!(matches!(outbox.put(proposal(0)), OutboxAction::Send(_)));
         assert!(matches!(outbox.put(proposal(1)), OutboxAction::Schedule));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_after_a_drain_that_resolved_several_futures_are_one_batch() {
+    fn proposals_after_a_dispatch_that_resolved_several_futures_are_one_batch() {
         let mut outbox = Outbox::default();
         assert!(outbox.after_drain(true));
         for token in 1..BATCH_MAX as u64 {

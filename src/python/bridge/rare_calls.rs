@@ -177,7 +177,7 @@ impl generic::ContextExt for RareCalls {
     }
 }
 
-/// For `make bench`: resolves with `value`, through pyo3-async-runtimes instead of a port's queues.
+/// For `make bench`: resolves with `value`, through pyo3-async-runtimes instead of the application channel.
 #[cfg(feature = "echo")]
 pub fn echo(py: Python<'_>, value: usize) -> PyResult<Bound<'_, PyAny>> {
     /// Keeps the runtime between two calls.

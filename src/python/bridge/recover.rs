@@ -1,4 +1,4 @@
-//! `recover`: continues a cluster that has lost its majority for good, from the data directory of one node.
+//! `recover`: continues a cluster that has lost its majority permanently, from the data directory of one node.
 
 use std::path::PathBuf;
 
@@ -10,8 +10,8 @@ use crate::driver::recover::{preview, recover as recover_directory, Recovery};
 use crate::hints::AnyDict;
 
 /// Make the node of a data directory the only member of its cluster. With `foresee`, change nothing, and return what
-/// this would do. A copy of the directory is kept in the folder `copies`; with None, beside the directory. The result
-/// has the keys of `aioraft recover --json`. Private: use `aioraft recover`.
+/// this would do. A copy of the directory is kept in the directory `copies`; with None, beside the directory. The
+/// result has the keys of `aioraft recover --json`. Private: use `aioraft recover`.
 ///
 /// Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
 #[pyfunction]

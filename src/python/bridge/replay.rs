@@ -228,9 +228,9 @@ fn mix(word: u64) -> u64 {
     word ^ word >> 31
 }
 
-/// Store an order for the next replay of these groups in a data directory; None is the cluster's own log. With `skip`,
-/// the node passes over that entry. With `source`, it takes the state of that node. With neither, it accepts the result
-/// of its replay. Private: use `aioraft replay`.
+/// Store an order for the next replay of these groups in a data directory; None is the main log. With `skip`, the node
+/// skips that entry. With `source`, it takes the state of that node. With neither, it accepts the result of its replay.
+/// Private: use `aioraft replay`.
 ///
 /// Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
 #[pyfunction]

@@ -81,9 +81,9 @@ pub fn cluster_of_backup(py: Python<'_>, file: PathBuf) -> Option<String> {
 /// What `read_backup` returns.
 type BackupContent = (Chunks, Option<TailEntries>, u64, usize);
 
-/// Check every byte of a backup, and open one group in it: by default the first one, which every cluster has. Return the
-/// chunks of the application's state; the entries that follow that state, if the backup is of an earlier moment; the
-/// replicated time after those in nanoseconds; and how many other groups the cluster had. Private: use `aioraft export`.
+/// Check every byte of a backup, and open one group in it: by default the main log. Return the chunks of the
+/// application's state; the entries that follow that state, if it is a point-in-time backup; the cluster time after
+/// those in nanoseconds; and how many other groups the cluster had. Private: use `aioraft export`.
 ///
 /// Releases the GIL. Raises RaftError if the backup is incomplete or damaged, and ConfigError if it lacks the group.
 #[pyfunction]
@@ -115,7 +115,7 @@ fn unreadable(error: impl ToString) -> PyErr {
     RaftError::new_err(error.to_string())
 }
 
-/// Returns the snapshot of one group, and how many groups the cluster had besides the first.
+/// Returns the snapshot of one group, and how many groups the cluster had besides the main log.
 fn open_snapshot(
     py: Python<'_>,
     file: &Path,

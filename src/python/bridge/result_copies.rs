@@ -62,7 +62,7 @@ impl ResultCopies {
         Ok(())
     }
 
-    /// Removes the copy of an entry's result. There is none if the result cannot change, such as a number.
+    /// Removes an entry's encoded result. There is none if the result cannot change, such as a number.
     pub fn take<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> PyResult<Option<ResultCopy<'py>>> {
         let (made, index) = (self.made.bind(py), epoch::qualify(applied.index, applied.term));
         let Some(pair) = (if made.is_empty() { None } else { made.get_item(index)? }) else { return Ok(None) };

@@ -123,7 +123,7 @@ impl Rows {
             Store::Listed(listed) => Some(listed.positions.clone()),
         };
         if let Some(positions) = positions {
-            // Former releases write a list's rows in the order in which it has grown at its two ends, and a migration
+            // Earlier releases write a list's rows in the order in which it has grown at its two ends, and a migration
             // returns them in any order. Each row must be next to those before it.
             let origin = if positions.is_empty() { i64::MIN } else { positions.start };
             rows.sort_by_cached_key(|(key, _)| key.extract::<i64>().ok().map(|position| position.abs_diff(origin)));
@@ -266,14 +266,14 @@ impl Rows {
 
     // Only for lists
 
-    /// Add a row. To make room, the keys up to `position` fall by one, or those from there on rise.
+    /// Add a row. To open a gap, the keys up to `position` decrease by one, or those from there on increase.
     #[pyo3(signature = (position, value, *, moves_earlier))]
     fn insert(&self, position: i64, value: &Bound<'_, PyBytes>, moves_earlier: bool) -> PyResult<()> {
         check_room(value.as_bytes().len())?;
         self.0.lock().listed()?.insert(position, value.as_bytes(), moves_earlier).ok_or_else(gap)
     }
 
-    /// Remove a row. To close the gap, the earlier keys rise by one, or the later ones fall.
+    /// Remove a row. To close the gap, the earlier keys increase by one, or the later ones decrease.
     #[pyo3(signature = (position, *, moves_earlier))]
     fn cut(&self, position: i64, moves_earlier: bool) -> PyResult<()> {
         self.0.lock().listed()?.remove(position, moves_earlier).ok_or_else(gap)

@@ -1,4 +1,4 @@
-//! Defers the end by SIGTERM for a bounded time, in which `aioraft.sync` closes its nodes.
+//! Defers termination by SIGTERM for a bounded time, in which `aioraft.sync` closes its nodes.
 //!
 //! A handler in Python cannot do that. It waits until the main thread returns from C, only that thread can install it,
 //! and a program that finds it takes it for one that ends the process. Python does not see this handler, and any

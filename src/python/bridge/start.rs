@@ -13,6 +13,6 @@ pub enum Start {
     Echo(Box<NodeOptions>),
     /// A client of a cluster.
     Client(Box<client::ClientOptions>),
-    /// A client that shares the thread of another driver. The second value is that driver's port.
+    /// A client that shares the thread of another driver. The second value is that driver's application channel.
     SharedThreadClient(Box<client::ClientOptions>, Box<Port>),
 }

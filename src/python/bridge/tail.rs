@@ -1,4 +1,4 @@
-//! `Tail`: the commands that follow the state in a backup of an earlier moment ([`crate::storage::tail`]).
+//! `Tail`: the commands that follow the state in a point-in-time backup ([`crate::storage::tail`]).
 
 use std::sync::Arc;
 

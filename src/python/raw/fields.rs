@@ -12,7 +12,7 @@ const REPR_BYTES_MAX: usize = 50;
 /// The length of a tuple's `repr`, in characters, after which it shows no more items.
 const REPR_TUPLE_CHARS_MAX: usize = 200;
 
-/// The `repr` of a field. Long values are cut before they are converted.
+/// The `repr` of a field. Long values are truncated before they are converted.
 pub fn shown<'py>(py: Python<'py>, value: impl IntoPyObjectExt<'py>) -> PyResult<String> {
     let value = value.into_bound_py_any(py)?;
     if let Some(prefix) = value.cast::<PyBytes>().ok().and_then(|bytes| bytes.as_bytes().get(..=REPR_BYTES_MAX)) {
@@ -58,7 +58,7 @@ impl<'py> Fields<'py> {
         self.0.items().to_tuple().hash()
     }
 
-    /// The value's `repr`: an expression that creates the value, unless a field was cut.
+    /// The value's `repr`: an expression that creates the value, unless a field was truncated.
     pub fn shown(&self, class: &str) -> PyResult<String> {
         let py = self.0.py();
         let fields = self.0.iter().map(|(name, value)| Ok(format!("{name}={}", shown(py, value)?)));
@@ -97,7 +97,7 @@ macro_rules! value_class {
                 }
             }
 
-            /// The fields that are not 0, empty or None. Long values are cut.
+            /// The fields that are not 0, empty or None. Long values are truncated.
             fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
                 let fields = unless_consumed(py, self.fields(py))?;
                 fields.map_or_else(|| Ok(concat!("<", stringify!($class), ", given back>").into()), |fields| fields.shown(stringify!($class)))

@@ -188,7 +188,7 @@ macro_rules! messages {
                 hasher.finish()
             }
 
-            /// The fields that are not 0 or empty. Long values are cut.
+            /// The fields that are not 0 or empty. Long values are truncated.
             fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
                 let default = <$proto>::default();
                 let mut fields = Vec::new();

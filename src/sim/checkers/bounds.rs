@@ -19,7 +19,7 @@ const COMMAND_BYTES_MIN: u64 = 104;
 /// How many entries a log may hold beyond the number that follows from the snapshot settings.
 const ENTRIES_SPARE: u64 = 100;
 
-/// A log that is too long must stop growing within this time, also while the leader keeps entries for a slow follower.
+/// A log that is too long must stop growing within this time, even while the leader keeps entries for a slow follower.
 /// The time starts again whenever a link of the machine becomes slow: several slow links in a row can keep a follower
 /// behind for longer.
 const COMPACTED_WITHIN: Time = 20 * SECOND;

@@ -1,5 +1,5 @@
-//! Replicas agree: at the same index they have the same sessions, log timestamp, members and application state. A backup of
-//! an earlier moment has the state that they had then (rule A2).
+//! Replicas agree: at the same index they have the same sessions, log timestamp, members and application state. A
+//! point-in-time backup has the state that they had at its index (rule A2).
 
 use std::collections::BTreeMap;
 

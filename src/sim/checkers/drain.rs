@@ -11,11 +11,12 @@ use crate::engine::Token;
 use crate::event::{CallOutcome, FinalClusterState, MachineEvent};
 use crate::plan::{Fault, Plan};
 
-/// The time to drain. The calls from before have ended after [`LOAD_TIMEOUT`]. The calls that have come meanwhile, at
-/// 60 % of the capacity, are served with the other 40 %, in 1.5 times that time. The rest is a margin for chance.
+/// The time to clear the backlog. The calls from before have ended after [`LOAD_TIMEOUT`]. The calls that have come
+/// meanwhile, at 60 % of the capacity, are served with the other 40 %, in 1.5 times that time. The rest is a margin for
+/// chance.
 const DRAINED_WITHIN: Time = 3 * LOAD_TIMEOUT;
 
-/// How long a call may take in a drained cluster. A queue of this length does not form by chance.
+/// How long a call may take in a cluster without a backlog. A queue of this length does not form by chance.
 const LATENCY_MAX: Time = SECOND;
 
 /// The least share of the capacity that is acknowledged during an overload. It is 95 % on average, but varies by 7 %,

@@ -11,8 +11,8 @@ use crate::engine::NodeId;
 use crate::event::{CallOutcome, FinalClusterState, MachineEvent};
 use crate::plan::Plan;
 
-/// Of 100 commands that one leader appends, this many may be second copies. A leader remembers what it has appended,
-/// and forgets that only when raft-rs refuses entries, or when the members change. The latter is not counted.
+/// Of 100 commands that one leader appends, this many may be duplicates. A leader remembers what it has appended, and
+/// forgets that only when raft-rs refuses entries, or when the members change. The latter is not counted.
 const COPIES_PERCENT_MAX: usize = 1;
 
 /// The most entries in the log of a loaded run, for 100 acknowledged commands. The others are mostly the commands that
@@ -27,7 +27,7 @@ struct TermEntries {
     members_version: u64,
     /// The sender, boot number and sequence number of each command since the members last changed.
     commands: BTreeSet<(NodeId, u64, u64)>,
-    /// The second copies among them.
+    /// The duplicates among them.
     copies: usize,
 }
 

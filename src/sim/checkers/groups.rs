@@ -1,7 +1,6 @@
-//! Checks all groups except the first group (the one of which every node has a replica): each is created once, its
-//! replicas agree, and a proposal is applied at most once, and only in the group to which it was made. A removed group
-//! acknowledges nothing (rule G6), and its successor uses none of its indexes (rule G7). Not even a
-//! recovery gives a group's id to another group (rule N1).
+//! Checks all groups except the main log: each is created once, its replicas agree, and a proposal is applied at most
+//! once, and only in the group to which it was made. A removed group acknowledges nothing (rule G6), and its successor
+//! uses none of its indexes (rule G7). Not even a recovery gives a group's id to another group (rule N1).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! In an idle run, only the first group works, and only for its heartbeats. All other groups rest (rule G3), also while
-//! a member is down, so that thousands of them cost nothing.
+//! In an idle run, only the main log is active, and only for its heartbeats. All other groups hibernate (rule G3), even
+//! while a member is down, so that thousands of them cost nothing.
 
 use super::{Checker, EventContext, Verdict};
 use crate::clock::Time;

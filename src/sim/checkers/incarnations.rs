@@ -1,6 +1,6 @@
-//! A cluster that lost its quorum for good continues from one machine, with everything in that machine's log. The other
-//! nodes of the former cluster answer no call that is made after the recovery, and stop with `StopReason::Superseded`
-//! (rule M3).
+//! A cluster that lost its quorum permanently continues from one machine, with everything in that machine's log. The
+//! other nodes of the previous cluster answer no call that is made after the recovery, and stop with
+//! `StopReason::Superseded` (rule M3).
 
 use std::collections::BTreeSet;
 

@@ -34,7 +34,7 @@ impl Checker for LogBytes {
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         for FinalLog { machine, group, bytes, allowance, .. } in ending.logs.iter().filter(|_| ending.must_recover) {
             let starts = self.starts.get(machine).copied().filter(|_| self.has_checkpoints).unwrap_or(1);
-            // One more snapshot may be under way, or its compaction may have waited for a follower.
+            // One more snapshot may be in progress, or its compaction may have waited for a follower.
             let allowed = self.snapshot_bytes.max(*allowance).saturating_mul(starts + 1);
             if *bytes > allowed {
                 return Err(format!(

@@ -109,7 +109,7 @@ struct EventContext<'a> {
     is_outside: bool,
 }
 
-/// A recovery: a cluster that lost its quorum for good continues from one machine.
+/// A recovery: a cluster that lost its quorum permanently continues from one machine.
 pub struct Recovered<'a> {
     /// The machine from which the cluster continues.
     pub machine: MachineId,

@@ -1,4 +1,4 @@
-//! A node that runs and is connected loses no lock when its copy of a group moves away (rule G8).
+//! A node that runs and is connected loses no lock when its replica of a group moves away (rule G8).
 
 use super::{Checker, EventContext, Verdict};
 use crate::event::MachineEvent;

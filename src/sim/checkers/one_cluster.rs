@@ -1,4 +1,4 @@
-//! Under an autoscaler, all nodes belong to the cluster of the same founders (rule M5).
+//! Under an autoscaler, all nodes belong to the cluster of the same initial members (rule M5).
 
 use super::{Checker, EventContext, Verdict};
 use crate::engine::formation::Identities;

@@ -1,5 +1,5 @@
-//! Replicated time keeps pace with the simulator's own clock (rule T1). Between two entries it never runs faster than
-//! the drift of clocks allows, so nothing expires early. While a majority runs, a change of the leader costs it no more
+//! Cluster time keeps pace with the simulator's own clock (rule T1). Between two entries it never runs faster than the
+//! drift of clocks allows, so nothing expires early. While a majority runs, a change of the leader costs it no more
 //! than the delay of some messages, so nothing expires late. It jumps only by what a leader's own application skips.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,7 +117,7 @@ impl Pace {
         earlier.flatten().next()
     }
 
-    /// See [`Stamped::skipped`]. Runs that skip time have no other nodes than the founders, numbered from 1.
+    /// See [`Stamped::skipped`]. Runs that skip time have no other nodes than the initial members, numbered from 1.
     fn skipped(&self, context: &EventContext, entry: &Entry, stamp_ns: u64) -> Time {
         let earlier = self.previous(context, entry.index).map_or(0, |before| {
             let passed = context.now - before.at;

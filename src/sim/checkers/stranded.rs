@@ -1,4 +1,4 @@
-//! If every machine that ends for good hands over first, each group keeps its majority (rules V2, V3).
+//! If every machine that is shut down permanently hands over first, each group keeps its majority (rules V2, V3).
 
 use super::{Checker, EventContext, Verdict};
 use crate::event::{FinalClusterState, MachineEvent};

@@ -1,4 +1,4 @@
-//! The timestamps of entries (replicated time) never decrease along the log. Locks, sessions and keys expire by these
+//! The timestamps of entries (cluster time) never decrease along the log. Locks, sessions and keys expire by these
 //! timestamps.
 
 use std::collections::BTreeMap;

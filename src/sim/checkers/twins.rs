@@ -1,11 +1,13 @@
-//! Members that have admitted different twins say so, and no others do (rule M9). `crate::twins` has the faults.
+//! Members that have admitted different clones of a node report that, and no others do (rule M9). `crate::twins` has
+//! the faults.
 
 use super::{Checker, EventContext, Verdict};
 use crate::event::{FinalClusterState, MachineEvent};
 use crate::plan::{Fault, Plan};
 
 pub struct Twins {
-    /// Whether every member must show twins; `None` if that depends on who has met a copy of a disk.
+    /// Whether every member must report cloned nodes; `None` if that depends on which members have met a node with a
+    /// copied disk.
     are_expected: Option<bool>,
 }
 

@@ -1,4 +1,5 @@
-//! The snapshots of real applications. Their pieces stay in memory until the last one, so no writer waits for room.
+//! The snapshots of real applications. Their pieces stay in memory until the last one, so no writer waits for buffer
+//! space.
 
 use std::sync::Arc;
 

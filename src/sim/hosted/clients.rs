@@ -1,4 +1,4 @@
-//! The clients of real applications. Each is a remote, with connections of its own.
+//! The clients of real applications. Each is a remote client, with connections of its own.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use crate::remote_round::{RemoteEvent, RunningClient};
 use crate::remotes::Remote;
 use crate::world::{ScheduledEvent, World};
 
-/// What a remote has while it runs for a real application.
+/// The state of a remote client while it runs for a real application.
 pub(crate) struct HostedClient {
     owner: Owner,
     port: Port,
-    /// For the client of a group: the port of the node or client that has opened it.
+    /// For the client of a group: the application channel of the node or client that has opened it.
     home: Option<Port>,
     options: ClientOptions,
 }
@@ -60,7 +60,7 @@ impl Host {
 }
 
 impl World {
-    /// The machine of a real application's client. Other remotes have none.
+    /// The machine of a real application's client. Other remote clients have none.
     pub(crate) fn machine_of_remote(&self, remote: usize) -> Option<MachineId> {
         Some(self.callers.remotes.all[remote].hosted.as_ref()?.owner.machine)
     }

@@ -6,7 +6,7 @@ use crate::plan::Crash;
 use crate::world::World;
 
 impl Host {
-    /// A process is gone, with its node and its clients. Their ports get nothing more.
+    /// A process is gone, with its node and its clients. Their application channels get nothing more.
     pub fn kill(&mut self, owner: Owner, loses_power: bool) {
         let world = &mut self.0;
         world.hosting().work_marks.retain(|(it, _)| *it != owner);

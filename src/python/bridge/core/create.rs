@@ -118,9 +118,9 @@ impl Core {
     /// entry is a result that `aioraft._binding._wire._outcomes` has encoded. The session expires, and releases its locks, when the
     /// cluster has received nothing from the client for `session_ttl` seconds.
     ///
-    /// With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
-    /// the group's name in errors). The new client runs on the thread of that node or client, and ends with it.
-    /// With `keeps_host`, the client does not move to the leader.
+    /// With `group`, the client uses a group other than the main log. The tuple is (a node or client, the group's id,
+    /// the group's name in errors). The new client runs on the thread of that node or client, and ends with it. With
+    /// `keeps_host`, the client does not move to the leader.
     #[staticmethod]
     #[pyo3(signature = (
         *, r#loop, addresses: "list[str]", cluster: "str", session_ttl: "float", config, state_machine,
@@ -210,7 +210,7 @@ impl Core {
         snapshots: bool,
         waker: Arc<LoopWaker>,
     ) -> PyResult<Self> {
-        // Before this core has sockets: noticed later, a fork would close them.
+        // Check for a fork before this handle has sockets: a fork that is detected later would close them.
         owner::notice_fork(event_loop.py());
         let state = State::default();
         Ok(Self {

@@ -47,8 +47,8 @@ impl Core {
         })
     }
 
-    /// Announce that this node closes, or with `leave` that it leaves for good. The future resolves when other members
-    /// have taken its votes, as far as they can, or fails with `MembershipError`. With `leave` it goes on after
+    /// Announce that this node closes, or with `leave` that it leaves permanently. The future resolves when other
+    /// members have taken its votes, as far as they can, or fails with `MembershipError`. With `leave` it goes on after
     /// `timeout`, while it makes progress. With `lend`, it offers its vote until it returns.
     #[pyo3(signature = (leave: "bool", lend: "bool", timeout: "float"))]
     fn hand_over<'py>(

@@ -70,7 +70,7 @@ impl Core {
         Ok(self.last_status().peers.iter().filter(|peer| peer.hangs).map(|peer| peer.id).collect())
     }
 
-    /// Return whether this node has the copies of groups that were assigned to it through the entry at `index`, apart
+    /// Return whether this node has the replicas of groups that were assigned to it through the entry at `index`, apart
     /// from groups that cannot send one. Never waits.
     #[pyo3(signature = (index: "int"))]
     fn has_copies_through(&self, index: u64) -> PyResult<bool> {
@@ -85,14 +85,14 @@ impl Core {
         Ok(self.last_status().obstacle)
     }
 
-    /// For nodes: the number that tells the cluster from others of its name; 0 until it has formed.
+    /// For nodes: the number that distinguishes the cluster from others of its name; 0 until it has bootstrapped.
     #[getter]
     fn lineage(&self) -> PyResult<u128> {
         self.check_process()?;
         Ok(self.port.get().map_or(0, |port| port.status.lock().lineage))
     }
 
-    /// For nodes: whether a peer refuses this node as a copy, or as a former member.
+    /// For nodes: whether a peer refuses this node as a clone, or as a removed member.
     #[getter]
     fn is_refused(&self) -> PyResult<bool> {
         self.check_process()?;

@@ -80,9 +80,9 @@ impl Core {
         self.wait_until(py, applied + 1, CursorResult::EntriesAfter(applied), |state| &mut state.cursor_waiters)
     }
 
-    /// Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches
-    /// `at` seconds, even if nothing is proposed. None cancels this. `apply` may call it. The replicated objects have
-    /// one alarm, and the state machine's scheduled command has another, `of_schedule`.
+    /// Make the leader append an entry when cluster time reaches `at` seconds, even if nothing is proposed. None
+    /// cancels this. `apply` may call it. The replicated objects have one alarm, and the state machine's scheduled
+    /// command has another, `of_schedule`.
     #[pyo3(signature = (at: "float | None", *, of_schedule: "bool" = false))]
     fn set_alarm(&self, py: Python<'_>, at: Option<f64>, of_schedule: bool) -> PyResult<()> {
         // The engine counts nanoseconds in 64 bits. This is some 285 years.

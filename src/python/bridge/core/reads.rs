@@ -109,7 +109,7 @@ impl Core {
     }
 
     /// For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
-    /// number for `cancel_wait`, and the future. `watched` is the question that the host passes to `begin_query` for it.
+    /// number for `cancel_wait`, and the future. `watched` is the query that the host passes to `begin_query` for it.
     #[pyo3(signature = (question: "bytes", watched: "bytes | None" = None))]
     fn wait<'py>(
         &self,
@@ -136,7 +136,7 @@ impl Core {
         Ok(())
     }
 
-    /// For nodes: a task calls the state machine's `query` next, and then `end_query`. `watched` is the question of a
+    /// For nodes: a task calls the state machine's `query` next, and then `end_query`. `watched` is the query of a
     /// watch, whose clients stay at this node meanwhile.
     #[pyo3(signature = (watched: "bytes | None" = None))]
     fn begin_query(&self, watched: Option<&[u8]>) {

@@ -54,7 +54,7 @@ impl Core {
         };
         // The driver watches the application from its first progress on (rule H4).
         spawned.port.activity.advance();
-        // `options` can be taken only once, so the port was not set before.
+        // `options` can be taken only once, so the application channel was not set before.
         let _ = this.port.set(spawned.port);
         let mut state = this.state.lock();
         state.lifecycle.thread = spawned.thread;

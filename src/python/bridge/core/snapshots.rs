@@ -76,7 +76,7 @@ impl Core {
         Ok(())
     }
 
-    /// Report the size of the state for which a bookmark is being taken (rule P6).
+    /// Report the size of the state for which a metadata snapshot is being taken (rule P6).
     #[pyo3(signature = (size_bytes: "int"))]
     fn report_durable_size(&self, size_bytes: u64) -> PyResult<()> {
         self.check_owner()?;
@@ -86,7 +86,7 @@ impl Core {
         Ok(())
     }
 
-    /// Wait until `capture`, a snapshot that is being written, has room for a chunk, or has ended. The future never
+    /// Wait until `capture`, a snapshot that is being written, has space for a chunk, or has ended. The future never
     /// fails.
     fn wait_capture_room<'py>(&self, py: Python<'py>, capture: Py<Capture>) -> PyResult<FutureOf<'py, Nothing>> {
         self.check_owner()?;

@@ -52,7 +52,8 @@ impl Listed {
         Some(false)
     }
 
-    /// Makes room at `position`, by moving the earlier items down or the later ones up. `None` if it would leave a gap.
+    /// Opens a slot at `position`, by moving the earlier items down or the later ones up. `None` if it would leave a
+    /// gap.
     pub fn insert(&mut self, position: i64, value: &[u8], moves_earlier: bool) -> Option<()> {
         let next = POSITIONS.contains(&position).then(|| position + i64::from(moves_earlier))?;
         if self.positions.is_empty() {

@@ -117,7 +117,7 @@ impl Page {
         }
     }
 
-    /// Gives a part of the buffer another length, and returns it. The rows from the offset `following` on lie behind it.
+    /// Gives a part of the buffer another length, and returns it. The rows from the offset `following` on lie after it.
     fn resize(&mut self, part: Range<usize>, length: usize, following: usize) -> &mut [u8] {
         let (end, total) = (part.start + length, self.bytes.len());
         if end != part.end {

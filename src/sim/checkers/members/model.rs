@@ -39,8 +39,7 @@ impl EntryEffect {
     fn of_command(bytes: &[u8], single_changes: Vec<(NodeId, ConfChangeType)>) -> Self {
         match decode(bytes) {
             Err(_) => Self::Nothing,
-            // The leader appends such an entry only to advance replicated time, the clock that the entries' timestamps
-            // form.
+            // The leader appends such an entry only to advance cluster time.
             Ok(header) if header.kind == CommandKind::Note && header.number == 0 => Self::Nothing,
             Ok(header) if header.kind != CommandKind::Membership => Self::Command(header),
             Ok(header) => {
@@ -55,7 +54,7 @@ impl EntryEffect {
 /// The outcome of applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryOutcome {
-    /// The entry was skipped: it is not a command, repeats one, or comes from a node that is not a member.
+    /// The entry was skipped: it is not a command, duplicates one, or comes from a node that is not a member.
     Nothing,
     /// It took effect.
     Applied,
@@ -265,7 +264,7 @@ impl Draft {
             }
             // Only a recovery writes this, and the model is rebuilt after a recovery.
             Change::Recover(_) => return None,
-            // These changes never occur in the first group (the cluster's own), which this model follows.
+            // These changes never occur in the main log, which this model follows.
             Change::Withdraw(_) | Change::PlacementVersion(_) => return None,
         }
         Some(())
@@ -337,7 +336,7 @@ impl Model {
     }
 
     /// Records a command in its sender's session, and returns whether it takes effect (rules S1 to S3). It does if the
-    /// sender is a member and still waits for the command, and no copy of it was applied before.
+    /// sender is a member and still waits for the command, and no duplicate of it was applied before.
     fn admit_command(&mut self, header: &Header) -> bool {
         if !self.state.members.contains_key(&header.origin) {
             return false;
