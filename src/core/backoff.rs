@@ -1,9 +1,9 @@
-//! The pauses between attempts to connect.
+//! Exponential backoff between connection attempts.
 
 use std::time::Duration;
 
-/// Exponential backoff: pauses double up to a limit. Each is shortened at random (jitter), so that nodes do not dial at
-/// the same time.
+/// Exponential backoff: the delay doubles up to a limit. Each delay is shortened at random (jitter), so that nodes do
+/// not dial at the same time.
 pub struct Backoff {
     min: Duration,
     max: Duration,
@@ -12,17 +12,17 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses from `min` up to `max`. `seed` decides the jitter.
+    /// Delays range from `min` up to `max`. `seed` decides the jitter.
     pub fn new(min: Duration, max: Duration, seed: u64) -> Self {
         Self { min, max: max.max(min), next: min, rng: fastrand::Rng::with_seed(seed) }
     }
 
-    /// Starts again with the shortest pause.
+    /// Starts again with the shortest delay.
     pub fn reset(&mut self) {
         self.next = self.min;
     }
 
-    /// Returns the next pause: between half and all of the current length, but at least `min`. Then doubles the length.
+    /// Returns the next delay: between half and all of the current length, but at least `min`. Then doubles the length.
     pub fn next_pause(&mut self) -> Duration {
         let pause = self.next;
         self.next = (pause * 2).min(self.max);
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_limit_and_start_again() {
+    fn delays_double_up_to_the_limit_and_start_again() {
         let (min, max) = (Duration::from_millis(50), Duration::from_secs(2));
         let mut backoff = Backoff::new(min, max, 1);
         for expected in [50, 100, 200, 400, 800, 1600, 2000, 2000] {

@@ -1,5 +1,6 @@
-//! What only old data, or the clients and tools of earlier releases, need. It stays: what users have stored opens in
-//! every later release, and a client or tool states no release. [`level`] says what a release can read.
+//! Backward compatibility: code that only old data, or the clients and tools of earlier releases, need. It must stay:
+//! what users have stored opens in every later release, and a client or tool states no release. [`level`] says what a
+//! release can read.
 
 pub mod phrases;
 
@@ -7,7 +8,7 @@ use crate::engine::epoch::INDEX_BITS;
 use crate::engine::{level, ReplicatedState};
 use crate::messages::wire::Fields;
 
-// The former formats of the replicated state in a snapshot
+// The earlier formats of the replicated state in a snapshot
 
 /// Adds placements: the members that have replicas of each group.
 const VERSION_OF_PLACEMENTS: u32 = 7;
@@ -21,10 +22,10 @@ const VERSION_OF_CLIENTS: u32 = 4;
 const VERSION_OF_LOCKS: u32 = 3;
 /// Adds the members.
 const VERSION_OF_MEMBERS: u32 = 2;
-/// The first format: it stores no members, so they are the cluster's initial members (its founders).
+/// The first format: it stores no members, so they are the cluster's initial members.
 pub(crate) const VERSION_OF_FOUNDERS: u32 = 1;
 
-/// The oldest format that holds the whole state, so that former releases can read it; `None` if it needs the newest.
+/// The oldest format that holds the whole state, so that earlier releases can read it; `None` if it needs the newest.
 pub(crate) fn oldest_state_format(state: &ReplicatedState) -> Option<u32> {
     Some(match state {
         _ if state.membership.members.is_empty() => VERSION_OF_FOUNDERS,

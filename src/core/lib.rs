@@ -1,5 +1,5 @@
-//! The decisions of nodes and clients. Events and the time go in, and outputs come out: this crate has no clock, file,
-//! socket or thread. So the simulator runs the same code as a real process.
+//! The sans-I/O logic of nodes and clients. Events and the time go in, and outputs come out: this crate has no clock,
+//! file, socket or thread. So the simulator runs the same code as a real process.
 //!
 //! Comments name rules, such as P1: docs/internals.md lists them.
 //!

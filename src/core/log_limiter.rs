@@ -12,7 +12,7 @@ pub const INTERVAL: Duration = Duration::from_secs(10);
 /// The default number of remembered messages. If all are recent, new messages are not logged.
 const ENTRIES_MAX: usize = 1024;
 
-/// Whether a message is new, or repeats.
+/// Whether a message is new, or has occurred before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occurrence {
     /// The message was not logged in the previous interval.

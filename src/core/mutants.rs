@@ -6,8 +6,7 @@
 //! *Ready* of raft-rs is.
 //!
 //! A *start* of a node is one run of its process, and its *boot number* counts these runs. A *claim* is a request for a
-//! lock, granted or still waiting. *Replicated time* is the timestamp that the leader writes into each entry. The
-//! *first group* is the Raft group of the node itself, which lists the other groups.
+//! lock, granted or still waiting.
 
 /// A deliberate bug. Each variant says what the code does wrong while the bug is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,8 +63,8 @@ pub enum Mutant {
     IgnoreDeadlines,
     /// A node takes part in Raft before the cluster is formed (rule M1).
     UnformedTakesPart,
-    /// A node considers the cluster formed as soon as it has connected to all founders, before they have stored each
-    /// other's identities (rule M1).
+    /// A node considers the cluster formed as soon as it has connected to all initial members, before they have stored
+    /// each other's identities (rule M1).
     FormInOneStep,
     /// A known node is admitted with another data directory (rule M1).
     AdmitWipedDisk,
@@ -97,13 +96,13 @@ pub enum Mutant {
     ReadIgnoresOutgoingVoters,
     /// A leader and a learner confirm a read, as if they were two of three voters (rule C6).
     ReadCountsLearner,
-    /// A new leader ignores the timestamps of entries that it has not applied yet: replicated time can go back.
+    /// A new leader ignores the timestamps of entries that it has not applied yet: cluster time can go back.
     StampFromApplied,
     /// A new leader continues from the last timestamp in its log, however old that is: deadlines are late (rule T1).
     StampFromLastEntry,
     /// A follower adds the time before a message's arrival to the leader's time in it: deadlines are early (rule T1).
     CountTimeTwice,
-    /// When the application reads entries from the log again, it also gets the repeated commands that were skipped
+    /// When the application reads entries from the log again, it also gets the duplicate commands that were skipped
     /// (rule C5).
     ForgetSkipped,
     /// When entries are read from the log for the application, the calls that wait for their results are forgotten
@@ -130,7 +129,7 @@ pub enum Mutant {
     InstallBeginsNoTerm,
     /// A snapshot is restored without its sessions.
     SnapshotWithoutSessions,
-    /// A snapshot does not list the repeated commands that were skipped and are still in the log (rule C5).
+    /// A snapshot does not list the duplicate commands that were skipped and are still in the log (rule C5).
     SnapshotWithoutSkipped,
     /// A log is compacted, but does not name the snapshot that replaces the removed entries (rule D1).
     NamelessSnapshot,
@@ -142,9 +141,9 @@ pub enum Mutant {
     RestoreTooEarly,
     /// A durable state machine gets entries again that it already contains (rule D2).
     IgnoreDurable,
-    /// A follower or a backup gets a bookmark, which lacks the application's state (rule D5).
+    /// A follower or a backup gets a metadata snapshot, which lacks the application's state (rule D5).
     SendBookmark,
-    /// A starting application restores a bookmark, if the last entries before that were not for it (rule D5).
+    /// A starting application restores a metadata snapshot, if the last entries before that were not for it (rule D5).
     RestoreBookmark,
     /// A snapshot contains the sessions at the time when it is taken, not those at its index (rule C2).
     SessionsLaterThanCapture,
@@ -164,7 +163,7 @@ pub enum Mutant {
     ApplyStrangersCommands,
     /// A joint configuration is never left.
     NeverLeaveJoint,
-    /// A repeated copy of a membership change takes effect again.
+    /// A duplicate of a membership change takes effect again.
     RepeatChange,
     /// A member's data directory can be replaced by another one (rule M1).
     BindAnyIdentity,
@@ -184,9 +183,9 @@ pub enum Mutant {
     VotesNeverReturn,
     /// A closing seed hands its vote over without waiting for the other members (rule V4).
     SeedsCloseAtOnce,
-    /// Founders form a cluster although a member of one has reached them (rule M5).
+    /// Initial members form a cluster although a member of one has reached them (rule M5).
     FoundBesideCluster,
-    /// Founders form a cluster before a living one has had the time to reach them (rule M5).
+    /// Initial members form a cluster before a living one has had the time to reach them (rule M5).
     FoundWithoutListening,
     /// A leader stays although a voter has a higher priority.
     IgnorePriority,
@@ -211,13 +210,13 @@ pub enum Mutant {
     ClientsNeverLapse,
     /// Commands of clients whose sessions have ended are applied.
     ApplyForEndedClients,
-    /// A client without a host reports a command that times out as "not committed", though a former host has received
+    /// A client without a host reports a command that times out as "not committed", though a previous host has received
     /// it (rule S4).
     ClientForgetsLostHost,
-    /// A client reports a command that its host refuses as "not committed", though a former host may have proposed it
+    /// A client reports a command that its host refuses as "not committed", though a previous host may have proposed it
     /// (rule S4).
     ClientTrustsLastRefusal,
-    /// A node declines a command that fails its check, though a former host may have proposed it (rule S4).
+    /// A node declines a command that fails its check, though a previous host may have proposed it (rule S4).
     DeclineRepeatedCommands,
     /// A client that closes reports the commands that it has sent as "not committed" (rule S4).
     ClientCloseMeansNotCommitted,
@@ -243,7 +242,7 @@ pub enum Mutant {
     KeepSilentConnections,
     /// After a restart, a node dials its peers only at the addresses in its log, though its options have newer ones.
     DialLoggedOnly,
-    /// The result of a lock command is not reported again if the command is repeated through another node, or if an
+    /// The result of a lock command is not reported again if the command is retried through another node, or if an
     /// installed snapshot contains it.
     LoseClaimAnswers,
     /// A follower treats a broken connection to its leader as the end of the leader's process.
@@ -256,10 +255,10 @@ pub enum Mutant {
     CreateGroupTwice,
     /// A member gets several replicas of one group, and each is counted.
     PlaceTwiceOnOneHost,
-    /// A node passes the messages of all groups besides the first one to the same replica, whichever group they belong
-    /// to.
+    /// A node passes the messages of all groups other than the main log to the same replica, whichever group they
+    /// belong to.
     MixUpGroups,
-    /// A node that starts again forgets the logs of all groups but the first.
+    /// A node that starts again forgets the logs of all groups but the main log.
     GroupsStartAnew,
     /// The leader removes a member from the cluster while other groups still count its vote.
     RemoveFromClusterFirst,
@@ -274,7 +273,7 @@ pub enum Mutant {
     RecoverReusesGroupIds,
     /// A node frees the locks of its earlier run, although work under them goes on (rule L4).
     FreeEarlierLocks,
-    /// A copy of a group that has moved away and back numbers its claims from 1 again (rule N1).
+    /// A replica of a group that has moved away and back numbers its claims from 1 again (rule N1).
     NumberClaimsAnew,
     /// A former host leaves its group although it holds locks there (rule G8).
     WithdrawUnderLocks,
@@ -284,17 +283,17 @@ pub enum Mutant {
     ReleaseTooEarly,
     /// A backup has what its node has applied, which may lack commands that were acknowledged before the request.
     BackupWithoutReadIndex,
-    /// Followers send every overdue command again, and the leader appends the copies: a slow cluster gets slower.
+    /// Followers send every overdue command again, and the leader appends the duplicates: a slow cluster gets slower.
     RepeatOverdue,
     /// A node sends each command at once, however many are in flight: under overload, all miss their deadlines.
     IgnoreSendBudget,
     /// The leader of an idle group keeps sending heartbeats (rule G3).
     NeverRest,
-    /// A group does not rest while one of its members is down (rule G3).
+    /// A group does not hibernate while one of its members is down (rule G3).
     RestOnlyWithAll,
     /// Each group's log is compacted only by its own thresholds, however long all of them are together (rule P5).
     NoLogBudget,
-    /// The logs of all groups but the first are never compacted.
+    /// The logs of all groups but the main log are never compacted.
     CompactOnlyFirstGroup,
     /// A leader whose disk hangs goes on leading (rule H1).
     HungLeaderStays,
@@ -302,7 +301,7 @@ pub enum Mutant {
     StalledLeaderStays,
     /// A node whose application hangs gives work to a peer as soon as that one resumes (rule H4).
     YieldToFirstResumed,
-    /// A leader repeats its probe, with the entries, at each heartbeat response (rule P7).
+    /// A leader resends its probe, with the entries, at each heartbeat response (rule P7).
     RepeatProbes,
     /// The election timeout runs while votes are being written (rule H2).
     ImpatientElections,

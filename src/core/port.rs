@@ -1,4 +1,4 @@
-//! The port: the queues between the application and the driver, the thread that runs its node or client.
+//! The application channel: the queues between the application and the driver, the thread that runs its node or client.
 //!
 //! There is one queue in each direction. The application adds its calls to the [`Inbox`], which the driver takes as one
 //! batch. The driver adds results to the [`Completions`], which the application processes in short time slices. The
@@ -135,8 +135,7 @@ pub struct Completions {
     queue: Mutex<VecDeque<Completion>>,
     is_woken: AtomicBool,
     unapplied_bytes: AtomicUsize,
-    /// The sum of `unapplied_bytes` over all groups but the first group (the cluster's own log). All queues of a node
-    /// share this counter.
+    /// The sum of `unapplied_bytes` over all groups but the main log. All queues of a node share this counter.
     unapplied_bytes_of_groups: Arc<AtomicUsize>,
     is_of_first_group: bool,
     /// Whether the driver holds entries back until the application has applied all earlier ones.
@@ -220,7 +219,7 @@ impl Completions {
         self.queue.lock().len()
     }
 
-    /// Called by the application: moves the queue to `into`, which must be empty. The first group reuses that buffer.
+    /// Called by the application: moves the queue to `into`, which must be empty. The main log reuses that buffer.
     /// Other groups keep none, because thousands of them may be idle.
     pub fn take(&self, into: &mut VecDeque<Completion>) {
         debug_assert!(into.is_empty());
@@ -244,7 +243,7 @@ impl Completions {
         self.unapplied_bytes.load(Ordering::SeqCst)
     }
 
-    /// The sum of [`Self::unapplied_bytes`] over all groups on this node but the first one.
+    /// The sum of [`Self::unapplied_bytes`] over all groups on this node but the main log.
     pub fn unapplied_bytes_of_groups(&self) -> usize {
         self.unapplied_bytes_of_groups.load(Ordering::Relaxed)
     }
@@ -333,7 +332,7 @@ pub struct Port {
     pub results: Arc<Results>,
     /// The node's status, which the driver refreshes.
     pub status: Arc<Mutex<Status>>,
-    /// The groups for which the driver was woken. Only the first group's port uses this set.
+    /// The groups for which the driver was woken. Only the main log's application channel uses this set.
     pub woken_groups: Arc<Mutex<BTreeSet<GroupId>>>,
     /// Set once a node with a data directory has started. While the application holds this, the node's next run does not
     /// free the locks of this one (rule L4).
@@ -341,7 +340,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// The port of a node or client whose application has applied the log up to `applied`.
+    /// The application channel of a node or client whose application has applied the log up to `applied`.
     pub fn new(applied: u64, status: Status, driver: Box<dyn Wake>, application: Box<dyn Wake>) -> Self {
         Self {
             inbox: Arc::new(Inbox::new(driver)),
@@ -355,7 +354,7 @@ impl Port {
         }
     }
 
-    /// The port of another group on the same node. The two share the driver's thread and its wake-ups.
+    /// The application channel of another group on the same node. The two share the driver's thread and its wake-ups.
     pub fn of_group(&self, group: GroupId, node: NodeId, application: Box<dyn Wake>) -> Self {
         let driver = GroupWaker { group, woken: self.woken_groups.clone(), inbox: self.inbox.clone() };
         Self {

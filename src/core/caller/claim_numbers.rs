@@ -1,4 +1,4 @@
-//! The numbers of one process's claims in one log. A *claim* is a request for a lock.
+//! Assigns numbers to one process's claims in one log. A *claim* is a request for a lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use parking_lot::Mutex;
 
 use crate::engine::coordination::ClaimId;
 
-/// Numbers the claims of a node, of a client's session, or of one copy of a group.
+/// Numbers the claims of a node, of a client's session, or of one replica of a group.
 ///
-/// The group knows a claim by its node and number, and outlives the node's copy. So all copies that a node has in turn
-/// share one series. Otherwise the group would answer a new claim with the state of an old one (rule N1).
+/// The group knows a claim by its node and number, and outlives the node's replica. So all replicas that a node has in
+/// turn share one series. Otherwise the group would answer a new claim with the state of an old one (rule N1).
 #[derive(Clone, Debug, Default)]
 pub struct ClaimNumbers {
     series: Arc<Mutex<Series>>,
-    /// Counts the copies that have used the series, up to this one.
+    /// Counts the replicas that have used the series, up to this one.
     copy: u64,
 }
 
@@ -22,12 +22,12 @@ pub struct ClaimNumbers {
 struct Series {
     last: ClaimId,
     copies: u64,
-    /// The claims that were not released, each with the last copy that failed to release it.
+    /// The claims that were not released, each with the last replica that failed to release it.
     left_over: BTreeMap<ClaimId, u64>,
 }
 
 impl ClaimNumbers {
-    /// The numbers for the node's next copy of the same group.
+    /// The numbers for the node's next replica of the same group.
     pub(super) fn for_next_copy(&self) -> Self {
         let mut series = self.series.lock();
         series.copies += 1;
@@ -41,13 +41,13 @@ impl ClaimNumbers {
         series.last
     }
 
-    /// Records a claim that may still be in the group's table, and that this copy can no longer release.
+    /// Records a claim that may still be in the group's table, and that this replica can no longer release.
     pub fn leave_over(&self, claim: ClaimId) {
         self.series.lock().left_over.insert(claim, self.copy);
     }
 
-    /// Takes the claims that earlier copies have left over. This copy must release them: they would expire, but its
-    /// renewals keep all claims of the node alive.
+    /// Takes the claims that earlier replicas have left over. This replica must release them: they would expire, but
+    /// its renewals keep all claims of the node alive.
     pub fn take_left_over(&self) -> Vec<ClaimId> {
         let mut taken = Vec::new();
         self.series.lock().left_over.retain(|claim, copy| {
@@ -63,13 +63,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_later_copy_takes_a_claim_that_was_left_over() {
+    fn only_a_later_replica_takes_a_claim_that_was_left_over() {
         let first = ClaimNumbers::default().for_next_copy();
         first.leave_over(1);
         assert!(first.take_left_over().is_empty());
         let second = first.for_next_copy();
         assert_eq!(second.take_left_over(), [1]);
-        // The work under a lock of the first copy may end only now.
+        // The work under a lock of the first replica may end only now.
         first.leave_over(2);
         second.leave_over(1);
         assert_eq!(second.take_left_over(), [2]);

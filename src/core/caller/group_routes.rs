@@ -1,4 +1,4 @@
-//! Where a node's application finds each group. A node's replica of a group is called its *copy*.
+//! Routes the calls of a node's application to each group: to the local replica, or to a node that hosts one.
 
 use std::collections::BTreeMap;
 
@@ -19,23 +19,23 @@ struct KnownGroup {
     kind: String,
     name: String,
     route: Route,
-    /// `None` until a copy uses locks.
+    /// `None` until a replica uses locks.
     claims: Option<ClaimNumbers>,
 }
 
 /// Where a group's new commands and claims go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// To this node's copy.
+    /// To this node's replica.
     Copy,
-    /// To a session on any host, which is a node with a copy.
+    /// To a session on any host, which is a node with a replica.
     Host,
-    /// To a session, at first on this node. Its copy is moving away: direct calls would hold the move up (rule G8), and
-    /// the new copies may still lag.
+    /// To a session, at first on this node. Its replica is moving away: direct calls would hold the move up (rule G8),
+    /// and the new replicas may still lag.
     HostHereFirst,
 }
 
-/// What the application must do about its copy of a group.
+/// What the application must do about its replica of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyChange {
     /// Make a new state, and let it apply the group's log.
@@ -45,7 +45,7 @@ pub enum CopyChange {
 }
 
 impl GroupRoutes {
-    /// Records a group, whether this node has a copy, and whether that copy is moving away.
+    /// Records a group, whether this node has a replica, and whether that replica is moving away.
     pub fn record(
         &mut self,
         group: GroupId,
@@ -98,7 +98,8 @@ impl GroupRoutes {
         self.ids.get(kind).map_or(0, BTreeMap::len)
     }
 
-    /// The numbers for the claims of this node's newest copy of a group. Call this once for each copy that uses locks.
+    /// The numbers for the claims of this node's newest replica of a group. Call this once for each replica that uses
+    /// locks.
     pub fn claims_for_copy(&mut self, group: GroupId) -> ClaimNumbers {
         match self.groups.get_mut(&group) {
             Some(known) if !mutants::on(Mutant::NumberClaimsAnew) => {
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_follows_a_copy_that_moves_away_and_back() {
+    fn a_route_follows_a_replica_that_moves_away_and_back() {
         let mut routes = GroupRoutes::default();
         for (is_here, is_leaving, change, route) in [
             (false, false, None, Route::Host),

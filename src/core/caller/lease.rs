@@ -1,8 +1,8 @@
-//! The margins of leases (rule L1). All times are in nanoseconds of the holder's own clock.
+//! The safety margins and renewal times of leases (rule L1). All times are in nanoseconds of the holder's own clock.
 //!
-//! A claim expires when its `ttl` has passed since the leader stamped its holder's last command. The holder does not
-//! know that stamp, so it measures from before it sent the command. Its *lease* is the part of the `ttl` on which it
-//! relies.
+//! A claim expires when its `ttl` has passed since the leader timestamped its holder's last command. The holder does
+//! not know that timestamp, so it measures from before it sent the command. Its *lease* is the part of the `ttl` on
+//! which it relies.
 //!
 //! The application's event loop sends the renewals. Another thread would keep a lock alive for a stalled application.
 
@@ -17,7 +17,7 @@ const GRACE_PER_MILLE: u64 = 100;
 /// next renewal.
 const INITIAL_PER_MILLE: u64 = 350;
 
-/// The longest pause between two checks of the leases. One timer for the end of a lease would fire too late, because
+/// The longest interval between two checks of the leases. One timer for the end of a lease would fire too late, because
 /// timers of an event loop stop while the machine sleeps.
 const CHECK_PAUSE_MAX_NS: u64 = 250_000_000;
 const CHECKS_PER_TTL: u64 = 20;
@@ -38,14 +38,14 @@ pub fn initial_margin_ns(ttl_ns: u64, delay_ns: u64, renewals: u32) -> u64 {
 /// When to renew: a third of `ttl` after the newest applied command was sent (`renewed_ns`), or sooner if the event
 /// loop runs late by `delay_ns`.
 ///
-/// `sent_ns` is when the last renewal was sent. Without an answer, the pause before each further one doubles, so that
+/// `sent_ns` is when the last renewal was sent. Without an answer, the backoff before each further one doubles, so that
 /// few of them are sent during an outage.
 pub fn renewal_due_ns(ttl_ns: u64, delay_ns: u64, renewed_ns: u64, sent_ns: u64) -> u64 {
     let pause_ns = (ttl_ns / 3).saturating_sub(delay_ns).max(ttl_ns / CHECKS_PER_TTL);
     renewed_ns.saturating_add(pause_ns.max(sent_ns.saturating_sub(renewed_ns).saturating_mul(2)))
 }
 
-/// The pause between two checks of the leases, of which the shortest has this `ttl`.
+/// The interval between two checks of the leases, of which the shortest has this `ttl`.
 pub fn check_pause_ns(ttl_ns: u64) -> u64 {
     (ttl_ns / CHECKS_PER_TTL).min(CHECK_PAUSE_MAX_NS)
 }

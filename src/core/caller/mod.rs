@@ -1,5 +1,5 @@
-//! What the application's side of a node or client decides, on its event loop. The Python package and the simulated
-//! applications both call it.
+//! The logic on the application's side of a node or client, which runs on its event loop. The Python package and the
+//! simulated applications both call it.
 //!
 //! | file | what it decides |
 //! |---|---|

@@ -54,7 +54,7 @@ pub enum DropReason {
     /// timeout.
     #[error("this node is installing a snapshot, or its log is not durable yet")]
     CannotCampaign,
-    /// A read request to a former leader. Its sender repeats it.
+    /// A read request to a previous leader. Its sender retries it.
     #[error("this node is not the leader")]
     NotLeader,
 }

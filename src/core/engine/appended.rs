@@ -1,7 +1,7 @@
-//! The forwarded commands that a leader has appended, so that it appends no second copy of them.
+//! Deduplicates forwarded commands: the leader remembers those that it has appended, and does not append them again.
 //!
-//! Replicas would skip such a copy (rule S1), but only after every disk has written it. Copies come when a cluster is
-//! slow, and would slow it further. The leader drops them without an answer: the first copy is committed, or the term
+//! Replicas would skip a duplicate (rule S1), but only after every disk has written it. Duplicates occur when a cluster
+//! is slow, and would slow it further. The leader drops them without an answer: the original is committed, or the term
 //! ends and the origin sends the command to the next leader.
 
 use std::collections::BTreeMap;

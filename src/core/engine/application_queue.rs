@@ -62,12 +62,12 @@ pub struct AppliedBatch {
 /// How far the application is in the log, and the entries that it has yet to apply.
 #[derive(Default)]
 pub struct ApplicationQueue {
-    /// The application has replicated objects, so it also gets their commands, and the empty entries that only
-    /// advance replicated time (the timestamps in the log).
+    /// The application has replicated objects, so it also gets their commands, and the empty entries that only advance
+    /// cluster time.
     pub has_objects: bool,
     /// The application has applied everything through this index.
     pub applied: u64,
-    /// Replicated time at which the application's next timeout is due; `u64::MAX` for none.
+    /// Cluster time at which the application's next timeout is due; `u64::MAX` for none.
     pub alarm_ns: u64,
     /// The application checks its replay when it has applied this index, so a batch ends there (rule E2).
     pub checked: u64,
@@ -78,7 +78,7 @@ pub struct ApplicationQueue {
     buffered_through: u64,
     buffered_bytes: usize,
     pub buffered_bytes_max: usize,
-    /// The index of the last command that was queued without a copy.
+    /// The index of the last command that was queued without being copied.
     last_shared: u64,
     /// The bytes of the entries that were not for the application, since it last had no shared command left to apply.
     skipped_bytes: usize,
@@ -102,7 +102,7 @@ enum PendingRestore {
     /// Once the snapshot is durable.
     WhenDurable(SnapshotName),
     Ready(SnapshotName),
-    /// The application has the state of a bookmark already, and only learns its index (rule D5).
+    /// The application has the state of a metadata snapshot already, and only learns its index (rule D5).
     Held,
 }
 
@@ -153,7 +153,7 @@ impl ApplicationQueue {
         self.restore = PendingRestore::None;
     }
 
-    /// Makes the application begin with its own state instead of the snapshot, which is a bookmark.
+    /// Makes the application begin with its own state instead of the snapshot, which is a metadata snapshot.
     pub fn skip_restore(&mut self) {
         if self.restore != PendingRestore::None {
             self.restore = PendingRestore::Held;

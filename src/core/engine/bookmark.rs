@@ -1,6 +1,7 @@
-//! A *bookmark* is a snapshot without the application's state, which a durable state machine keeps itself (rule D5). It
-//! has the engine's state, and says how far the application's was durable. So the log can be compacted without writing
-//! that state again. A bookmark never leaves its node: peers and backups get an export (`core/exports.rs`).
+//! A *metadata snapshot* is a snapshot without the application's state, which a durable state machine keeps itself
+//! (rule D5). It has the engine's state, and says how far the application's was durable. So the log can be compacted
+//! without writing that state again. A metadata snapshot never leaves its node: peers and backups get an export
+//! (`core/exports.rs`).
 
 use prost::Message;
 
@@ -16,7 +17,7 @@ pub struct Bookmark {
     pub term: u64,
 }
 
-/// The field of the engine's stored state that has the bookmark.
+/// The field of the engine's stored state that has the metadata snapshot.
 #[derive(Message)]
 struct StoredField {
     #[prost(message, optional, tag = "20")]
@@ -29,13 +30,13 @@ impl Bookmark {
         StoredField { bookmark: Some(self) }.encode_to_vec()
     }
 
-    /// Whether the snapshot with this encoded state of the engine is a bookmark.
+    /// Whether the snapshot with this encoded state of the engine is a metadata snapshot.
     pub fn is_in(meta: &[u8]) -> bool {
         StoredField::decode(meta).is_ok_and(|stored| stored.bookmark.is_some())
     }
 
-    /// Whether a state that ends with the entry `durable` contains the bookmarked one. A later position counts only from
-    /// the log's `begin` on, where its term can be checked (rule D2).
+    /// Whether a state that ends with the entry `durable` contains the state that this metadata snapshot refers to. A
+    /// later position counts only from the log's `begin` on, where its term can be checked (rule D2).
     pub(super) fn is_held_by(self, durable: Option<(u64, u64)>, begin: u64) -> bool {
         let (index, term) = durable.unwrap_or_default();
         Self { index, term } == self || index >= self.index.max(begin)

@@ -101,13 +101,13 @@ impl<T> WaitingCalls<T> {
         self.calls.is_empty()
     }
 
-    /// The earliest moment at which [`Self::expire`] has something to do, or `u64::MAX`.
+    /// The earliest time at which [`Self::expire`] has something to do, or `u64::MAX`.
     pub fn next_deadline_ns(&self) -> u64 {
         self.next_deadline_ns
     }
 }
 
-/// A change of the members that has entered its joint configuration. Its call ends when the cluster leaves that
+/// A membership change that has entered its joint configuration. Its call ends when the cluster leaves that
 /// configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JointChange {
@@ -122,7 +122,7 @@ pub struct WaitReasons {
     pub connection: Option<String>,
     /// The reason of the leader's last refusal.
     pub refusal: Option<String>,
-    /// Why the oldest pending change of the members has to wait, as far as this node knows.
+    /// Why the oldest pending membership change has to wait, as far as this node knows.
     pub change: Option<String>,
 }
 
@@ -142,7 +142,7 @@ pub struct Calls {
     pub exports: WaitingCalls<u64>,
     /// Calls to transfer leadership.
     pub transfers: WaitingCalls<()>,
-    /// Changes of the members, until their joint configuration is left.
+    /// Membership changes, until their joint configuration is left.
     pub changes: WaitingCalls<JointChange>,
     /// Calls whose outcome is known, each with the index that the application must apply before the call ends.
     pub application: WaitingCalls<u64>,
@@ -160,7 +160,7 @@ impl Calls {
         }
     }
 
-    /// The moment at which the next deadline passes, in nanoseconds of boottime, or `u64::MAX`.
+    /// The time at which the next deadline passes, in nanoseconds of boottime, or `u64::MAX`.
     pub fn next_deadline_ns(&self) -> u64 {
         let proposals_and_reads = self.proposals.next_deadline_ns().min(self.reads.next_deadline_ns());
         let others =

@@ -1,12 +1,12 @@
-//! Carries replicated time ([`super::time`]) from one leader to the next (rule T1).
+//! Carries cluster time ([`super::time`]) from one leader to the next (rule T1).
 //!
-//! The last stamp in a quiet log can be hours old, so a new leader must not continue from it. Instead, the leader sends
-//! its time with each append and heartbeat, and a follower advances that *reading* by its own clock. A voter sends its
-//! reading with its vote, because the candidate may have restarted, and have none.
+//! The last timestamp in a quiet log can be hours old, so a new leader must not continue from it. Instead, the leader
+//! sends its time with each append and heartbeat, and a follower advances that *reading* by its own clock. A voter
+//! sends its reading with its vote, because the candidate may have restarted, and have none.
 //!
 //! A reading is never ahead of the leader's time, except for the drift of clocks since it was taken. That drift must
 //! not shorten the time since any entry: a day's drift could exceed a lock's time to live. So a reading belongs to the
-//! position in the log at which it was taken, and is void once a later entry has a stamp.
+//! position in the log at which it was taken, and is void once a later entry has a timestamp.
 
 use std::cmp::Reverse;
 
@@ -26,7 +26,7 @@ struct Reading {
     age_ns: u64,
 }
 
-/// A replica's estimate of replicated time. It is not stored: a restarted node gets it from its peers.
+/// A replica's estimate of cluster time. It is not stored: a restarted node gets it from its peers.
 #[derive(Debug, Default)]
 pub struct CarriedTime {
     reading: Option<Reading>,

@@ -1,8 +1,8 @@
-//! Changes of the members that wait until the leader can append them.
+//! Membership changes that are deferred until the leader can append them.
 //!
 //! A leader appends one at a time. A learner must have caught up before it gets a vote, and a leader that is removed
 //! transfers leadership first, so that its successor appends the change. When the leader changes, the nodes that
-//! proposed the waiting changes (their origins) send them again; a second copy has no effect.
+//! proposed the waiting changes (their origins) send them again; a duplicate has no effect.
 
 use std::collections::BTreeMap;
 
@@ -85,7 +85,7 @@ impl HeldChanges {
         &self.held
     }
 
-    /// Records whether a majority would be unreachable after the held change at position `at`. If so, returns the
+    /// Records whether a majority would be unreachable after the deferred change at position `at`. If so, returns the
     /// reason, and whether this has lasted for an election timeout. raft-rs forgets at each quorum check which peers
     /// were active, so the count of reached voters is too low just after one. The reason therefore describes the moment
     /// at which the leader reached the most voters.

@@ -3,11 +3,10 @@
 //! A client numbers its commands and keeps each until it has an outcome. The member that it is connected to proposes
 //! them. If that member fails, the client connects to another one and sends commands without an outcome again. A
 //! command can therefore be in the log twice. The client's session records the applied numbers, so replicas skip the
-//! second copy.
+//! duplicate.
 //!
 //! A session ends when its time to live passes without a command, or a renewal by a member. That time is measured in
-//! replicated time (the timestamps of log entries), so the session ends at the same entry on every replica. Its
-//! client's locks end with it.
+//! cluster time, so the session ends at the same entry on every replica. Its client's locks end with it.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +29,7 @@ pub const CLIENTS_MAX: usize = 1 << 16;
 pub enum SessionAction {
     /// Open a session.
     Open {
-        /// Time to live without a command or a renewal, in replicated time.
+        /// Time to live without a command or a renewal, in cluster time.
         ttl_ns: u64,
     },
     /// Renew sessions of connected clients.
@@ -44,7 +43,7 @@ pub enum SessionAction {
         /// so only its claims end.
         client: NodeId,
     },
-    /// Move replicated time forward, for `aioraft.testing`. Only the leader's own application can propose this.
+    /// Move cluster time forward, for `aioraft.testing`. Only the leader's own application can propose this.
     SkipTime {
         /// How far.
         by_ns: u64,
@@ -119,7 +118,7 @@ pub struct StoredClient {
 #[derive(Clone, Debug, Default)]
 pub struct ClientSessions {
     sessions: BTreeMap<NodeId, ClientSession>,
-    /// No session ends before this replicated time. Renewals do not update it.
+    /// No session ends before this cluster time. Renewals do not update it.
     earliest_expiry_ns: u64,
 }
 
@@ -186,7 +185,7 @@ impl ClientSessions {
         self.sessions.get(&header.client).is_some_and(|client| client.session.contains(header.number))
     }
 
-    /// No session ends before this replicated time; `u64::MAX` if there is none.
+    /// No session ends before this cluster time; `u64::MAX` if there is none.
     pub fn earliest_expiry_ns(&self) -> u64 {
         match self.sessions.is_empty() {
             true => u64::MAX,
@@ -211,7 +210,7 @@ impl ClientSessions {
         self.sessions.get(&client).map(|client| client.session.floor())
     }
 
-    /// Each session, and the replicated time of its last command or renewal.
+    /// Each session, and the cluster time of its last command or renewal.
     pub fn renewal_times(&self) -> impl Iterator<Item = (NodeId, u64)> + '_ {
         self.sessions.iter().map(|(id, client)| (*id, client.renewed_ns))
     }
@@ -268,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn s1_a_second_copy_is_skipped_from_any_proposer() {
+    fn s1_a_duplicate_is_skipped_from_any_proposer() {
         let mut clients = ClientSessions::default();
         let client = clients.open(7, 100, 0).unwrap();
         assert_eq!(client, CLIENT_BIT | 7);

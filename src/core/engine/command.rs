@@ -13,7 +13,7 @@
 //! | 16 | 8 | boot number: counts the origin's *starts*, the runs of its process |
 //! | 24 | 8 | number: unique per (origin, boot) |
 //! | 32 | 8 | floor: the lowest number among the origin's pending commands |
-//! | 40 | 8 | timestamp in nanoseconds: *replicated time*, which the leader sets ([`super::time`]) |
+//! | 40 | 8 | timestamp in nanoseconds: cluster time, which the leader sets ([`super::time`]) |
 //! | 48 | 8 | wall clock of the leader in nanoseconds since the Unix epoch, for display only |
 //! | 56 | 8 | nonce: random at each start of the origin, to distinguish copies of a data directory (rule S2) |
 //!
@@ -30,7 +30,7 @@
 //! | bytes | field |
 //! |---|---|
 //! | 16 | digest of the key |
-//! | 8 | nanoseconds of replicated time for which the replicas remember the key |
+//! | 8 | nanoseconds of cluster time for which the replicas remember the key |
 //!
 //! The block before the payload of a command with a fence ([`CommandKind::is_fenced`]), after its key if it has one:
 //!
@@ -69,15 +69,15 @@ pub const VERSION: u8 = 1;
 pub enum CommandKind {
     /// Bytes for the application's state machine.
     Application = 1,
-    /// Changes of the members ([`super::membership`]).
+    /// Membership changes ([`super::membership`]).
     Membership = 2,
     /// Locks and timers ([`super::coordination`]).
     Coordination = 3,
     /// A call of one of the application's replicated objects.
     Object = 4,
     /// A message between replicated objects; nodes without objects ignore it. The leader also appends empty notes,
-    /// which have no command number, to advance replicated time. Only new entries advance it, so nothing would expire
-    /// in an idle cluster otherwise.
+    /// which have no command number, to advance cluster time. Only new entries advance it, so nothing would expire in
+    /// an idle cluster otherwise.
     Note = 5,
     /// Sessions of clients ([`super::clients`]).
     Client = 6,
@@ -182,7 +182,7 @@ pub struct Header {
     pub number: u64,
     /// The lowest number among the origin's pending commands when it last sent this one.
     pub floor: u64,
-    /// Replicated time in nanoseconds.
+    /// Cluster time in nanoseconds.
     pub timestamp_ns: u64,
     /// The leader's wall clock, nanoseconds since the Unix epoch.
     pub wall_ns: u64,
@@ -216,7 +216,7 @@ pub struct ClientHeader {
 pub struct Key {
     /// Hash of the caller's `key`.
     pub digest: u128,
-    /// How long the replicas remember the key, in replicated time.
+    /// How long the replicas remember the key, in cluster time.
     pub ttl_ns: u64,
 }
 
@@ -486,7 +486,7 @@ impl Command {
         self.write_u64(32, floor);
     }
 
-    /// Sets replicated time and the leader's wall clock.
+    /// Sets cluster time and the leader's wall clock.
     pub fn set_time(&mut self, timestamp_ns: u64, wall_ns: u64) {
         self.write_u64(40, timestamp_ns);
         self.write_u64(48, wall_ns);

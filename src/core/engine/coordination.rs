@@ -2,14 +2,15 @@
 //! are the times at which it is due.
 //!
 //! A *claim* is a request to hold a name. A claim *holds* once it is granted, and *waits* until then. Claims wait in
-//! the order of the log, and the first one holds the name as soon as there is room for another holder. A claim belongs
-//! to its *owner*: a client, or one run of a node (from its start to its exit), which the *boot number* identifies.
+//! the order of the log, and the first one holds the name as soon as there is capacity for another holder. A claim
+//! belongs to its *owner*: a client, or one run of a node (from its start to its exit), which the *boot number*
+//! identifies.
 //!
-//! A claim expires if its owner does not renew it within its time to live. That is measured in *replicated time*, the
+//! A claim expires if its owner does not renew it within its time to live. That is measured in cluster time, the
 //! timestamps that the leader writes into the entries. So a claim expires at the same entry on every replica.
 //!
 //! Each holder has a fencing token, which is higher than those of all earlier holders. Holders that get a name at the
-//! same entry share a token. The protected resource should refuse lower ones: the process of a former holder may be
+//! same entry share a token. The protected resource should refuse lower ones: the process of a previous holder may be
 //! suspended, and act as a holder when it continues.
 
 mod orphans;
@@ -25,7 +26,7 @@ use super::command::Header;
 use super::{GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 
-/// Id of a claim. Its owner chooses it, and uses each only once, also if its replica moves away and back.
+/// Id of a claim. Its owner chooses it, and uses each only once, even if its replica moves away and back.
 pub type ClaimId = u64;
 
 /// How long an idle cluster may keep a timer's last tick after the tick has expired. With this delay, the leader
@@ -69,7 +70,7 @@ pub enum CoordinationAction {
         claim: ClaimId,
         /// When the tick is due. It must be later than the last tick.
         at_ns: u64,
-        /// Whether `at_ns` is replicated time. If so, the tick cannot be claimed before that time.
+        /// Whether `at_ns` is cluster time. If so, the tick cannot be claimed before that time.
         is_replicated: bool,
         /// The tick counts as done at once.
         is_done: bool,
@@ -120,7 +121,7 @@ pub enum ClaimAnswer {
     Tick {
         /// The tick.
         tick: Tick,
-        /// Replicated time.
+        /// Cluster time.
         now_ns: u64,
         /// This action has claimed it.
         is_claimed: bool,
@@ -145,7 +146,7 @@ pub struct HeldClaim {
     pub name: String,
     /// Its holder.
     pub holder: Holder,
-    /// Replicated time at which it got the name; 0 if an older build has written the claim.
+    /// Cluster time at which it got the name; 0 if an older build has written the claim.
     pub since_ns: u64,
     /// Number of claims that wait for the name.
     pub waiting: usize,
@@ -164,7 +165,7 @@ pub struct ListedTimer {
     pub keep_ns: u64,
     /// The note of its holder, if it has one.
     pub holder: Option<String>,
-    /// Replicated time when it was listed.
+    /// Cluster time when it was listed.
     pub now_ns: u64,
 }
 
@@ -173,15 +174,15 @@ pub struct ListedTimer {
 pub struct LogPosition {
     /// Index of the entry.
     pub index: u64,
-    /// Replicated time there.
+    /// Cluster time there.
     pub timestamp_ns: u64,
     /// What a fencing token adds to the index: see [`super::tokens`].
     pub token_offset: u64,
 }
 
 impl LogPosition {
-    /// A number that is unique to this position, and only grows, also if an index is used again after a recovery
-    /// (rule M4).
+    /// A number that is unique to this position, and only grows, even if an index is used again after a recovery (rule
+    /// M4).
     pub fn token(self) -> u64 {
         self.token_offset.saturating_add(self.index)
     }
@@ -203,9 +204,9 @@ pub enum CoordinationEvent {
 pub struct Coordination {
     names: BTreeMap<String, NameState>,
     owners: BTreeMap<NodeId, Owner>,
-    /// Owners by the replicated time at which the next of their claims expires.
+    /// Owners by the cluster time at which the next of their claims expires.
     owners_by_expiry: BTreeSet<(u64, NodeId)>,
-    /// Names without claims by the replicated time at which their tick is dropped.
+    /// Names without claims by the cluster time at which their tick is dropped.
     unused_names_by_expiry: BTreeSet<(u64, String)>,
 }
 
@@ -219,7 +220,7 @@ struct NameState {
     /// so replicas can differ. But the name's next tick is later than any before, so all of them accept it, and agree
     /// again.
     keep_ns: u64,
-    /// Replicated time at which the name is dropped; 0 while it has claims, or if it is kept for ever.
+    /// Cluster time at which the name is dropped; 0 while it has claims, or if it is kept for ever.
     expires_at_ns: u64,
 }
 
@@ -234,7 +235,7 @@ struct WaitingClaim {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Owner {
     boot: u64,
-    /// Replicated time at which it last made a claim or renewed its claims.
+    /// Cluster time at which it last made a claim or renewed its claims.
     renewed_ns: u64,
     claims: BTreeMap<ClaimId, Claim>,
     /// Claims by their time to live.
@@ -248,7 +249,7 @@ struct Claim {
     since: u64,
     permits: u32,
     ttl_ns: u64,
-    /// Replicated time since which it holds, for display; 0 while it waits.
+    /// Cluster time since which it holds, for display; 0 while it waits.
     held_since_ns: u64,
     /// For display. Replicas of an older build have none, so nothing may depend on it.
     note: String,
@@ -275,7 +276,7 @@ impl Owner {
         Some(claim)
     }
 
-    /// Replicated time at which the next of the owner's claims expires.
+    /// Cluster time at which the next of the owner's claims expires.
     fn lapses_ns(&self) -> u64 {
         self.claims_by_ttl.first_key_value().map_or(u64::MAX, |(ttl_ns, _)| self.renewed_ns.saturating_add(*ttl_ns))
     }
@@ -284,7 +285,7 @@ impl Owner {
 /// The changes that one entry makes.
 #[derive(Default)]
 struct EntryChanges {
-    /// Names that may have room for another holder.
+    /// Names that may have capacity for another holder.
     touched: BTreeSet<String>,
     events: Vec<CoordinationEvent>,
 }
@@ -318,7 +319,7 @@ impl Coordination {
         (acquired.map_or(answer, |claim| self.claim_state(owner, claim)), changes.events)
     }
 
-    /// Advances replicated time to that of `position`: ends expired claims, and grants waiting ones.
+    /// Advances cluster time to that of `position`: ends expired claims, and grants waiting ones.
     pub fn advance_time(&mut self, position: LogPosition) -> Vec<CoordinationEvent> {
         let mut changes = EntryChanges::default();
         self.expire(position, &mut changes);
@@ -341,17 +342,17 @@ impl Coordination {
         changes.events
     }
 
-    /// Replicated time at which the next claim expires, or `u64::MAX`.
+    /// Cluster time at which the next claim expires, or `u64::MAX`.
     pub fn next_claim_expiry_ns(&self) -> u64 {
         self.owners_by_expiry.first().map_or(u64::MAX, |(at_ns, _)| *at_ns)
     }
 
-    /// Replicated time by which a tick must be dropped, or `u64::MAX`.
+    /// Cluster time by which a tick must be dropped, or `u64::MAX`.
     pub fn tick_cleanup_deadline_ns(&self) -> u64 {
         self.unused_names_by_expiry.first().map_or(u64::MAX, |(at_ns, _)| at_ns.saturating_add(TICK_CLEANUP_DELAY_NS))
     }
 
-    /// Replicated time at which [`Self::advance_time`] has something to do, or `u64::MAX`.
+    /// Cluster time at which [`Self::advance_time`] has something to do, or `u64::MAX`.
     pub fn earliest_expiry_ns(&self) -> u64 {
         self.unused_names_by_expiry.first().map_or(u64::MAX, |(at_ns, _)| *at_ns).min(self.next_claim_expiry_ns())
     }
@@ -366,7 +367,7 @@ impl Coordination {
         held.map_or(ClaimAnswer::Waits, |holder| ClaimAnswer::Holds(holder.token))
     }
 
-    /// Whether this claim holds with this token, and has not expired at the replicated time `now_ns`.
+    /// Whether this claim holds with this token, and has not expired at the cluster time `now_ns`.
     pub fn holds(&self, holder: &Holder, now_ns: u64) -> bool {
         let renewed_ns = self.owners.get(&holder.owner).map_or(0, |owner| owner.renewed_ns);
         self.claim_state(holder.owner, holder.claim) == ClaimAnswer::Holds(holder.token)

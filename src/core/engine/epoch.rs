@@ -1,6 +1,6 @@
 //! Epochs: how the indexes that a caller holds keep their meaning when a cluster loses entries (rule N1).
 //!
-//! `aioraft recover` continues a log that may lack the last entries of the former cluster, so new entries get the
+//! `aioraft recover` continues a log that may lack the last entries of the previous cluster, so new entries get the
 //! indexes of lost ones. Each recovery or restore therefore begins a new *epoch*, whose number is in the upper bits of
 //! all its terms. An index with the epoch in its own upper bits is *qualified*: it is never used again, and it grows.
 //! Applications see qualified indexes, and raft-rs and the log plain ones. In epoch 0 the two are equal.
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_gives_an_index_that_leaves_room_for_entries() {
+    fn a_wrong_clock_gives_an_index_that_leaves_space_for_entries() {
         assert_eq!(index_beyond_lost_log(5, 0), 5 + LOST_ENTRIES);
         assert!(index_beyond_lost_log(5, u64::MAX) < 1 << (INDEX_BITS - 1));
     }

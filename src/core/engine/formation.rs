@@ -1,23 +1,24 @@
-//! Forming a cluster, which happens once (rule M1).
+//! Bootstrap: how the initial members form a cluster, which happens once (rule M1).
 //!
-//! A data directory gets a random identity when it is created. The founders (the cluster's first members) agree on the
-//! set of their identities in two steps. So they cannot form two clusters, even if a directory is wiped meanwhile:
+//! A data directory gets a random identity when it is created. The initial members agree on the set of their identities
+//! in two steps. So they cannot form two clusters, even if a directory is wiped meanwhile:
 //!
-//! 1. *Prepared*: this node has connected to all founders, which have the same list of members, and has stored all
-//!    identities. It never accepts another set.
-//! 2. *Formed*: this node knows that every founder has stored that set. Only now does it vote, acknowledge or campaign.
+//! 1. *Prepared*: this node has connected to all initial members, which have the same list of members, and has stored
+//!    all identities. It never accepts another set.
+//! 2. *Formed*: this node knows that every initial member has stored that set. Only now does it vote, acknowledge or
+//!    campaign.
 //!
-//! So all founders have stored a node's identity before the node acts. For a second cluster, a founder with an intact
-//! disk would have to store a second set, which it never does. One step would not be enough. Of the nodes A, B and C, A
-//! and B could form a cluster and commit entries. If B's disk is then wiped, C, which had only connected to A before,
-//! could form a cluster with the new B, and outvote A.
+//! So all initial members have stored a node's identity before the node acts. For a second cluster, an initial member
+//! with an intact disk would have to store a second set, which it never does. One step would not be enough. Of the
+//! nodes A, B and C, A and B could form a cluster and commit entries. If B's disk is then wiped, C, which had only
+//! connected to A before, could form a cluster with the new B, and outvote A.
 //!
-//! That does not help if all founders have lost their disks. So a founder can *hold back*, and then none of them takes
-//! the first step (rule M5, `node::founding`).
+//! That does not help if all initial members have lost their disks. So an initial member can *hold back*, and then none
+//! of them takes the first step (rule M5, `node::founding`).
 //!
 //! Members that are added later are in the log ([`super::membership`]). Such a member enters the stage *Formed* when a
 //! formed peer lists it as a member, with its identity. From then on, the membership decides which nodes can connect.
-//! The founders' set still identifies the cluster.
+//! The initial members' set still identifies the cluster.
 
 use std::collections::BTreeMap;
 
@@ -28,18 +29,18 @@ use crate::mutants::{self, Mutant};
 /// The random identity of a data directory.
 pub type Identity = u128;
 
-/// The identities of all founders.
+/// The identities of all initial members.
 pub type Identities = BTreeMap<NodeId, Identity>;
 
 /// A node's stage in forming the cluster, which is durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum FormationStage {
-    /// The node has yet to connect to some founders.
+    /// The node has yet to connect to some initial members.
     #[default]
     Unformed,
-    /// The node has connected to all founders, and has stored this set, which is final.
+    /// The node has connected to all initial members, and has stored this set, which is final.
     Prepared(Identities),
-    /// All founders have stored this set.
+    /// All initial members have stored this set.
     Formed(Identities),
 }
 
@@ -94,9 +95,9 @@ pub struct FormationReport {
     pub membership: Option<Membership>,
     /// The sender is a voter: see [`Formation::check`].
     pub is_voter: bool,
-    /// The sender founds no cluster for now.
+    /// The sender bootstraps no cluster for now.
     pub holds_back: bool,
-    /// The lowest version of the state machine that the founders know; 0 if the sender cannot tell (rule E18).
+    /// The lowest version of the state machine that the initial members know; 0 if the sender cannot tell (rule E18).
     pub founding_version: u64,
 }
 
@@ -121,7 +122,7 @@ struct WireReport {
 }
 
 impl FormationReport {
-    /// The report of a node whose cluster still has its founders as members.
+    /// The report of a node whose cluster still has its initial members as members.
     pub fn new(identity: Identity, members: String, stage: FormationStage) -> Self {
         let membership = matches!(stage, FormationStage::Formed(_)).then(|| founded(&stage));
         Self { identity, members, stage, membership, is_voter: true, holds_back: false, founding_version: 0 }
@@ -285,12 +286,12 @@ impl Formation {
         self.reports.values().map(|report| report.founding_version).max().unwrap_or(0)
     }
 
-    /// Sets whether this node refuses to found a cluster. It can still join one. Returns whether that is a change.
+    /// Sets whether this node refuses to bootstrap a cluster. It can still join one. Returns whether that is a change.
     pub fn hold_back(&mut self, holds_back: bool) -> bool {
         std::mem::replace(&mut self.holds_back, holds_back) != holds_back
     }
 
-    /// Records a durable change of the members, and whether this node is a voter now.
+    /// Records a durable membership change, and whether this node is a voter now.
     pub fn set_membership(&mut self, membership: Membership, is_voter: bool) {
         (self.membership, self.is_voter) = (membership, is_voter);
     }
@@ -318,12 +319,12 @@ impl Formation {
         &self.stage
     }
 
-    /// All founders have stored the same identities, so this node may act.
+    /// All initial members have stored the same identities, so this node may act.
     pub fn is_formed(&self) -> bool {
         matches!(self.stage, FormationStage::Formed(_)) || mutants::on(Mutant::UnformedTakesPart)
     }
 
-    /// Founders that this node waits for: they have not connected, or have not stored the identities.
+    /// Initial members that this node waits for: they have not connected, or have not stored the identities.
     pub fn missing_founders(&self) -> Vec<NodeId> {
         let is_missing = |id: &NodeId| match (&self.stage, self.reports.get(id)) {
             (FormationStage::Formed(_), _) => false,
@@ -348,8 +349,8 @@ impl Formation {
             (FormationStage::Formed(_), _) => self
                 .check_peer(peer, report)
                 .map_err(|mismatch| mismatch.reported_by(self.is_voter || !is_formed(report))),
-            // The peer is not a founder, so it was added later. `check_own` has found this node among the peer's
-            // members.
+            // The peer is not an initial member, so it was added later. `check_own` has found this node among the
+            // peer's members.
             (FormationStage::Prepared(stored), FormationStage::Formed(_)) if !stored.contains_key(&peer) => Ok(()),
             (FormationStage::Prepared(stored), _) => Self::check_identity(stored, peer, report.identity),
             (FormationStage::Unformed, FormationStage::Formed(_)) => Ok(()),
@@ -359,7 +360,7 @@ impl Formation {
             (FormationStage::Unformed, _) => Ok(()),
         }?;
         if let FormationStage::Prepared(theirs) = &report.stage {
-            // A formed node may have been added later, and is not in the founders' set then.
+            // A formed node may have been added later, and is not in the initial members' set then.
             if !matches!(self.stage, FormationStage::Formed(_)) {
                 Self::check_identity(theirs, self.id, self.identity)?;
             }
@@ -487,13 +488,14 @@ impl Formation {
                 let any_formed = reports().any(|report| report.stage == FormationStage::Formed(stored.clone()));
                 (all_stored == self.members.len() || any_formed).then(|| FormationStage::Formed(stored.clone()))
             }
-            // There is a cluster that this node will join, so it does not found another.
+            // There is a cluster that this node will join, so it does not bootstrap another.
             FormationStage::Unformed if self.reports.values().any(|report| report.membership.is_some()) => None,
-            // The other founders wait too: with a stored set, they could not join the cluster that one of them finds.
+            // The other initial members wait too: with a stored set, they could not join the cluster that one of them
+            // finds.
             FormationStage::Unformed if self.holds_back || reports().any(|report| report.holds_back) => None,
             FormationStage::Unformed => {
-                // A peer that has stored a set has connected to all founders. `check` has made sure that this node is
-                // in the set.
+                // A peer that has stored a set has connected to all initial members. `check` has made sure that this
+                // node is in the set.
                 if let Some(stored) = reports().find_map(|report| report.stage.identities()) {
                     return Some(FormationStage::Prepared(stored.clone()));
                 }
@@ -525,7 +527,7 @@ fn is_formed(report: &FormationReport) -> bool {
     matches!(report.stage, FormationStage::Formed(_))
 }
 
-/// The membership that consists of the founders in `stage`.
+/// The membership that consists of the initial members in `stage`.
 fn founded(stage: &FormationStage) -> Membership {
     let identities = stage.identities().cloned().unwrap_or_default();
     Membership::from_founders(&identities.keys().copied().collect::<Vec<_>>(), &identities)

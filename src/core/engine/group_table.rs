@@ -1,6 +1,5 @@
-//! The table of groups: which Raft groups there are besides the cluster's own (the *first group*), and on which
-//! members. It is part of the first group's replicated state, so all nodes agree on it, and a group is created and
-//! removed exactly once.
+//! The table of groups: which Raft groups there are besides the main log, and on which members. It is part of the main
+//! log's replicated state, so all nodes agree on it, and a group is created and removed exactly once.
 //!
 //! The *hosts* of a group are the members that, according to the table, should have a replica of it.
 
@@ -20,7 +19,7 @@ use super::policy::Zones;
 use super::{epoch, GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 
-/// The highest number of groups, without the first one. All replicas must use the same limit.
+/// The highest number of groups, not counting the main log. All replicas must use the same limit.
 pub const GROUPS_MAX: usize = 10_000;
 
 /// The maximum length of a group's kind, and of its name, in bytes.
@@ -46,8 +45,8 @@ pub struct Group {
     pub kind: String,
     /// Its name, unique among the groups of its kind.
     pub name: String,
-    /// Its initial voters. With a placement, these are its first hosts. Without one, they are the voters of the first
-    /// group at the entry that created this group.
+    /// Its initial voters. With a placement, these are its first hosts. Without one, they are the voters of the main
+    /// log at the entry that created this group.
     pub founders: Vec<NodeId>,
     /// The members that have replicas; `None` if all have.
     pub placement: Option<Placement>,
@@ -164,7 +163,7 @@ impl<const N: usize> From<[NodeId; N]> for Eligible<'_> {
     }
 }
 
-/// All groups besides the first one.
+/// All groups other than the main log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupTable {
     groups: BTreeMap<GroupId, Group>,
@@ -493,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_spread_over_zones_also_if_those_are_named_later() {
+    fn replicas_are_spread_over_zones_even_if_those_are_named_later() {
         let mut table = GroupTable::default();
         (1..=10).for_each(|index| create_placed(&mut table, index, &[1, 2, 3, 4, 5, 6]));
         let zones = Zones((1..).zip(["a", "a", "a", "b", "b", "c"]).collect());

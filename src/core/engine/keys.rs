@@ -1,11 +1,10 @@
 //! Idempotency keys: of all commands with the same key, only the first takes effect.
 //!
-//! Sessions ([`super::session`]) recognise commands that a node itself sends again. But an application that repeats a
+//! Sessions ([`super::session`]) recognise commands that a node itself sends again. But an application that retries a
 //! call, because the answer was lost or the process restarted, makes a new command, perhaps at another node. Only a key
 //! that the application gives to both commands shows that they are the same.
 //!
-//! Keys expire in *replicated time*, the clock that the leaders' timestamps in the log define. So every replica forgets
-//! a key at the same entry.
+//! Keys expire in cluster time. So every replica forgets a key at the same entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ const BUCKET_KEYS_MAX: usize = 1 << 15;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
     buckets: Vec<Arc<Bucket>>,
-    /// No bucket expires before this replicated time.
+    /// No bucket expires before this cluster time.
     earliest_expiry_ns: u64,
 }
 
@@ -35,7 +34,7 @@ pub struct Keys {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Bucket {
     ttl_class: u32,
-    /// The replicated time at which each key is forgotten, by digest.
+    /// The cluster time at which each key is forgotten, by digest.
     expiries_ns: BTreeMap<u128, u64>,
     /// When the last key is forgotten.
     last_expiry_ns: u64,
@@ -73,7 +72,7 @@ impl Keys {
             .any(|bucket| bucket.expiries_ns.get(&key.digest).is_some_and(|expiry_ns| *expiry_ns > now_ns))
     }
 
-    /// Whether there is no room for another key.
+    /// Whether there is no capacity for another key.
     pub fn is_full(&self) -> bool {
         self.len() >= KEYS_MAX
     }

@@ -65,7 +65,7 @@ impl Lag {
             *round = next_round;
             false
         } else if !is_connected {
-            // It lags already, so that it does not count in the moment in which it returns.
+            // Mark it as lagging now, so that it does not count as caught up as soon as it reconnects.
             *round = next_round;
             true
         } else if progress.matched >= round.target {

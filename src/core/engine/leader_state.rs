@@ -1,4 +1,4 @@
-//! What a node keeps only while it leads.
+//! The state that a node keeps only while it is the leader.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +15,17 @@ use super::{EngineSettings, NodeId};
 #[derive(Debug)]
 pub struct LeaderState {
     pub stamper: Timestamper,
-    /// The last entry that was appended only to advance replicated time, the timestamps in the log.
+    /// The last entry that was appended only to advance cluster time.
     pub time_entry: Option<TimeEntry>,
     /// The node has begun to close, and the next poll may have to append a time entry.
     pub must_save_time: bool,
     /// A follower has asked for a time entry.
     pub is_time_requested: bool,
-    /// Bytes of the commands that were refused for lack of room, by the follower that forwarded them.
+    /// Bytes of the commands that were refused for lack of capacity, by the follower that forwarded them.
     pub waiting_for_room: BTreeMap<NodeId, u64>,
     /// The forwarded commands that are in the log.
     pub appended: AppendedCommands,
-    /// Changes of the members that wait for their turn.
+    /// Membership changes that wait for their turn.
     pub changes: HeldChanges,
     /// Sends the commit index to the followers.
     pub broadcast: CommitBroadcast,
@@ -51,7 +51,7 @@ pub struct SlowWrite {
     pub overtaken_ticks: usize,
 }
 
-/// An entry without content, which only advances replicated time.
+/// An entry without content, which only advances cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeEntry {
     pub at_ns: u64,

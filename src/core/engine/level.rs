@@ -1,6 +1,6 @@
-//! What each release can read (rule R1). A release that adds a kind of entry has the next *level*. A node proposes an
-//! entry only if all members have the level that it needs. The format of a data directory is the highest level that
-//! its contents have needed.
+//! Levels: which entries and formats each release can read (rule R1). A release that adds a kind of entry has the next
+//! *level*. A node proposes an entry only if all members have the level that it needs. The format of a data directory
+//! is the highest level that its contents have needed.
 
 use std::collections::BTreeMap;
 
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn r1_the_latest_run_of_a_node_counts_also_if_it_went_back_to_an_older_release() {
+    fn r1_the_latest_run_of_a_node_counts_even_if_it_went_back_to_an_older_release() {
         let mut known = KnownLevels::from_words(&[1, 5, EPOCHS, 2, 5, EPOCHS]);
         let heard = KnownLevels::from_words(&[1, 4, FIRST, 2, 6, GROUPS, 3, 1, EPOCHS]);
         assert!(known.merge(&heard) && !known.merge(&heard));

@@ -25,7 +25,7 @@ use entry_cache::{memory_bytes, EntryCache};
 use resending::Resending;
 use terms::Terms;
 
-/// How many bytes are read at most when raft-rs looks for changes of the members before it campaigns.
+/// How many bytes are read at most when raft-rs looks for membership changes before it campaigns.
 const CONF_CHANGE_SCAN_BYTES_MAX: u64 = 1 << 20;
 
 impl GroupState {
@@ -46,7 +46,8 @@ pub struct LogView {
     pub hard_state: HardState,
     conf_state: ConfState,
     terms: Terms,
-    /// No entry through this (index, term) counts as retained, even if the write that removes them is still under way.
+    /// No entry through this (index, term) counts as retained, even if the write that removes them is still in
+    /// progress.
     dropped_through: (u64, u64),
     resending: Resending,
     /// No entry after this index changes the members.
@@ -56,7 +57,7 @@ pub struct LogView {
     committed: Cell<Option<Vec<SharedEntries>>>,
     /// The snapshot for followers that need entries which were compacted, with its voters and learners.
     pub snapshot: Option<(SnapshotName, ConfState)>,
-    /// The newest snapshot is a bookmark, so followers need an export.
+    /// The newest snapshot is a metadata snapshot, so followers need an export.
     pub has_bookmark: bool,
     /// Whether a new member gets the snapshot even if the log still has all entries. The member may run a newer version
     /// of the application, which can no longer apply the commands from before the snapshot.
@@ -287,7 +288,7 @@ impl Storage for LogView {
                 })
             })?;
         // raft-rs reads without a limit in one case only (its `hup` and `maybe_commit_by_vote`). It must not campaign
-        // while a committed change of the members is not applied, so it searches all committed entries that are not
+        // while a committed membership change is not applied, so it searches all committed entries that are not
         // applied. That can be the whole log. If these entries exceed `CONF_CHANGE_SCAN_BYTES_MAX`, raft-rs gets a
         // dummy conf change instead, and does not campaign yet.
         if max_bytes.is_none() && (entries.len() as u64) < high - low {
@@ -321,7 +322,7 @@ impl Storage for LogView {
         let usable = self.snapshot.as_ref().filter(|(name, conf)| name.index >= lowest && is_member(conf));
         let Some((name, conf_state)) = usable else {
             self.needs_newer_snapshot.set(true);
-            // raft-rs repeats the request after this error.
+            // raft-rs retries the request after this error.
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         };
         let mut snapshot = Snapshot { data: name.encode_to_vec(), ..Default::default() };

@@ -87,8 +87,8 @@ pub enum Change {
     /// [`Placement`](super::group_table::Placement).
     Withdraw(NodeId),
     /// The other changes of this call implement this version of a group's placement, the choice of the members that
-    /// have its replicas. The first group, which is the cluster's own log, has no placement. The changes are invalid
-    /// once the group has applied changes for a newer version.
+    /// have its replicas. The main log has no placement. The changes are invalid once the group has applied changes for
+    /// a newer version.
     PlacementVersion(u64),
 }
 
@@ -307,7 +307,7 @@ pub struct ChangePlan {
     leaving: Vec<NodeId>,
     /// See [`Membership::placement`].
     placement: u64,
-    /// The plan is for a group other than the first one. Only the first group chooses the ids of new members.
+    /// The plan is for a group other than the main log. Only the main log chooses the ids of new members.
     is_of_other_group: bool,
     /// A recovery of the cluster.
     is_recovery: bool,
@@ -342,7 +342,7 @@ impl Membership {
         membership
     }
 
-    /// The initial membership of a cluster, which consists of its founders.
+    /// The initial membership of a cluster, which consists of its initial members.
     pub fn from_founders(voters: &[NodeId], identities: &Identities) -> Self {
         let member = |id: &NodeId| Member { identity: identities.get(id).copied().unwrap_or(0), ..Default::default() };
         let members = voters.iter().map(|id| (*id, member(id))).collect();
@@ -441,7 +441,7 @@ impl Membership {
                 Ok(*id)
             }
             Change::Remove(id) => {
-                // The caller may repeat the call because the answer was lost.
+                // The caller may retry the call because the answer was lost.
                 if self.retired.contains(*id) {
                     return Ok(*id);
                 }
@@ -533,7 +533,7 @@ impl Membership {
             ));
         }
         if plan.members.contains_key(&id) {
-            // The caller may repeat the call because the answer was lost.
+            // The caller may retry the call because the answer was lost.
             update_member(plan, id, member, Some(&member.metadata))?;
             self.readmit(plan, id, push_change);
             return Ok(id);
@@ -620,8 +620,8 @@ impl Membership {
         use super::core::mix_digest;
         let text = |digest, text: &str| text.bytes().fold(digest, |digest, byte| mix_digest(digest, u64::from(byte)));
         let mut digest = mix_digest(self.incarnation, self.version.wrapping_add(self.placement << 32));
-        // The digest includes the members only after their first change, because the founders' identities are not in
-        // the log.
+        // The digest includes the members only after their first change, because the initial members' identities are
+        // not in the log.
         for (id, member) in self.members.iter().filter(|_| self.version > BOOTSTRAP.0) {
             digest =
                 mix_digest(mix_digest(mix_digest(digest, *id), member.identity as u64), (member.identity >> 64) as u64);

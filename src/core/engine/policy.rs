@@ -1,5 +1,6 @@
-//! What a member asks of its cluster: `voters=`, `zone=`, `priority=` and `forget_after=`, and whether it closes. These
-//! are keys of its metadata, so they are in the log, and a cluster that uses none stores nothing for them.
+//! The membership policy that each member requests: `voters=`, `zone=`, `priority=` and `forget_after=`, and whether it
+//! closes. These are keys of its metadata, so they are in the log, and a cluster that uses none stores nothing for
+//! them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Tracks the commands that this node proposes, until it has applied them (rules S1, S4).
 //!
-//! Each command gets a sequence number, and keeps it through every attempt. So replicas skip a second copy of it in the
+//! Each command gets a sequence number, and keeps it through every attempt. So replicas skip a duplicate of it in the
 //! log: that makes it safe to try again. The *window* is the range of numbers from the oldest pending proposal on, and
-//! is at most `WINDOW` wide. This module decides when another attempt is due, and whether a command that is given up
+//! is at most `WINDOW` wide. This module decides when another attempt is due, and whether a command that is abandoned
 //! may still be committed. Commands beyond the [`SendBudget`] wait here, except for urgent ones.
 //!
 //! `term_fence` has the commands that get no second attempt, because they belong to one term of this node.
@@ -35,11 +35,11 @@ pub const FORWARDED_BYTES_MAX: usize = 16 << 20;
 /// is sent after this many election timeouts.
 const BLOCKED_ELECTION_TIMEOUTS_MAX: u64 = 4;
 
-/// A leader without room for more commands.
+/// A leader without capacity for more commands.
 #[derive(Clone, Copy, Debug)]
 struct FullLeader {
     leader: NodeId,
-    /// The tick of the next attempt, in case the leader's message that it has room again is lost.
+    /// The tick of the next attempt, in case the leader's message that it has capacity again is lost.
     until: u64,
 }
 
@@ -62,10 +62,10 @@ pub struct Proposals {
     now_ns: u64,
     /// The lowest number that was given out since that poll.
     first_new: u64,
-    /// A command was refused: all commands wait for the next tick, so that two nodes do not exchange refusals without a
-    /// pause.
+    /// A command was refused: all commands wait for the next tick, so that two nodes do not exchange refusals without
+    /// backoff.
     pub is_paused: bool,
-    /// Proposals refused because there was no room for another idempotency key.
+    /// Proposals refused because there was no capacity for another idempotency key.
     pub key_refusals: u64,
     /// How often this node, as the leader, refused commands because too many bytes were uncommitted.
     pub uncommitted_refusals: u64,
@@ -76,7 +76,7 @@ pub struct Proposals {
     ticks: u64,
     election_ticks: u64,
     full_leader: Option<FullLeader>,
-    /// Times in a row that the leader had no room.
+    /// Times in a row that the leader had no capacity.
     full_count: u32,
     /// The reason of the leader's last permanent refusal of a command, such as that the command is too long.
     final_refusal: String,
@@ -152,9 +152,9 @@ impl Proposals {
         !self.waiting.is_empty() && self.is_window_full()
     }
 
-    /// Gives the oldest proposal a new number if it is a change of the members and no copy of it can be in a log. Such
-    /// a change can wait for minutes, for example until a learner has caught up, and would keep the window from moving
-    /// on.
+    /// Gives the oldest proposal a new number if it is a membership change and no attempt of it can have reached a log.
+    /// Such a change can wait for minutes, for example until a learner has caught up, and would keep the window from
+    /// moving on.
     fn renumber_first_change(&mut self) {
         let floor = self.window.floor;
         let first = self.window.get(floor);
@@ -166,7 +166,7 @@ impl Proposals {
         }
     }
 
-    /// Whether the deadline of a change of the members has passed.
+    /// Whether the deadline of a membership change has passed.
     pub fn has_expired_change(&self, now_ns: u64) -> bool {
         self.window.iter().any(|pending| pending.deadline_ns <= now_ns && pending.command.is_membership())
     }
@@ -219,7 +219,7 @@ impl Proposals {
         let is_overdue = |attempt| matches!(attempt, Attempt::Forwarded { retry, .. } if retry <= now);
         for number in self.window.numbers_where(is_overdue) {
             match self.window.get(number) {
-                // The leader holds changes of the members, so other commands overtake them.
+                // The leader defers membership changes, so other commands overtake them.
                 Some(pending) if pending.command.is_membership() => lost.push(number),
                 Some(pending) => overdue.push((number, pending.times.sent_ns)),
                 None => {}
@@ -398,8 +398,8 @@ impl Proposals {
             RetryAdvice::WhenRoom => self.window.replace(number, Attempt::Due),
             RetryAdvice::Later | RetryAdvice::Now => {
                 let pause = (1_u64 << pending.refusals_in_a_row.min(16)).min(pause_max);
-                // The pause does not grow for a change of the members that the leader holds before it refuses it: that
-                // attempt is overdue first, and its repetition resets the count.
+                // The backoff does not grow for a membership change that the leader defers and then refuses: that
+                // attempt becomes overdue first, and the retry resets the count.
                 pending.refusals_in_a_row += 1;
                 self.window.replace(number, Attempt::Refused { by, retry: now + pause });
             }
@@ -410,7 +410,7 @@ impl Proposals {
         reason.clone_into(&mut self.final_refusal);
     }
 
-    /// Records that `leader` has no room for commands. It sends a message when it has room again.
+    /// Records that `leader` has no capacity for commands. It sends a message when it has capacity again.
     pub fn set_leader_full(&mut self, leader: NodeId) {
         if self.full_leader.is_some_and(|full| full.leader == leader && self.ticks < full.until) {
             // The answer to another command that was sent at the same time.
@@ -421,7 +421,7 @@ impl Proposals {
         self.full_leader = Some(FullLeader { leader, until });
     }
 
-    /// `leader` has room again.
+    /// `leader` has capacity again.
     pub fn set_leader_has_room(&mut self, leader: NodeId) {
         if self.full_leader.take_if(|full| full.leader == leader).is_some() {
             self.full_count = 0;
@@ -493,7 +493,7 @@ impl Proposals {
     }
 
     /// Ends proposals whose deadline has passed. The floor (the lowest pending number) rises above their numbers, so
-    /// replicas skip later copies.
+    /// replicas skip any of them that arrive later.
     pub fn expire(
         &mut self,
         now_ns: u64,

@@ -17,7 +17,7 @@ const ROUND_INTERVAL_NS: u64 = 4_000_000;
 /// The most rounds in flight. Later barriers share the next one.
 pub(super) const ROUNDS_MAX: usize = 64;
 
-/// The time until a round is repeated doubles this many times.
+/// The time until a round is retried doubles this many times.
 const DOUBLINGS_MAX: u32 = 3;
 
 #[derive(Debug)]
@@ -44,12 +44,12 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// A round without an answer is repeated after `retry_ticks`, then after twice as many, and so on.
+    /// A round without an answer is retried after `retry_ticks`, then after twice as many, and so on.
     pub fn new(node: NodeId, boot: u64, retry_ticks: usize) -> Self {
         Self { node, boot, retry_ticks, next_deadline_ns: u64::MAX, ..Self::default() }
     }
 
-    /// Adds a barrier to the next round. A round that is under way may have begun before the call, so it cannot answer
+    /// Adds a barrier to the next round. A round that is in flight may have begun before the call, so it cannot answer
     /// this barrier.
     pub fn add(&mut self, reader: Waiter) {
         self.next_deadline_ns = self.next_deadline_ns.min(reader.deadline_ns);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn c6_a_barrier_never_joins_a_round_under_way_and_a_retry_has_a_new_context() {
+    fn c6_a_barrier_never_joins_a_round_in_flight_and_a_retry_has_a_new_context() {
         let mut reads = Reads::new(1, 7, 3);
         reads.add(reader(1));
         let first = reads.start_round(0).unwrap();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_without_an_answer_are_repeated_less_and_less() {
+    fn rounds_without_an_answer_are_retried_less_and_less() {
         let mut reads = Reads::new(1, 1, 2);
         reads.add(reader(1));
         let begins_round = |_: &u32| {

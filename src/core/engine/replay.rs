@@ -24,10 +24,10 @@ pub struct ReplayRecord {
     /// Where the application has stopped or stalled, until it gets past that entry.
     #[prost(message, optional, tag = "2")]
     pub stop: Option<Stop>,
-    /// The entries that an operator has told this node to pass over (rule E4).
+    /// The entries that an operator has configured this node to skip (rule E4).
     #[prost(uint64, repeated, tag = "3")]
     pub skips: Vec<u64>,
-    /// The node whose state an operator has told this node to take, instead of replaying; 0 for none (rule E3).
+    /// The node whose state an operator has configured this node to take, instead of replaying; 0 for none (rule E3).
     #[prost(uint64, tag = "4")]
     pub source: NodeId,
     /// Whether the application's state may differ from a peer's, so that its next run must compare them.

@@ -23,7 +23,8 @@ use crate::mutants::{self, Mutant};
 /// one is written if it can hold the whole state, so that older builds can read it.
 const VERSION: u32 = 8;
 
-/// The newest format, which only bookmarks have. An older build would take one for the snapshot of an empty state.
+/// The newest format, which only metadata snapshots have. An older build would take one for the snapshot of an empty
+/// state.
 const VERSION_OF_BOOKMARKS: u32 = 9;
 
 /// The replicated state after one entry.
@@ -35,12 +36,12 @@ pub struct ReplicatedState {
     pub conf_state: ConfState,
     /// The sessions of nodes: which commands of each node were applied, so that duplicates are skipped.
     pub sessions: Sessions,
-    /// Replicated time in nanoseconds: the highest timestamp that a leader has written into an applied entry.
+    /// Cluster time in nanoseconds: the highest timestamp that a leader has written into an applied entry.
     pub timestamp_ns: u64,
     /// Indexes of commands that were skipped, ascending, as far back as the log of this node goes: they are skipped
     /// again whenever the log is read again (rule C5).
     pub skipped: Vec<u64>,
-    /// Members and removed ids. Empty in the first format: the founders are the members then.
+    /// Members and removed ids. Empty in the first format: the initial members are the members then.
     pub membership: Membership,
     /// Locks, and the ticks of timers.
     pub coordination: Coordination,
@@ -48,8 +49,7 @@ pub struct ReplicatedState {
     pub clients: ClientSessions,
     /// Idempotency keys of commands that were applied.
     pub keys: Keys,
-    /// The table of all other Raft groups. Only the first group, which every cluster has, stores it: in the state of
-    /// any other group it is empty.
+    /// The table of all other Raft groups. Only the main log stores it: in the state of any other group it is empty.
     pub groups: GroupTable,
     /// What a fencing token adds to the index, if [`tokens`](super::tokens) are dated; otherwise 0.
     pub dated_offset: u64,

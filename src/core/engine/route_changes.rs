@@ -1,9 +1,9 @@
 //! Keeps a leader's appends in order when it changes to another connection to a follower (rule P7).
 //!
-//! That happens after most restarts: the follower dials first, and the leader prefers its own connection once it has one.
-//! Appends on the new connection would overtake those on the old one. The follower would reject each, and each rejection
-//! could make the leader send its whole window again. So the leader *holds* new appends until the earlier ones are
-//! acknowledged.
+//! That happens after most restarts: the follower dials first, and the leader prefers its own connection once it has
+//! one. Appends on the new connection would overtake those on the old one. The follower would reject each, and each
+//! rejection could make the leader send its whole window again. So the leader *holds back* new appends until the
+//! earlier ones are acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use raft::{Progress, ProgressState, RawNode, StateRole};
 use super::log_view::LogView;
 use super::NodeId;
 
-/// The progress of a follower whose appends are held.
+/// The progress of a follower whose appends are held back.
 #[derive(Debug)]
 struct Hold {
     matched: u64,
@@ -20,7 +20,7 @@ struct Hold {
     idle_ticks: usize,
 }
 
-/// The followers whose appends are held.
+/// The followers whose appends are held back.
 #[derive(Debug, Default)]
 pub struct RouteChanges {
     holds: BTreeMap<NodeId, Hold>,

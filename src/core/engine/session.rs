@@ -32,7 +32,7 @@ pub struct StoredSession {
 /// What a replica does with a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The first copy: apply it.
+    /// The first occurrence: apply it.
     Apply,
     /// Skip it: it was applied before or given up by its origin, or is outside of the window.
     Skip,
@@ -41,7 +41,7 @@ pub enum Verdict {
     Repeated,
     /// Skip it, and report that: the client's session has ended.
     SessionEnded,
-    /// Skip it, and report that: there is no room for its idempotency key.
+    /// Skip it, and report that: there is no capacity for its idempotency key.
     TooManyKeys,
     /// Skip it, and report that: the claim in its fence does not hold.
     LockLost,
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn s1_a_second_copy_is_skipped() {
+    fn s1_a_duplicate_is_skipped() {
         let mut sessions = Sessions::default();
         assert_eq!(sessions.admit(&header(1, 5, 5)), Verdict::Apply);
         assert_eq!(sessions.admit(&header(1, 5, 5)), Verdict::Skip);

@@ -1,4 +1,4 @@
-//! Lets the nodes of a cluster take their snapshots at different moments.
+//! Staggers snapshots, so that the nodes of a cluster take them at different times.
 //!
 //! All nodes apply the same entries, so they would all reach a threshold at the same one. A snapshot can block its
 //! node's event loop, and then no node would be free to answer. So each node has a *phase*: a fraction of the interval
@@ -30,7 +30,7 @@ impl SnapshotPhase {
         last.saturating_add(if own > position { own - position } else { interval - (position - own) })
     }
 
-    /// Shortens an interval of `bytes` by up to a half. Unlike an index, a count of bytes begins anew at each start,
+    /// Shortens an interval of `bytes` by up to a half. Unlike an index, a count of bytes begins again at each start,
     /// and means nothing to other nodes. So one shorter interval sets the phase, and the later ones keep it.
     pub fn shorten(self, bytes: u64) -> u64 {
         bytes - self.part_of(bytes) / 2

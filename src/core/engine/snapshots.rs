@@ -33,11 +33,11 @@ pub struct SnapshotPolicy {
     pub catch_up_entries: u64,
 }
 
-/// Ticks from a failed snapshot to the next attempt, unless a call asks for one. Each failure doubles the pause, up to
-/// 16 times this value.
+/// Ticks from a failed snapshot to the next attempt, unless a call asks for one. Each failure doubles the backoff, up
+/// to 16 times this value.
 const RETRY_PAUSE_TICKS: u64 = 40;
 
-/// The pause after a failed snapshot that followed this many other failures.
+/// The backoff after a failed snapshot that followed this many other failures.
 pub fn retry_pause_ticks(failures: u32) -> u64 {
     RETRY_PAUSE_TICKS << failures.min(4)
 }
@@ -51,14 +51,14 @@ pub struct Snapshots {
     pub policy: SnapshotPolicy,
     /// The newest complete snapshot on this node's disk, with its voters and learners.
     pub newest: Option<(SnapshotName, ConfState)>,
-    /// This node's own snapshots are bookmarks (rule D5).
+    /// This node's own snapshots are metadata snapshots (rule D5).
     pub takes_bookmarks: bool,
-    /// `newest` is a bookmark.
+    /// `newest` is a metadata snapshot.
     pub is_bookmark: bool,
     /// The snapshot that the log names durably.
     pub recorded: Option<SnapshotName>,
-    /// Snapshots that are newer than `recorded`, oldest first. The writes that name them are under way: after a crash,
-    /// the log may name any of them.
+    /// Snapshots that are newer than `recorded`, oldest first. The writes that name them are in progress: after a
+    /// crash, the log may name any of them.
     being_recorded: VecDeque<SnapshotName>,
     /// Index of the snapshot that is being taken, with its voters and learners.
     in_progress: Option<(u64, ConfState)>,
@@ -66,7 +66,7 @@ pub struct Snapshots {
     is_discarded: bool,
     /// The snapshot that is being taken is a checkpoint: the log is not compacted after it (`core/replays.rs`).
     pub is_checkpoint: bool,
-    /// The snapshot that is being taken is a bookmark.
+    /// The snapshot that is being taken is a metadata snapshot.
     is_taking_bookmark: bool,
     /// A checkpoint is wanted, with this index or a higher one.
     checkpoint_from: Option<u64>,
@@ -92,7 +92,7 @@ pub struct Snapshots {
     pub shortened_through: u64,
     /// The log has no snapshot for that yet, or was not compacted since.
     pub is_shortening: bool,
-    /// The largest state that the disk has room to postpone a snapshot of.
+    /// The largest state for which the disk has enough free space to postpone a snapshot.
     pub spare_disk_bytes: u64,
     pub catch_up: SnapshotCatchUp,
     attempts: Attempts,
@@ -104,7 +104,7 @@ pub struct Snapshots {
 #[derive(Default)]
 struct Attempts {
     ticks: u64,
-    /// For how many ticks a snapshot has been wanted or under way.
+    /// For how many ticks a snapshot has been wanted or in progress.
     outstanding_ticks: u64,
     /// The tick of the next attempt after a failure.
     retry_tick: u64,
@@ -215,7 +215,7 @@ impl Snapshots {
     }
 
     /// Whether new members should not wait for a snapshot. Either none can be taken, because there is no application or
-    /// it does not support snapshots. Or one has been wanted or under way for many election timeouts.
+    /// it does not support snapshots. Or one has been wanted or in progress for many election timeouts.
     pub fn is_overdue(&self, election_ticks: usize) -> bool {
         !self.policy.is_supported || self.attempts.outstanding_ticks > OVERDUE_TIMEOUTS * election_ticks as u64
     }
@@ -243,8 +243,8 @@ impl Snapshots {
         self.in_progress.is_some()
     }
 
-    /// Whether the newest snapshot is whole although this node takes bookmarks, or the reverse. It is then replaced at
-    /// once, even at the same index: a whole one takes space, and a restart might restore it again.
+    /// Whether the newest snapshot is whole although this node takes metadata snapshots, or the reverse. It is then
+    /// replaced at once, even at the same index: a whole one takes space, and a restart might restore it again.
     fn is_of_other_kind(&self) -> bool {
         self.newest.is_some() && self.is_bookmark != self.takes_bookmarks
     }
@@ -278,7 +278,8 @@ impl Snapshots {
     }
 
     /// How many bytes the log may grow by whatever its limits are: as many as the last snapshot has, if the disk has
-    /// room. With a snapshot at fixed intervals, the bytes written would grow with the square of the state's size.
+    /// enough free space. With a snapshot at fixed intervals, the bytes written would grow with the square of the
+    /// state's size.
     pub fn log_allowance(&self) -> u64 {
         Some(self.bytes()).filter(|bytes| *bytes <= self.spare_disk_bytes).unwrap_or(0)
     }
@@ -328,7 +329,7 @@ impl Snapshots {
         self.is_taking_bookmark = self.takes_bookmarks;
     }
 
-    /// A checkpoint with the application's state begins at `index`, although this node takes bookmarks.
+    /// A checkpoint with the application's state begins at `index`, although this node takes metadata snapshots.
     pub fn begin_whole_checkpoint(&mut self, index: u64, conf_state: ConfState) {
         self.begin_checkpoint(index, conf_state);
         self.is_taking_bookmark = false;
@@ -358,7 +359,7 @@ impl Snapshots {
         }
         self.attempts.retry_tick = self.attempts.ticks + retry_pause_ticks(self.attempts.failures);
         self.attempts.failures += 1;
-        // The next attempt does not wait until the log has grown again. A checkpoint is not repeated.
+        // The next attempt does not wait until the log has grown again. A checkpoint is not retried.
         self.is_wanted |= !self.is_checkpoint;
         self.checkpoint_from = None;
         true
@@ -424,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_growing_log_does_not_shorten_the_pause_after_a_failed_snapshot() {
+    fn a_growing_log_does_not_shorten_the_backoff_after_a_failed_snapshot() {
         let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 100, ..Default::default() };
         let mut snapshots = Snapshots::new(policy, 1, None);
         let mut attempts = 0;

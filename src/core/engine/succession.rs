@@ -1,25 +1,25 @@
-//! When a follower campaigns after its leader's process has ended
+//! Fast failover: decides when a follower campaigns after its leader's process has ended
 //! ([`Engine::handle_peer_process_ended`](super::Engine::handle_peer_process_ended)).
 //!
 //! The follower need not wait for an election timeout. But all followers detect the end at the same time, and two
 //! candidates can split the votes, especially on busy machines. So they take turns: the connected voter whose id
-//! follows the leader's campaigns at once, and each further voter one pause later. A follower that is asked for its
+//! follows the leader's campaigns at once, and each further voter one delay later. A follower that is asked for its
 //! vote gives the candidate time to win. If its own log is more up to date than the candidate's, its turn comes one
-//! pause earlier instead. The pauses double with each attempt; after a few, the ordinary election timeout decides.
+//! delay earlier instead. The delays double with each attempt; after a few, the ordinary election timeout decides.
 
 use fastrand::Rng;
 
-/// The pause between two followers' first attempts is an election timeout divided by this. In a local network, an
-/// election takes less time than that pause.
+/// The delay between two followers' first attempts is an election timeout divided by this. In a local network, an
+/// election takes less time than that delay.
 const PAUSES_PER_ELECTION_TIMEOUT: u64 = 20;
 
 /// The most early campaigns of one follower after a leader's process has ended.
 const ATTEMPTS_MAX: u32 = 4;
 
-/// Pause of a node that cannot campaign yet, because it has to apply or write something first.
+/// The delay of a node that cannot campaign yet, because it has to apply or write something first.
 const RECHECK_NS: u64 = 2_000_000;
 
-/// The longest `Config.election_timeout`, an hour. It keeps the doubled pauses from overflowing.
+/// The longest `Config.election_timeout`, an hour. It keeps the doubled delays from overflowing.
 const ELECTION_TIMEOUT_MAX_NS: u64 = 3_600_000_000_000;
 
 /// State of a follower without a leader.
@@ -27,17 +27,17 @@ const ELECTION_TIMEOUT_MAX_NS: u64 = 3_600_000_000_000;
 enum Stage {
     /// The election timeout decides.
     Idle,
-    /// The length of the follower's next pause is not chosen yet.
+    /// The length of the follower's next delay is not chosen yet.
     NeedsPause,
-    /// The follower campaigns after a pause.
+    /// The follower campaigns after a delay.
     Pausing { until_ns: u64 },
 }
 
-/// Decides when a follower campaigns before its election timeout. The pauses vary at random, based on a seed.
+/// Decides when a follower campaigns before its election timeout. The delays vary at random, based on a seed.
 #[derive(Debug)]
 pub struct EarlyCampaign {
     rng: Rng,
-    /// The pause between the first attempts of two followers.
+    /// The delay between the first attempts of two followers.
     pause_ns: u64,
     stage: Stage,
     /// How many other followers have their turn before this one.
@@ -72,7 +72,7 @@ impl EarlyCampaign {
     }
 
     /// A candidate whose log is less up to date asks for this node's vote. This node refuses it, and takes its own turn
-    /// one pause earlier.
+    /// one delay earlier.
     pub fn advance_turn(&mut self) {
         match &mut self.stage {
             Stage::Idle => {}
@@ -86,7 +86,7 @@ impl EarlyCampaign {
         self.stage = if self.attempts < ATTEMPTS_MAX { Stage::NeedsPause } else { Stage::Idle };
     }
 
-    /// The pause is over, but the node cannot campaign yet.
+    /// The delay is over, but the node cannot campaign yet.
     pub fn recheck_later(&mut self, now_ns: u64) {
         self.stage = Stage::Pausing { until_ns: now_ns.saturating_add(RECHECK_NS) };
     }
@@ -94,7 +94,7 @@ impl EarlyCampaign {
     /// Whether this node is to campaign now.
     pub fn is_due(&mut self, now_ns: u64) -> bool {
         if self.stage == Stage::NeedsPause {
-            // If another candidate can win, this node gives it time: it pauses at least as long as after two attempts.
+            // If another candidate can win, this node gives it time: it waits at least as long as after two attempts.
             let pause_ns = match self.attempts.max(2 * u32::from(self.has_other_candidate)) {
                 0 => self.pause_ns.saturating_mul(self.followers_ahead),
                 times => {
@@ -122,7 +122,7 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// How long a node pauses before each attempt.
+    /// How long a node waits before each attempt.
     fn pauses_ns(seed: u64, followers_ahead: u64, mut before_each: impl FnMut(&mut EarlyCampaign)) -> Vec<u64> {
         let mut succession = EarlyCampaign::new(seed, 1000 * MS);
         assert!(!succession.is_due(u64::MAX - 1), "no leader has ended");
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_until_only_the_election_timeout_is_left() {
+    fn delays_double_until_only_the_election_timeout_is_left() {
         let drawn = pauses_ns(7, 0, |_| {});
         assert_between(&drawn, [(0, 0), (50, 75), (100, 150), (200, 300)]);
         assert_eq!(drawn, pauses_ns(7, 0, |_| {}));

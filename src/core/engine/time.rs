@@ -1,12 +1,12 @@
-//! Replicated time: the leader writes a timestamp, or stamp, into each entry, and stamps never decrease along the log.
-//! Locks, sessions and keys expire by these stamps, so each expires at the same entry on every replica.
+//! Cluster time: the leader writes a timestamp into each entry, and timestamps never decrease along the log. Locks,
+//! sessions and keys expire by these timestamps, so each expires at the same entry on every replica.
 
 /// The machine's two clocks. The driver reads them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
     /// Nanoseconds of a monotonic clock that includes suspend.
     pub boottime_ns: u64,
-    /// Nanoseconds since the Unix epoch. This clock can jump, so stamps do not depend on it.
+    /// Nanoseconds since the Unix epoch. This clock can jump, so timestamps do not depend on it.
     pub wall_ns: u64,
 }
 
@@ -31,7 +31,7 @@ impl Now {
     }
 }
 
-/// Computes a leader's stamps: replicated time at its election, plus the time since then.
+/// Computes a leader's timestamps: cluster time at its election, plus the time since then.
 #[derive(Debug, Default)]
 pub struct Timestamper(Option<LeaderTerm>);
 
@@ -39,7 +39,7 @@ pub struct Timestamper(Option<LeaderTerm>);
 #[derive(Debug)]
 struct LeaderTerm {
     term: u64,
-    /// The stamp at the beginning of the term.
+    /// The timestamp at the beginning of the term.
     base_ns: u64,
     /// Boottime at the beginning of the term.
     since_ns: u64,
@@ -52,21 +52,22 @@ impl Timestamper {
         self.0.as_ref().is_some_and(|last| last.term == term)
     }
 
-    /// Begins `term` as the leader. `log_ns` is the last stamp in this node's log, plus the time that is known to have
-    /// passed since ([`super::carried_time`]). Stamps of overwritten entries are ignored, even if this node wrote them.
-    /// An isolated leader's stamps can be far ahead: continuing from them would expire locks and sessions at once.
+    /// Begins `term` as the leader. `log_ns` is the last timestamp in this node's log, plus the time that is known to
+    /// have passed since ([`super::carried_time`]). Timestamps of overwritten entries are ignored, even if this node
+    /// wrote them. An isolated leader's timestamps can be far ahead: continuing from them would expire locks and
+    /// sessions at once.
     pub fn begin_term(&mut self, term: u64, log_ns: u64, now: Now) {
         self.0 = Some(LeaderTerm { term, base_ns: log_ns, since_ns: now.boottime_ns, newest_ns: log_ns });
     }
 
-    /// The boottime at which this node's stamps reach `stamp_ns` in `term`; `u64::MAX` if `term` is not the term of the
-    /// last [`Self::begin_term`].
+    /// The boottime at which this node's timestamps reach `stamp_ns` in `term`; `u64::MAX` if `term` is not the
+    /// term of the last [`Self::begin_term`].
     pub fn boottime_at_stamp_ns(&self, term: u64, stamp_ns: u64) -> u64 {
         let last = self.0.as_ref().filter(|last| last.term == term);
         last.map_or(u64::MAX, |last| last.since_ns.saturating_add(stamp_ns.saturating_sub(last.base_ns)))
     }
 
-    /// Continues from `stamp_ns`, if that is later than the newest stamp.
+    /// Continues from `stamp_ns`, if that is later than the newest timestamp.
     pub fn raise_to(&mut self, stamp_ns: u64) {
         if let Some(last) = self.0.as_mut().filter(|last| last.newest_ns < stamp_ns) {
             last.base_ns = last.base_ns.saturating_add(stamp_ns - last.newest_ns);
@@ -74,7 +75,7 @@ impl Timestamper {
         }
     }
 
-    /// The stamp for an entry that this node appends now, in the term of the last [`Self::begin_term`].
+    /// The timestamp for an entry that this node appends now, in the term of the last [`Self::begin_term`].
     pub fn stamp(&mut self, now: Now) -> u64 {
         let Some(last) = &mut self.0 else { return 0 };
         let passed_ns = now.boottime_ns.saturating_sub(last.since_ns);
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_goes_on_from_the_last_stamp_in_its_log_whatever_its_own_clock_says() {
+    fn a_new_leader_goes_on_from_the_last_timestamp_in_its_log_whatever_its_own_clock_says() {
         let mut stamper = Timestamper::default();
         stamper.begin_term(2, 5_000, at(100));
         assert_eq!(stamper.stamp(at(100)), 5_000);
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn stamps_do_not_decrease_when_the_clock_jumps_back() {
+    fn timestamps_do_not_decrease_when_the_clock_jumps_back() {
         let mut stamper = Timestamper::default();
         stamper.begin_term(1, 0, at(1_000));
         assert_eq!(stamper.stamp(at(3_000)), 2_000);

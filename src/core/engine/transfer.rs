@@ -3,8 +3,8 @@
 //!
 //! During a transfer raft-rs takes no proposals, for up to an election timeout. It ignores an unsuitable target, and
 //! does not report the outcome. So a transfer starts only when a target is ready: connected, active, with everything
-//! that was committed at the last tick, and with no membership change under way. The engine then watches the transfer,
-//! so that every call ends with the new leader or with a reason.
+//! that was committed at the last tick, and with no membership change in progress. The engine then watches the
+//! transfer, so that every call ends with the new leader or with a reason.
 
 use std::collections::BTreeSet;
 
@@ -45,8 +45,8 @@ pub struct Transfers {
     /// This node is about to stop being a voter, and transfers leadership to one of these voters first.
     step_down_targets: BTreeSet<NodeId>,
     election_ticks: usize,
-    /// Ticks until this node may start another transfer to `step_down_targets`. Without this pause, two nodes that are
-    /// both about to stop being voters could pass leadership back and forth.
+    /// Ticks until this node may start another transfer to `step_down_targets`. Without this backoff, two nodes that
+    /// are both about to stop being voters could pass leadership back and forth.
     step_down_pause_ticks: usize,
 }
 
@@ -232,7 +232,7 @@ impl Transfers {
                 // There is no leader, and no call waits. The transfer ends if no possible target is connected, as when
                 // the other voters are closing, too.
                 raft::INVALID_ID if calls.is_empty() => self.check_any_target(raw, connected).err().map(Err),
-                // An election is under way.
+                // An election is in progress.
                 raft::INVALID_ID => None,
                 leader if leader == self.id => Some(Err("this node was elected again: try again".into())),
                 leader => Some(Ok(leader)),

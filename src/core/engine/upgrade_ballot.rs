@@ -3,7 +3,7 @@
 //! Each replica runs `upgrade` as an *attempt*, shows the result to no caller, and reports it to its peers. From the
 //! voters' reports, the leader chooses a [`Decision`] and appends it to the log. The first decision in the log counts.
 //!
-//! Safety rests on that entry alone. Reports are not stored, and may be lost or outdated. The rules here only choose
+//! Safety depends on that entry alone. Reports are not stored, and may be lost or outdated. The rules here only choose
 //! the outcome that the most voters can reach, and avoid attempts that would have to be undone.
 
 use std::collections::{BTreeMap, BTreeSet};

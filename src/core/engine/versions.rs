@@ -175,7 +175,7 @@ impl VersionHistory {
     }
 
     /// What the application appends to the engine's encoded state, for a snapshot at `index`. It is empty until the
-    /// first upgrade, so that the former release can read the snapshot.
+    /// first upgrade, so that the previous release can read the snapshot.
     pub fn encode_for_snapshot(&self, index: u64) -> Vec<u8> {
         // A replay knows the outcomes of upgrades that it has yet to reach.
         let upgrades = self.upgrades.iter().copied().filter(|upgrade| *upgrade <= index).collect();

@@ -3,7 +3,7 @@
 //! A tool dials with [`Role::Admin`](crate::messages::Role::Admin) in its Hello. It is not a node, so `from`, `to`,
 //! `identity` and `boot` are 0. After the handshake it sends AdminRequest frames. It need not wait for an answer before
 //! the next request, but the node limits how many requests it reads ahead. The node answers each request with one
-//! AdminResponse frame, in any order. The answer repeats the number of its request. The body of both frames is a
+//! AdminResponse frame, in any order. The answer echoes the number of its request. The body of both frames is a
 //! Protobuf message, preceded by its CRC-32.
 
 pub mod clients;
@@ -42,7 +42,7 @@ const OVERHEAD_BYTES: usize = 4;
 /// A request of a tool.
 #[derive(Clone, PartialEq, Message)]
 pub struct AdminRequest {
-    /// The request's number. The tool chooses it, and the answer repeats it.
+    /// The request's number. The tool chooses it, and the answer echoes it.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// Milliseconds until the tool gives up.
@@ -86,25 +86,25 @@ pub enum AdminOperation {
     /// List the sessions of clients.
     #[prost(message, tag = "11")]
     Clients(()),
-    /// List the Raft groups besides the first group (the one that every cluster has).
+    /// List the Raft groups other than the main log.
     #[prost(message, tag = "12")]
     Groups(ListGroups),
-    /// A request about one group besides the first one.
+    /// A request about one group other than the main log.
     #[prost(message, tag = "13")]
     InGroup(InGroup),
     /// Have a member replace its application's state. The answer is [`Answer::Snapshot`].
     #[prost(message, tag = "14")]
     Repair(Repair),
-    /// List the holders of locks with this text in their names, in all groups besides the first one.
+    /// List the holders of locks with this text in their names, in all groups other than the main log.
     #[prost(string, tag = "15")]
     GroupLocks(String),
-    /// List the sessions of clients in the node's copies of these groups. The answer is [`Answer::Clients`].
+    /// List the sessions of clients in the node's replicas of these groups. The answer is [`Answer::Clients`].
     #[prost(message, tag = "16")]
     GroupClients(()),
     /// Remove a group. The answer is [`Answer::GroupRemoved`].
     #[prost(message, tag = "17")]
     RemoveGroup(RemoveGroup),
-    /// Hand this node's votes over; with `true`, for good. The node answers at once, so a tool repeats this.
+    /// Hand this node's votes over; with `true`, for good. The node answers at once, so a tool polls with this.
     #[prost(bool, tag = "18")]
     Drain(bool),
     /// Continue a group that has lost its majority for good.
@@ -117,7 +117,7 @@ pub enum AdminOperation {
     /// Return a piece of that snapshot's file, from this offset on.
     #[prost(uint64, tag = "22")]
     Piece(u64),
-    /// The same as [`AdminOperation::Backup`] for a group besides the first one. Any node that has a replica of the
+    /// The same as [`AdminOperation::Backup`] for a group other than the main log. Any node that has a replica of the
     /// group can answer it.
     #[prost(message, tag = "23")]
     GroupBackup(GroupBackup),
@@ -125,7 +125,7 @@ pub enum AdminOperation {
     /// [`AdminOperation::GroupBackup`] requests open.
     #[prost(message, tag = "24")]
     GroupPiece(GroupPiece),
-    /// End this node's drain. The answer is [`Answer::Drain`], and a tool repeats this too.
+    /// End this node's drain. The answer is [`Answer::Drain`], and a tool polls with this too.
     #[prost(message, tag = "25")]
     CancelDrain(()),
     /// Say which part of a group's log this node has. The answer is [`Answer::LogRange`] or [`Answer::GroupRemoved`].
@@ -330,7 +330,7 @@ pub struct GroupFile {
 /// The holders of locks, in the state that the answering node has applied.
 #[derive(Clone, PartialEq, Message)]
 pub struct LockList {
-    /// The replicated time of that state: the timestamp that the leader wrote into the last applied entry.
+    /// The cluster time of that state: the timestamp that the leader wrote into the last applied entry.
     #[prost(uint64, tag = "1")]
     pub now_ns: u64,
     /// The holders, in the order of the locks' names.
@@ -353,7 +353,7 @@ pub struct ListedLock {
     /// The fencing token.
     #[prost(uint64, tag = "3")]
     pub token: u64,
-    /// Replicated time at which the holder got the lock; 0 if unknown.
+    /// Cluster time at which the holder got the lock; 0 if unknown.
     #[prost(uint64, tag = "4")]
     pub since_ns: u64,
     /// The number of calls that wait for the lock.
@@ -366,7 +366,7 @@ pub struct ListedLock {
 
 impl LockList {
     /// A list with as many of `held` as fit into an answer. `most` is the request's limit: a list that reaches it
-    /// counts as cut.
+    /// counts as truncated.
     pub fn new(held: Vec<HeldClaim>, most: usize, now_ns: u64) -> Self {
         let count = held.len();
         let locks = take_fitting(held.into_iter().map(ListedLock::from));
@@ -584,7 +584,7 @@ crate::counter_table!(message_with_counters {
         /// Proposals of this node that it has not applied yet.
         #[prost(uint64, tag = "18")]
         pub pending_proposals: u64,
-        /// The groups besides the first one; `None` from older builds.
+        /// The groups other than the main log; `None` from older builds.
         #[prost(message, optional, tag = "28")]
         pub groups: Option<GroupCounts>,
         /// The state of all these groups; `None` without groups, and from older builds.
@@ -605,7 +605,7 @@ pub enum RunningQuery {
     /// The number of this client's call.
     #[prost(uint64, tag = "55")]
     Call(u64),
-    /// The checksum of a watched question, which any client of the group may be waiting for.
+    /// The checksum of a watched query, which any client of the group may be waiting for.
     #[prost(fixed32, tag = "56")]
     Watch(u32),
 }
@@ -912,7 +912,7 @@ mod tests {
     }
 
     #[test]
-    fn more_locks_than_fit_into_a_frame_are_cut_off() {
+    fn more_locks_than_fit_into_a_frame_are_truncated() {
         let held = |number: u64| {
             let (name, note) = (format!("{number:0>1000}"), "why".to_owned());
             HeldClaim { name, holder: Holder { owner: 1, claim: 0, token: number }, since_ns: 5, waiting: 2, note }

@@ -60,7 +60,7 @@ pub const ANSWER_BYTES_MAX: usize = ANSWERS_BYTES_MAX - FRAME_BYTES_SOFT_MAX - A
 /// The largest overhead of an answer: its bytes in a frame, without the application's data.
 const ANSWER_FIXED_BYTES: usize = 32;
 
-/// How much a host's limit for ClientRequest frames exceeds its limit for payloads. The margin leaves room for many
+/// How much a host's limit for ClientRequest frames exceeds its limit for payloads. The margin leaves space for many
 /// small requests in one frame: against that limit, each request counts as its bytes plus [`REQUEST_WEIGHT`].
 pub const REQUESTS_SPARE_BYTES: usize = 4 << 20;
 
@@ -87,7 +87,7 @@ pub enum ClientRequest<'a> {
         /// The group. A host that cannot serve it answers [`Reply::NoGroup`].
         group: GroupId,
     },
-    /// As [`Self::Open`], for a client that rests: it reads without a session. The answer is [`Reply::Open`] with the
+    /// As [`Self::Open`], for a hibernating client: it reads without a session. The answer is [`Reply::Open`] with the
     /// session 0.
     Attach {
         /// The group.
@@ -121,7 +121,7 @@ pub enum ClientRequest<'a> {
     },
     /// A read. The host drops it when the connection ends, and the client sends it to the next host.
     Ask {
-        /// The call's number, which the answer repeats.
+        /// The call's number, which the answer echoes.
         call: u64,
         /// Milliseconds until the client gives up; `u64::MAX` for never.
         timeout_ms: u64,
@@ -270,7 +270,8 @@ pub enum Reply<'a> {
     },
     /// The last index that the host's application has applied. After a [`ClientRequest::Follow`], the host sends it
     /// when it has changed: at most once in a round of its loop, and after all outcomes up to that index.
-    /// The client of a group other than the first also gets it once when its last [`ClientRead::Status`] is outdated.
+    /// The client of a group other than the main log also gets it once when its last [`ClientRead::Status`] is
+    /// outdated.
     Applied(u64),
     /// The leader. The host sends it after [`Reply::Open`], and when it changes.
     Leadership {

@@ -1,4 +1,4 @@
-//! What the network reports to a node.
+//! The events that the network reports to a node.
 
 use std::rc::Rc;
 use std::sync::Arc;

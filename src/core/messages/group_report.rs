@@ -1,4 +1,4 @@
-//! What a node tells its peers about its replicas, so that each node can speak for all groups.
+//! The status reports that a node sends its peers about its replicas, so that each node can report on all groups.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +24,11 @@ pub struct GroupReport {
     /// The first holders of locks in these groups, as far as they are not on all members.
     #[prost(message, required, tag = "4")]
     pub locks: GroupLockList,
-    /// Grows while new copies on the sender receive data. That causes a report only while a member hands over (rule V3).
+    /// Grows while new replicas on the sender receive data. That causes a report only while a member hands over (rule
+    /// V3).
     #[prost(uint64, tag = "5")]
     pub copied: u64,
-    /// Set while the sender is asked to revive a group (rule G10).
+    /// Set while the sender is asked to recover a group's quorum (rule G10).
     #[prost(message, optional, tag = "6")]
     pub inquiry: Option<Inquiry>,
     /// The answers to the inquiries of its peers.
@@ -36,7 +37,7 @@ pub struct GroupReport {
     /// The failed jobs in the groups that the sender leads, as far as those are not on all members.
     #[prost(uint64, tag = "8")]
     pub failed_jobs: u64,
-    /// The sender's state machines that have versions, by the kind of groups. That of its own log has the empty name.
+    /// The sender's state machines that have versions, by the kind of groups. That of the main log has the empty name.
     #[prost(btree_map = "string, message", tag = "9")]
     pub builds: BTreeMap<String, Build>,
     /// The wall time from which the sender's logs have all entries; 0 if they have lost none, `None` without a retention.
@@ -45,7 +46,7 @@ pub struct GroupReport {
     /// The last start of each other member that the sender has admitted (rule M9).
     #[prost(message, repeated, tag = "11")]
     pub admitted: Vec<AdmittedStart>,
-    /// The members of which different twins are known to have been admitted.
+    /// The members of which different clones are known to have been admitted.
     #[prost(uint64, repeated, tag = "12")]
     pub twins: Vec<NodeId>,
     /// Why scheduled commands fail in a log that the sender leads.
@@ -108,7 +109,7 @@ pub struct LogEnd {
     /// Its term.
     #[prost(uint64, tag = "5")]
     pub commit_term: u64,
-    /// Whether the log belongs to a copy that has arrived, and has not moved away.
+    /// Whether the log belongs to a replica that has arrived, and has not moved away.
     #[prost(bool, tag = "6")]
     pub is_copy: bool,
     /// Whether the node reaches a majority of the voters in that log.
@@ -144,7 +145,7 @@ pub struct ReplicaHealth {
     /// Whether the node's application has yet to be accepted (rule H3).
     #[prost(bool, tag = "8")]
     pub is_starting: bool,
-    /// The voters that lack much of the log of a group that the node leads, which may be the first one (rule H3).
+    /// The voters that lack much of the log of a group that the node leads, which may be the main log (rule H3).
     #[prost(uint64, repeated, tag = "9")]
     pub lagging: Vec<NodeId>,
     /// While the node knows of a disk that hangs: its connected peers whose disk does not (rule H1).

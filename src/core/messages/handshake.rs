@@ -133,7 +133,7 @@ impl Hello {
         self.levels.of(self.from).unwrap_or(level::FIRST)
     }
 
-    /// Checks that the node that has sent this runs the former release or a later one (rule R1). This is not for the
+    /// Checks that the node that has sent this runs the previous release or a later one (rule R1). This is not for the
     /// Hello of a client, a tool or a joining node: those state no release.
     ///
     /// # Errors
@@ -274,8 +274,8 @@ pub struct ProcessMark {
     pub nonce: u128,
 }
 
-/// Decides which connections are accepted. The driver (the loop that runs a node) provides the gate. The network calls
-/// the gate on both sides of every connection, on the driver's thread, and never while the driver itself calls the
+/// Decides which connections are accepted. The driver (the loop that runs a node) implements this trait. The network
+/// calls it on both sides of every connection, on the driver's thread, and never while the driver itself calls the
 /// network.
 pub trait Gate {
     /// This node's Hello for `to`. For an incoming connection this is called before the other side is admitted, and
@@ -452,13 +452,13 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
         .map_err(|role| damaged(format!("this build does not know role {role}: upgrade it")))
 }
 
-/// Encodes a whole Refuse frame. A long reason is cut.
+/// Encodes a whole Refuse frame. A long reason is truncated.
 pub fn encode_refusal(refusal: &Refusal) -> Vec<u8> {
     let frame = frame(HANDSHAKE_FORMAT, FrameKind::Refuse, 0, HANDSHAKE_BYTES_MAX, |buffer| {
         buffer.extend_from_slice(&refusal.code.number().to_le_bytes());
         put_string(buffer, truncate_reason(&refusal.reason).as_bytes());
     });
-    // A cut reason always fits.
+    // A truncated reason always fits.
     frame.unwrap_or_default()
 }
 

@@ -2,8 +2,8 @@
 
 use prost::Message;
 
-/// A node's memory. Peers get it with keepalive frames, not through a log, so that idle groups stay at rest (rule G3).
-/// `aioraft.MemoryStatus` explains the fields.
+/// A node's memory. Peers get it with keepalive frames, not through a log, so that idle groups keep hibernating (rule
+/// G3). `aioraft.MemoryStatus` explains the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct MemoryReport {
     /// The limit of the process.
@@ -12,13 +12,13 @@ pub struct MemoryReport {
     /// What counts against that limit.
     #[prost(uint64, tag = "2")]
     pub used_bytes: u64,
-    /// What the process can take for a moment.
+    /// What the process can allocate temporarily.
     #[prost(uint64, tag = "3")]
     pub spare_bytes: u64,
     /// The size of the replicated objects, in all groups.
     #[prost(uint64, tag = "4")]
     pub state_bytes: u64,
-    /// The part of that size of which every node has a copy.
+    /// The part of that size of which every node has a replica.
     #[prost(uint64, tag = "5")]
     pub common_bytes: u64,
     /// The size of the state for which the process has memory.

@@ -458,7 +458,7 @@ fn retry_advice_of(byte: u8) -> RetryAdvice {
     known.into_iter().find(|advice| retry_advice_byte(*advice) == Some(byte)).unwrap_or_default()
 }
 
-/// Longer reasons are cut. That is harmless, because they are only for people: no program parses them.
+/// Longer reasons are truncated. That is harmless, because they are only for people: no program parses them.
 pub const REASON_BYTES_MAX: usize = 1024;
 
 /// Appends the body of a Rejected frame.
@@ -540,12 +540,12 @@ pub fn decode_alive_memory(body: &[u8]) -> Option<MemoryReport> {
     MemoryReport::decode(body.get(size_of::<u64>()..)?).ok().filter(|memory| memory.limit_bytes > 0)
 }
 
-/// Makes a text from outside safe for logs: cuts it, and replaces control characters, which could forge log lines.
+/// Makes a text from outside safe for logs: truncates it, and replaces control characters, which could forge log lines.
 pub fn printable(text: &str) -> String {
     truncate_reason(text).chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// Cuts `reason` to [`REASON_BYTES_MAX`] between two characters.
+/// Truncates `reason` to [`REASON_BYTES_MAX`] between two characters.
 pub fn truncate_reason(reason: &str) -> &str {
     let mut length = reason.len().min(REASON_BYTES_MAX);
     while !reason.is_char_boundary(length) {
@@ -835,7 +835,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reason_is_cut_between_characters() {
+    fn a_long_reason_is_truncated_between_characters() {
         let reason = "ä".repeat(REASON_BYTES_MAX);
         assert_eq!(truncate_reason(&reason).len(), REASON_BYTES_MAX);
         assert_eq!(truncate_reason(&format!("x{reason}")).len(), REASON_BYTES_MAX - 1);

@@ -5,7 +5,7 @@
 pub enum EarlyLoss {
     /// They have reached their size.
     Size,
-    /// The disk has too little room.
+    /// The disk has too little free space.
     Disk,
     /// They take too much memory.
     Memory,

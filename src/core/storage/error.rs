@@ -291,7 +291,7 @@ impl StorageError {
     }
 
     /// Whether a file vanished or became shorter while it was read. A running node causes both: it deletes old files,
-    /// and cuts the preallocated end off a full one. So a reader beside that node tries again.
+    /// and truncates the preallocated end of a full one. So a reader beside that node tries again.
     pub fn may_be_a_race(&self) -> bool {
         use std::io::ErrorKind::{NotFound, UnexpectedEof};
         matches!(self, Self::Io { source, .. } if matches!(source.kind(), NotFound | UnexpectedEof))

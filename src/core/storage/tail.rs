@@ -1,10 +1,10 @@
 //! The chunks of a snapshot of the form [`SnapshotForm::WithTail`] (rule A3).
 //!
-//! A tool cannot run the application's code, so it cannot compute the application's state at a moment in the past. It
+//! A tool cannot run the application's code, so it cannot compute the application's state at a past point in time. It
 //! writes an earlier state instead, the *base*, and a *tail*: the commands that replicas have applied from there to
-//! that moment. To restore such a snapshot, the application restores the base, and applies the tail. The engine's part of
-//! the snapshot is already that of the moment. So to the engine, and to `aioraft restore`, it is a snapshot like any
-//! other.
+//! that point. To restore such a snapshot, the application restores the base, and applies the tail. The engine's part
+//! of the snapshot is already that of the point in time. So to the engine, and to `aioraft restore`, it is a snapshot
+//! like any other.
 //!
 //! | chunk | content |
 //! |---|---|

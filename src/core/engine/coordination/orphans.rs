@@ -27,7 +27,7 @@ impl Coordination {
         table
     }
 
-    /// The locks that are held, with the time that their leases still run at the replicated time `now_ns`.
+    /// The locks that are held, with the time that their leases still run at the cluster time `now_ns`.
     pub fn running_leases(&self, now_ns: u64) -> Vec<HeldLock> {
         let holders = self.names.values().flat_map(|name| &name.holders);
         let leases = holders.filter_map(|holder| {

@@ -146,7 +146,7 @@ fn l1_a_renewal_does_not_revive_expired_claims() {
 }
 
 #[test]
-fn a_new_boot_releases_the_claims_of_the_former_one_and_may_reuse_their_ids() {
+fn a_new_boot_releases_the_claims_of_the_previous_one_and_may_reuse_their_ids() {
     let mut log = Log::default();
     log.acquire(1, 1, 1);
     log.acquire(2, 1, 1);

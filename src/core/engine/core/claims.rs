@@ -1,6 +1,6 @@
-//! Locks, timers, clients' sessions and groups (rules L1 to L3), and the entries that advance replicated time in an
-//! idle cluster. Replicated time is the timestamps that the leader writes into entries. A *claim* is a request for a
-//! lock, which waits or holds the lock. A *start* of a node is one run of its process.
+//! Locks, timers, clients' sessions and groups (rules L1 to L3), and the entries that advance cluster time in an idle
+//! cluster. A *claim* is a request for a lock, which waits or holds the lock. A *start* of a node is one run of its
+//! process.
 
 use raft::StateRole;
 
@@ -20,11 +20,11 @@ use crate::engine::{epoch, CallEnd, Effect, Failure, Fault, GroupId, NodeId, Tok
 use crate::ids::waits_for_application;
 use crate::mutants::{self, Mutant};
 
-/// A time entry has no content, and only advances replicated time. The application's alarm triggers one no sooner than
+/// A time entry has no content, and only advances cluster time. The application's alarm triggers one no sooner than
 /// this after the previous one.
 const TIME_ENTRY_INTERVAL_MIN_NS: u64 = 1_000_000;
 
-/// A closing leader appends a time entry only if the last stamp is at least this old.
+/// A closing leader appends a time entry only if the last timestamp is at least this old.
 const UNSAVED_TIME_MIN_NS: u64 = 100_000_000;
 
 /// The sequence number of the command that [`Engine::release_exited`] appends for a peer. The peer's own commands never
@@ -61,7 +61,7 @@ impl Engine {
         self.calls.watches.cancel(token);
     }
 
-    /// Sets the application's alarm: the replicated time at which it needs an entry, or `u64::MAX` for never. The
+    /// Sets the application's alarm: the cluster time at which it needs an entry, or `u64::MAX` for never. The
     /// applications of all replicas set the same time, and the leader appends a time entry when it is due.
     pub fn handle_alarm(&mut self, at_ns: u64) {
         // A new alarm needs a new time entry, even if its time has passed. `time_entry_due_ns` ignores times up to the
@@ -72,7 +72,7 @@ impl Engine {
         self.carried_time.requested_ns = self.carried_time.updated_ns();
     }
 
-    /// Whether the application waits for a replicated time: see [`Self::handle_alarm`].
+    /// Whether the application waits for a cluster time: see [`Self::handle_alarm`].
     pub fn has_alarm(&self) -> bool {
         self.applier.queue.alarm_ns != u64::MAX
     }
@@ -159,7 +159,7 @@ impl Engine {
         }
     }
 
-    /// The groups besides the first one (the cluster's own log), at the engine's applied index.
+    /// The groups other than the main log, at the engine's applied index.
     pub fn groups(&self) -> &GroupTable {
         &self.applier.state.groups
     }
@@ -277,7 +277,7 @@ impl Engine {
     }
 
     /// Appends a time entry if an expiry or an alarm is due. An idle cluster has no other entries that would advance
-    /// replicated time.
+    /// cluster time.
     pub(super) fn append_time_entry(&mut self, leading: &mut LeaderState, now: Now) {
         if !std::mem::take(&mut leading.is_time_requested) && self.time_entry_due_ns(leading) > now.boottime_ns {
             return;
@@ -307,8 +307,8 @@ impl Engine {
 
     /// When a leader has to append the next time entry, in nanoseconds of [`Now::boottime_ns`], or `u64::MAX`.
     pub(super) fn time_entry_due_ns(&self, leading: &LeaderState) -> u64 {
-        // Times up to the last time entry's stamp need no further entry, even if an application hangs and has not moved
-        // its alarm.
+        // Times up to the last time entry's timestamp need no further entry, even if an application hangs and has not
+        // moved its alarm.
         let last_ns = leading.time_entry.map_or(0, |entry| entry.at_ns);
         let clients_ns = self.applier.state.clients.earliest_expiry_ns();
         let table = &self.applier.state.coordination;

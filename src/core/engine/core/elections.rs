@@ -12,7 +12,7 @@ use crate::engine::time::Now;
 use crate::engine::{Effect, Leadership, NodeId};
 use crate::mutants::{self, Mutant};
 
-/// While the pre-vote of a cluster's first election is undecided, it is repeated after this many ticks.
+/// While the pre-vote of a cluster's first election is undecided, it is retried after this many ticks.
 const FIRST_ELECTION_RETRY_TICKS: usize = 8;
 
 /// A leader's request to take over its leadership (`MsgTimeoutNow`), which waits for entries to be applied.
@@ -91,8 +91,8 @@ impl Engine {
         // `promotable` excludes learners, which raft-rs would let campaign.
         if self.elections.first_election_ticks > 0 && raft.leader_id == raft::INVALID_ID && raft.promotable() {
             self.elections.first_election_ticks -= 1;
-            // The pre-vote is repeated, because peers ignore it until they have formed the cluster. A candidate that
-            // has won the pre-vote does not start again.
+            // The pre-vote is retried, because peers ignore it until they have formed the cluster. A candidate that has
+            // won the pre-vote does not start again.
             let is_retry_due = raft.state == StateRole::PreCandidate
                 && self.elections.first_election_ticks % FIRST_ELECTION_RETRY_TICKS == 0;
             if raft.state == StateRole::Follower || is_retry_due {
@@ -195,7 +195,7 @@ impl Engine {
     }
 
     /// Starts a pre-vote. Returns false, and does nothing, if a committed entry that is not applied here may change the
-    /// voters: this node would count the votes of the former voters.
+    /// voters: this node would count the votes of the previous voters.
     ///
     /// raft-rs' own check (`hup`) reads all unapplied entries, which can be the whole log just after the node has
     /// started. Instead, `LogView` remembers the index of the last entry that may change the voters.
@@ -277,7 +277,7 @@ impl Engine {
         }
     }
 
-    /// Campaigns if the leader's process has ended and the pause of [`EarlyCampaign`] is over.
+    /// Campaigns if the leader's process has ended and the delay of [`EarlyCampaign`] is over.
     pub(super) fn campaign_early_if_due(&mut self, now: Now) {
         let raft = &self.raw.raft;
         if raft.leader_id != raft::INVALID_ID || self.is_dormant() {

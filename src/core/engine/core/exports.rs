@@ -1,4 +1,4 @@
-//! The whole state of an application that takes bookmarks (rule D5).
+//! Exports the full state of an application that otherwise takes only metadata snapshots (rule D5).
 //!
 //! An *export* is an ordinary snapshot that is taken only because a follower, a repair or a backup needs one. The log
 //! never names it, so no restart depends on it, and its file is removed soon after its use. The application takes one
@@ -17,7 +17,7 @@ use crate::storage::snapshot::SnapshotName;
 /// An export stays for this many election timeouts after its last use, so that a broken transfer can continue.
 const KEPT_TIMEOUTS: u64 = 30;
 
-/// Exists if the engine takes bookmarks, or has started from one.
+/// Exists if the engine takes metadata snapshots, or has started from one.
 #[derive(Debug, Default)]
 pub(super) struct Exports {
     /// Why the application must not start.
@@ -32,11 +32,12 @@ pub(super) struct Exports {
     in_progress: Option<(u64, ConfState)>,
     /// A peer needs a newer one.
     is_wanted: bool,
-    /// The last snapshot was an export, so a bookmark that is due comes next.
+    /// The last snapshot was an export, so a metadata snapshot that is due comes next.
     has_had_turn: bool,
-    /// For this many ticks no snapshot begins. A bookmark would outdate the export before its transfer has begun.
+    /// For this many ticks no snapshot begins. A metadata snapshot would outdate the export before its transfer has
+    /// begun.
     reserved_ticks: u64,
-    /// Ticks until a peer's failed export is tried again. Bookmarks go on meanwhile.
+    /// Ticks until a peer's failed export is tried again. Metadata snapshots continue meanwhile.
     pause_ticks: u64,
     failures: u32,
 }
@@ -65,7 +66,7 @@ impl Engine {
     /// Prepares the engine for an application, which a tool that only reads the log does not have.
     ///
     /// # Errors
-    /// The log begins with a bookmark, the application lacks that state, and no peer is to supply it.
+    /// The log begins with a metadata snapshot, the application lacks that state, and no peer is to supply it.
     pub fn admit_application(&mut self, takes_bookmarks: bool) -> Result<(), Fault> {
         self.snapshots.takes_bookmarks = takes_bookmarks;
         if takes_bookmarks {
@@ -176,8 +177,8 @@ impl Engine {
         true
     }
 
-    /// Whether the application is writing a bookmark or an export. A repair waits for that: the next snapshot may have the
-    /// same index, and the outcome of one must not be taken for that of the other.
+    /// Whether the application is writing a metadata snapshot or an export. A repair waits for that: the next snapshot
+    /// may have the same index, and the outcome of one must not be taken for that of the other.
     pub(super) fn is_writing_bookmark_or_export(&self) -> bool {
         let is_begun = self.exports.as_ref().is_some_and(|it| it.in_progress.is_some() || self.snapshots.is_taking());
         is_begun && self.applier.queue.marker.is_none()

@@ -18,7 +18,7 @@ pub(super) const MENDED_CONTEXT: &[u8] = b"application: mended";
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     has_failed: bool,
-    /// Whether the current leader was told that this replica's application has failed.
+    /// Whether this replica has reported the failure of its application to the current leader.
     is_reported: bool,
     /// On the leader: the followers that have reported a failure.
     followers: BTreeSet<NodeId>,

@@ -1,5 +1,5 @@
-//! Commands that may not be proposed yet, or not at all: those that a member cannot read (rule R1), and those that would
-//! free the locks of this node's earlier run while work under them may go on (rule L4).
+//! Defers or refuses the commands that are not safe to propose: those that a member cannot read (rule R1), and those
+//! that would free the locks of this node's earlier run while work under them may go on (rule L4).
 
 use super::Engine;
 use crate::engine::calls::Waiter;
@@ -21,7 +21,7 @@ pub(super) struct EarlierRuns {
 }
 
 impl Engine {
-    /// Records the levels of the members. Only the first group's engine needs them.
+    /// Records the levels of the members. Only the main log's engine needs them.
     pub fn handle_levels(&mut self, levels: KnownLevels) {
         self.peers.levels = levels;
     }
@@ -53,7 +53,7 @@ impl Engine {
 
     /// Whether the members at the applied index are probably the current ones.
     pub fn knows_members(&self) -> bool {
-        // A new member that has not applied its own addition knows only former members.
+        // A new member that has not applied its own addition knows only an earlier membership.
         let is_added = self.membership().members.contains_key(&self.id);
         is_added && self.leader().0.is_some() && !self.is_replaying() && self.raw.raft.commit_to_current_term()
     }
@@ -121,7 +121,7 @@ impl Engine {
         }
     }
 
-    /// Proposes or refuses the held commands that need not wait any more.
+    /// Proposes or refuses the deferred commands that need not wait any more.
     pub(super) fn release_held(&mut self) {
         if let Some(EarlierRuns { last_entry: (index, term), .. }) = self.earlier_runs {
             let has_caught_up = self.applied() >= index || self.applied_term() > term;

@@ -1,8 +1,8 @@
-//! Who leads while disks hang (rule H1).
+//! Decides which node leads while disks hang (rule H1).
 //!
 //! A leader whose disk hangs still commits with its followers, and they see nothing wrong. But it applies nothing that
-//! it has not stored. So it never frees its limit of uncommitted bytes, and never completes a change of the members: it
-//! has to hand over. The node finds out whose disk hangs (`node::disk_watch`).
+//! it has not stored. So it never frees its limit of uncommitted bytes, and never completes a membership change: it has
+//! to hand over. The node finds out whose disk hangs (`node::disk_watch`).
 
 use raft::StateRole;
 
@@ -46,8 +46,8 @@ impl Engine {
 
     /// A leader whose disk hangs steps down, if the other voters have shown that they can go on without it.
     ///
-    /// This is no ordinary transfer of leadership. That one waits until the leader has applied all changes of the
-    /// members, and starts again if it fails: both need the leader's disk.
+    /// This is no ordinary transfer of leadership. That one waits until the leader has applied all membership changes,
+    /// and starts again if it fails: both need the leader's disk.
     pub(super) fn hand_over_if_disk_hangs(&mut self) {
         let (waited_ticks, election_ticks) = (self.writes.queue.waited_ticks(), self.settings.election_ticks);
         let Some(mut write) = self.leader_state.as_ref().map(|leading| leading.slow_write) else { return };
@@ -76,9 +76,9 @@ impl Engine {
 
     /// Keeps the leader in place while so many disks hang, or machines are down, that no other one could be elected.
     ///
-    /// A follower whose disk hangs answers no heartbeats, and raft-rs makes a leader step down that has not heard from
-    /// a majority. Here that would only add an election, on the slowest of disks, to the time without writes. So these
-    /// followers count as active, in the tick in which raft-rs checks that and clears the marks again.
+    /// A follower whose disk hangs answers no heartbeats, and raft-rs makes a leader step down that has had no response
+    /// from a majority. Here that would only add an election, on the slowest of disks, to the time without writes. So
+    /// these followers count as active, in the tick in which raft-rs checks that and clears the marks again.
     pub(super) fn keep_leading_beside_hung_disks(&mut self) {
         let raft = &self.raw.raft;
         let is_check_due = raft.state == StateRole::Leader && raft.election_elapsed + 1 >= raft.election_timeout();

@@ -213,8 +213,8 @@ impl Engine {
             (Some(header), _) if clients.floor(header.client).is_none() => {
                 effects.push(unknown_outcome(token, "the client's session has ended"));
             }
-            // The snapshot lacks the command's idempotency key. Either the key has expired, or the replicas had no room
-            // for it and skipped the command.
+            // The snapshot lacks the command's idempotency key. Either the key has expired, or the replicas had no
+            // capacity for it and skipped the command.
             (_, Some(key)) if !keys.contains(&key, now_ns) => {
                 effects.push(unknown_outcome(token, "its key is not remembered any more"));
             }
@@ -354,7 +354,7 @@ impl Engine {
     /// Makes the log name the newest snapshot (rule D1), and compacts it. Returns the write.
     fn record_snapshot(&mut self, name: SnapshotName, kept: Kept) -> PersistRequest {
         let begin = self.raw.store().truncated_index();
-        // Without room on the disk, a follower gets another snapshot instead of the log.
+        // Without free disk space, a follower gets another snapshot instead of the log.
         if self.raw.raft.state != StateRole::Leader || self.snapshots.must_free_space {
             self.snapshots.catch_up.clear();
         }

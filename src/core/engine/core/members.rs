@@ -1,4 +1,4 @@
-//! Changes of the members (rules M2, M3, S3).
+//! Proposes, checks and applies membership changes (rules M2, M3, S3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +35,8 @@ pub(super) fn conf_change_context(entry: &Entry) -> Option<Vec<u8>> {
 }
 
 impl Engine {
-    /// The application requests these changes of the members, in one step. If `is_guarded`, the leader refuses them
-    /// unless it reaches a majority of the new voters, and no working voter is taken from a cluster that needs it.
+    /// The application requests these membership changes, in one step. If `is_guarded`, the leader refuses them unless
+    /// it reaches a majority of the new voters, and no working voter is taken from a cluster that needs it.
     pub fn handle_change(&mut self, token: Token, changes: &[Change], is_guarded: bool, deadline_ns: u64) {
         let changes = &changes.iter().map(|change| self.with_current_metadata(change)).collect::<Vec<_>>();
         let command = Command::of(CommandKind::Membership, &encode_changes(changes, is_guarded));
@@ -58,9 +58,9 @@ impl Engine {
         change
     }
 
-    /// The cluster has been formed by `founders` (rule M1). Call this before the node's first tick. The founders
-    /// replace the voters with which the node was started. The two can differ: a node that joins later lists itself,
-    /// but is not a founder.
+    /// The cluster has been bootstrapped by `founders` (rule M1). Call this before the node's first tick. The
+    /// initial members replace the voters with which the node was started. The two can differ: a node that joins later
+    /// lists itself, but is not an initial member.
     pub fn handle_formed(&mut self, founders: &Identities) {
         let voters = self.conf_state().voters;
         let single_change = |id, kind| {

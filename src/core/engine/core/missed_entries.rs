@@ -1,8 +1,8 @@
 //! Keeps the entries that an absent or slow member lacks, while they are smaller than the state (rule P6).
 //!
 //! Snapshots are taken as usual, and only the compaction is deferred. So a healthy cluster keeps no extra entries.
-//! Followers keep them too, because any of them may lead when the member returns. Other groups than the first keep none:
-//! their logs share one budget (rule P5).
+//! Followers keep them too, because any of them may lead when the member returns. Groups other than the main log keep
+//! none: their logs share one budget (rule P5).
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ const CATCH_UP_TIMEOUTS: usize = 30;
 pub(super) struct MissedEntries {
     positions: BTreeMap<NodeId, Position>,
     deferral: Option<Deferral>,
-    /// The size of a durable state, which its bookmark does not show. If the application has not reported it, the state
-    /// counts as large.
+    /// The size of a durable state, which its metadata snapshot does not show. If the application has not reported it,
+    /// the state counts as large.
     durable_state_bytes: Option<u64>,
 }
 
@@ -58,7 +58,7 @@ impl MissedEntries {
 }
 
 impl Engine {
-    /// The application takes a bookmark of a state of this size.
+    /// The application takes a metadata snapshot of a state of this size.
     pub fn handle_durable_state_size(&mut self, bytes: u64) {
         self.missed.durable_state_bytes = Some(bytes);
     }
@@ -122,7 +122,7 @@ impl Engine {
                 let applied_bytes_max = self.applier.applied_bytes.saturating_add(spare_bytes);
                 Some((begin, Deferral { member: *member, target, index_max, applied_bytes_max }))
             };
-            // The margin of `may_lack` stays too if there is room.
+            // The margin of `may_lack` stays too if the limits allow it.
             keep_after(position.index.saturating_sub(policy.trail).max(lowest)).or_else(|| keep_after(position.index))
         });
         let (begin, deferral) =

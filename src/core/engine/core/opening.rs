@@ -201,9 +201,8 @@ impl Engine {
     }
 }
 
-/// The voter that should lead a group. In the first group (the one of which every node has a replica) it is the voter
-/// with the lowest id. In other groups a hash of the group's id chooses it, so that the leaders of many groups are
-/// spread over the voters.
+/// The voter that should lead a group. In the main log it is the voter with the lowest id. In other groups a hash of
+/// the group's id chooses it, so that the leaders of many groups are spread over the voters.
 pub fn preferred_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
     // Hash the id: group ids are log indexes, and can follow a pattern, such as all being even.
     let hash = if group == FIRST_GROUP { 0 } else { group.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32 };

@@ -77,7 +77,7 @@ impl Engine {
             RetryAdvice::Never if mutants::on(Mutant::RepeatRefused) => RetryAdvice::Later,
             advice => advice,
         };
-        // A refusal by a former leader must not delay commands to the current leader.
+        // A refusal by a previous leader must not delay commands to the current leader.
         let is_from_leader = self.raw.raft.leader_id == from;
         match advice {
             RetryAdvice::Now => return self.calls.proposals.set_leader_has_room(from),
@@ -230,8 +230,7 @@ impl Engine {
                 has_room
             });
             if commands.is_empty() {
-                // Only changes of the members were due. They now wait in `leading.changes`, or stay due if that is
-                // full.
+                // Only membership changes were due. They now wait in `leading.changes`, or stay due if that is full.
                 return;
             }
             let numbers = commands.iter().map(|command| command.header().number).collect::<Vec<_>>();
@@ -248,7 +247,8 @@ impl Engine {
         uncommitted == 0 || uncommitted.saturating_add(bytes) <= self.settings.max_uncommitted_bytes
     }
 
-    /// Whether this node takes proposals if there is room: it leads, transfers no leadership, and has not been removed.
+    /// Whether this node takes proposals if it has capacity: it leads, transfers no leadership, and has not been
+    /// removed.
     fn accepts_proposals(&self) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader && raft.lead_transferee.is_none() && raft.prs().get(self.id).is_some()
@@ -265,8 +265,8 @@ impl Engine {
         members.iter().filter(|(id, progress)| needs_snapshot(id, progress)).map(|(id, _)| *id).collect()
     }
 
-    /// Notifies followers whose commands were refused for lack of room, once there is room. Only then do they send the
-    /// commands again, so there must be room for all that a follower may send at once.
+    /// Notifies followers whose commands were refused for lack of capacity, once there is capacity again. Only then do
+    /// they send the commands again, so there must be capacity for all that a follower may send at once.
     fn report_room(&mut self, leading: &mut LeaderState) {
         if leading.waiting_for_room.is_empty() || !self.accepts_proposals() {
             return;
@@ -357,7 +357,7 @@ fn too_long_reason(leader: NodeId, max_entry_bytes: u64, command: &Command) -> S
     )
 }
 
-/// The replicated time of an entry: the timestamp that the leader wrote into it, if it has one.
+/// The cluster time of an entry: the timestamp that the leader wrote into it, if it has one.
 fn stamp_of(entry: &Entry) -> Option<u64> {
     let context = members::conf_change_context(entry);
     let bytes = context.as_deref().unwrap_or(&entry.data);

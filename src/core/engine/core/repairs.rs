@@ -5,7 +5,7 @@
 //! far itself, it uses the file like a snapshot of its own, and its application continues from there.
 //!
 //! An operator reaches only the nodes on one machine, so the node that gets the call *orders* the repair. Orders and
-//! requests are repeated after each election timeout. They, and the answer to an order, have the type of a heartbeat's
+//! requests are resent after each election timeout. They, and the answer to an order, have the type of a heartbeat's
 //! answer, with a context of their own. An order and its answer carry the order's ID in `reject_hint`.
 //!
 //! The receiver answers once its application has restored the state. Release 0.3.0 answers before that, without an ID.
@@ -36,7 +36,7 @@ const NOT_RESTORED_CONTEXT: &[u8] = b"repair: not restored";
 /// The context with which a source refuses a request, because it cannot take the snapshot.
 const NO_STATE_CONTEXT: &[u8] = b"repair: no state";
 
-/// An order ends if it was not repeated for this many election timeouts. The application then continues with its own
+/// An order ends if it was not resent for this many election timeouts. The application then continues with its own
 /// state.
 const ORDER_ELECTION_TIMEOUTS: usize = 3;
 
@@ -235,7 +235,7 @@ impl Engine {
         }
     }
 
-    /// Begins to take the state of `source`. That ends like an order, unless this call is repeated.
+    /// Begins to take the state of `source`. The attempt expires like an order, unless this is called again.
     pub(super) fn take_state_of(&mut self, source: NodeId) {
         self.receive_state(source, None);
     }
@@ -262,7 +262,7 @@ impl Engine {
                 self.snapshots.give_up_checkpoint();
                 self.request_state();
             }
-            _ => {} // the order is repeated until this node is free
+            _ => {} // the order is resent until this node is free
         }
     }
 
@@ -318,7 +318,7 @@ impl Engine {
         stored.max(self.applier.queue.delivered()).max(after_attempt)
     }
 
-    /// Repeats orders and requests, and gives up those that were not repeated.
+    /// Resends orders and requests, and gives up those that were not resent.
     pub(super) fn tick_repairs(&mut self) {
         if self.repairs.is_idle() {
             return;
@@ -450,7 +450,7 @@ impl Engine {
         }
     }
 
-    /// Whether an application will restore a snapshot. If that of the first group fails, the whole node stops.
+    /// Whether an application will restore a snapshot. If that of the main log fails, the whole node stops.
     fn has_application(&self) -> bool {
         self.raw.store().group() == FIRST_GROUP || self.are_snapshots_possible()
     }

@@ -1,12 +1,14 @@
-//! A group without work rests: its replicas get no Raft ticks, and its leader sends no heartbeats (rule G3).
+//! Hibernation of idle groups. A group without work hibernates: its replicas get no Raft ticks, and its leader sends no
+//! heartbeats (rule G3).
 //!
-//! The leader announces this in its last heartbeat, and a follower that has the whole log then rests too. Members that
-//! are not connected are left out: the leader informs them when they return. A call, or any message but an answer to a
-//! heartbeat, wakes a replica. If a follower is woken while its leader rests, it also wakes the leader: otherwise the
-//! follower would get no heartbeats. A leader also wakes when something expires: the node has an alarm for that.
+//! The leader announces this in its last heartbeat, and a follower that has the whole log then hibernates too. Members
+//! that are not connected are left out: the leader informs them when they return. A call, or any message but an answer
+//! to a heartbeat, wakes a replica. If a follower is woken while its leader hibernates, it also wakes the leader:
+//! otherwise the follower would get no heartbeats. A leader also wakes when something expires: the node has an alarm
+//! for that.
 //!
-//! A replica without a leader rests too, until it gets a call, a message, or a *turn* from its node. So after the loss
-//! of a node, thousands of groups do not hold their elections at once, and those that are asked come first.
+//! A replica without a leader hibernates too, until it gets a call, a message, or a *turn* from its node. So after the
+//! loss of a node, thousands of groups do not hold their elections at once, and those that have calls come first.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, INVALID_ID};
@@ -19,19 +21,19 @@ use super::{preferred_leader, Engine};
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 
-/// The `Message::context` of a leader's last heartbeat before it rests, and of the answers to that heartbeat.
+/// The `Message::context` of a leader's last heartbeat before it hibernates, and of the answers to that heartbeat.
 const REST_CONTEXT: &[u8] = b"rest";
 
-/// The context of a follower's answer if it cannot rest, or has woken. Other answers must not wake the leader: those to
-/// earlier heartbeats may arrive when it already rests.
+/// The context of a follower's answer if it cannot hibernate, or has woken. Other answers must not wake the leader:
+/// those to earlier heartbeats may arrive when it already hibernates.
 const WAKE_CONTEXT: &[u8] = b"wake";
 
-/// For how many ticks a leader must have been idle before it rests. This can be short: the last heartbeat replaces an
-/// ordinary one, so resting adds no message.
+/// For how many ticks a leader must have been idle before it hibernates. This can be short: the last heartbeat replaces
+/// an ordinary one, so hibernation adds no message.
 const IDLE_TICKS: u64 = 2;
 
-/// For how many ticks a follower may stay awake to finish its work while its leader rests. After that, it wakes the
-/// leader.
+/// For how many ticks a follower may stay awake to finish its work while its leader hibernates. After that, it wakes
+/// the leader.
 const FINISHING_TICKS: u64 = 3;
 
 /// For how many election timeouts a replica without calls looks for a leader, before it waits for its next turn.
@@ -44,7 +46,7 @@ const UNANSWERED_HEARTBEATS: usize = 2;
 
 #[derive(Debug, Default)]
 pub struct Rest {
-    /// This replica rests. Without a leader, it also stays dormant while it does something for its own node.
+    /// This replica hibernates. Without a leader, it also stays dormant while it does something for its own node.
     is_dormant: bool,
     /// Ticks since this replica had a leader, or a reason to look for one.
     seeking_ticks: usize,
@@ -54,9 +56,9 @@ pub struct Rest {
     awaits_leader: bool,
     /// For how many ticks this leader has had nothing to do.
     idle_ticks: u64,
-    /// Ticks since this follower's leader has begun to rest.
+    /// Ticks since this follower's leader has begun to hibernate.
     leader_rest_ticks: Option<u64>,
-    /// This follower is awake while its leader rests, so the next tick wakes the leader.
+    /// This follower is awake while its leader hibernates, so the next tick wakes the leader.
     must_wake_leader: bool,
 }
 
@@ -73,7 +75,7 @@ pub fn lets_leader_rest(message: &Message, is_resting: bool) -> bool {
 }
 
 impl Engine {
-    /// An event has woken this replica from its rest.
+    /// An event has woken this replica from hibernation.
     pub fn handle_wakeup(&mut self) {
         self.rest.idle_ticks = 0;
         self.rest.must_wake_leader |= self.rest.leader_rest_ticks.take().is_some();
@@ -87,7 +89,7 @@ impl Engine {
             return;
         }
         self.carried_time.end_silence();
-        // A request for a pre-vote also wakes a leader that rests. A learner cannot send one.
+        // A request for a pre-vote also wakes a leader that hibernates. A learner cannot send one.
         if !self.raw.raft.promotable() {
             return self.wake_voters();
         }
@@ -95,7 +97,7 @@ impl Engine {
         self.begin_early_campaign(first.unwrap_or_default());
     }
 
-    /// What a poll does in place of the ticks that a resting replica lacks.
+    /// What a poll does in place of the ticks that a hibernating replica lacks.
     pub(super) fn poll_at_rest(&mut self) {
         if self.rest.is_dormant {
             self.forget_passed_stop();
@@ -105,12 +107,12 @@ impl Engine {
         }
     }
 
-    /// This replica campaigns, so it must not rest without informing its followers.
+    /// This replica campaigns, so it must not hibernate without informing its followers.
     pub(super) fn end_dormancy(&mut self) {
         self.rest.is_dormant = false;
     }
 
-    /// Whether this replica rests, or has no leader and does not look for one.
+    /// Whether this replica hibernates, or has no leader and does not look for one.
     pub(super) fn is_dormant(&self) -> bool {
         self.rest.is_dormant
     }
@@ -140,8 +142,8 @@ impl Engine {
         voters.into_iter().for_each(|id| self.send_to(id, MessageType::MsgHeartbeatResponse, WAKE_CONTEXT));
     }
 
-    /// Records whether the leader rests. A follower that cannot rest yet answers with the context `WAKE_CONTEXT`, which
-    /// wakes the leader.
+    /// Records whether the leader hibernates. A follower that cannot hibernate yet answers with the context
+    /// `WAKE_CONTEXT`, which wakes the leader.
     pub(super) fn observe_rest_request(&mut self, from: NodeId, message: &mut Message) {
         let raft = &self.raw.raft;
         let is_heartbeat = message.msg_type == MessageType::MsgHeartbeat as i32;
@@ -184,7 +186,7 @@ impl Engine {
         }
     }
 
-    /// Whether this replica may rest, or go on resting. A leader begins with [`Self::try_rest_as_leader`].
+    /// Whether this replica may hibernate, or keep hibernating. A leader begins with [`Self::try_rest_as_leader`].
     pub fn may_rest(&self) -> bool {
         let Rest { is_dormant, seeking_ticks, leader_rest_ticks, is_leader_new, .. } = self.rest;
         match self.raw.raft.leader_id {
@@ -197,9 +199,9 @@ impl Engine {
         }
     }
 
-    /// Lets this leader rest if it had nothing to do for [`IDLE_TICKS`], and the connected members are a majority and
-    /// have the whole log. Call this with each tick. The engine's next poll returns the last heartbeats, which inform
-    /// the followers.
+    /// Lets this leader hibernate if it had nothing to do for [`IDLE_TICKS`], and the connected members are a majority
+    /// and have the whole log. Call this with each tick. The engine's next poll returns the last heartbeats, which
+    /// inform the followers.
     pub fn try_rest_as_leader(&mut self) -> bool {
         let (raft, me) = (&self.raw.raft, self.id);
         let has_changes = self.leader_state.as_ref().is_none_or(|leading| !leading.changes.held().is_empty());
@@ -227,8 +229,8 @@ impl Engine {
         true
     }
 
-    /// This replica rests from now on. Frees the memory of its empty queues, which still have the capacity that its
-    /// highest load needed.
+    /// This replica hibernates from now on. Frees the memory of its empty queues, which still have the capacity that
+    /// its highest load needed.
     pub fn begin_rest(&mut self) {
         self.rest.is_dormant = true;
         self.raw.raft.maybe_free_inflight_buffers();

@@ -1,6 +1,6 @@
-//! Commits entries without a majority, for a group that has lost it for good (rule G10). They are ordinary entries, so
-//! every replica that gets them later has the same members. A crash between two steps leaves a group that can be revived
-//! again.
+//! Quorum recovery: commits entries without a majority, for a group that has permanently lost its quorum (rule G10).
+//! They are ordinary entries, so every replica that gets them later has the same members. A crash between two steps
+//! leaves a group that can be recovered again.
 
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
@@ -13,8 +13,8 @@ use crate::engine::membership::{encode_changes, Change, Member, CHANGES_MAX};
 use crate::engine::{epoch, tokens, NodeId};
 use crate::messages::LogEnd;
 
-/// The commands of a revival name a lost member as their origin, so they use no number of a running node. Their boot
-/// numbers begin here: above all real ones, and below that of `aioraft recover`.
+/// The commands of a quorum recovery name a lost member as their origin, so they use no number of a running node. Their
+/// boot numbers begin here: above all real ones, and below that of `aioraft recover`.
 const FIRST_BOOT: u64 = 1 << 55;
 
 const ANOTHER_LOSS: &str = "another replica of the group was lost in the meantime: try again";

@@ -1,8 +1,9 @@
-//! Shortens the log before the group's own thresholds would, because the node's logs together are too long (rule P5).
+//! Forced compaction: compacts the log before the group's own thresholds would, because the node's logs together are
+//! too long (rule P5).
 
 use super::Engine;
 
-/// Whether a log may grow. It does not while commands come faster than the node's snapshots shorten its logs.
+/// Whether a log may grow. It does not while commands come faster than the node's snapshots compact its logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogRoom {
     /// It may.
@@ -25,7 +26,7 @@ impl Engine {
         self.writes.room == LogRoom::Full
     }
 
-    /// Sets the size of the largest state that the disk has room to postpone a snapshot of.
+    /// Sets the size of the largest state for which the disk has enough free space to postpone a snapshot.
     pub fn set_spare_disk_bytes(&mut self, bytes: u64) {
         self.snapshots.spare_disk_bytes = bytes;
     }
@@ -35,8 +36,8 @@ impl Engine {
         self.snapshots.log_allowance()
     }
 
-    /// Whether [`Self::shorten_log`] can begin now: snapshots work, none is under way, and no follower that has got one
-    /// still needs the log.
+    /// Whether [`Self::shorten_log`] can begin now: snapshots work, none is in progress, and no follower that has
+    /// got one still needs the log.
     pub fn can_shorten_log(&self) -> bool {
         let snapshots = &self.snapshots;
         let is_last_request_met = snapshots.shortened_through <= self.raw.store().truncated_index();
@@ -66,7 +67,7 @@ impl Engine {
         self.snapshots.end_pause();
     }
 
-    /// Shortens the log if the snapshot that it names is new enough, and the application has reached it (rule C1).
+    /// Compacts the log if the snapshot that it names is new enough, and the application has reached it (rule C1).
     pub(super) fn shorten_to_recorded_snapshot(&mut self) {
         let snapshots = &self.snapshots;
         if !snapshots.is_shortening || snapshots.is_busy() {

@@ -30,7 +30,7 @@ pub struct EngineStatus {
     pub retained_since_ns: Option<u64>,
     /// Last index in the log.
     pub last_index: u64,
-    /// Replicated time (the clock that the entries' timestamps form) at the applied entry, in nanoseconds.
+    /// Cluster time at the applied entry, in nanoseconds.
     pub timestamp_ns: u64,
     /// The version of the application's state machine.
     pub version: Version,
@@ -42,7 +42,7 @@ pub struct EngineStatus {
     pub writes: u64,
     /// Sessions of clients.
     pub clients: usize,
-    /// Proposals of this node that were refused because there was no room for another idempotency key.
+    /// Proposals of this node that were refused because there was no capacity for another idempotency key.
     pub key_refusals: u64,
     /// How often this leader refused commands because too many bytes were uncommitted.
     pub uncommitted_refusals: u64,

@@ -1,4 +1,4 @@
-//! Keeps replicated time running through changes of the leader (rule T1, [`crate::engine::carried_time`]).
+//! Keeps cluster time running through changes of the leader (rule T1, [`crate::engine::carried_time`]).
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, Storage};
@@ -48,7 +48,7 @@ impl Engine {
             }
         }
         if self.raw.raft.leader_id == raft::INVALID_ID {
-            // Its peers are silent because they rest too.
+            // Its peers are silent because they hibernate too.
             if self.is_dormant() {
                 self.carried_time.end_silence();
             }
@@ -72,8 +72,8 @@ impl Engine {
         since_ns.saturating_add(self.settings.election_timeout_ns)
     }
 
-    /// If the entry with this stamp has skipped time, the leader continues from there. Applications learn the new time
-    /// from a time entry.
+    /// If the entry with this timestamp has skipped time, the leader continues from there. Applications learn the new
+    /// time from a time entry.
     pub(super) fn follow_skipped_time(&mut self, stamp_ns: u64) {
         let applied_ns = self.applier.state.timestamp_ns;
         let is_skipped = applied_ns > stamp_ns && !mutants::on(Mutant::StampsIgnoreSkip);
@@ -83,7 +83,7 @@ impl Engine {
         }
     }
 
-    /// Replicated time, for display. Unlike the last entry's stamp, it advances in an idle or resting group.
+    /// Cluster time, for display. Unlike the last entry's timestamp, it advances in an idle or hibernating group.
     pub fn estimated_time_ns(&self, now: Now) -> u64 {
         let unpolled_ns = now.boottime_ns.saturating_sub(self.carried_time.updated_ns());
         let carried_ns = self.carried_time.stamp_ns(|_| true).map_or(0, |it| it.saturating_add(unpolled_ns));
@@ -96,7 +96,7 @@ impl Engine {
     }
 
     /// The time from which this node continues as the new leader; 0 if it has no valid reading. No entry after
-    /// `stamped_index` has a stamp.
+    /// `stamped_index` has a timestamp.
     pub(super) fn carried_stamp_ns(&self, stamped_index: u64) -> u64 {
         let is_valid = |position: LogId| {
             let is_current = position.0 >= stamped_index && is_in_log(self.raw.store(), position);

@@ -1,4 +1,4 @@
-//! Leads the application past an upgrade entry, with the cluster's outcome (rule E19).
+//! Moves the application past an upgrade entry, according to the cluster's outcome (rule E19).
 //!
 //! | its attempt | the cluster succeeds | the cluster fails |
 //! |---|---|---|
@@ -218,7 +218,8 @@ impl Engine {
             let can_take_state = self.are_snapshots_possible() && self.raw.raft.prs().iter().len() > 1;
             return (!can_take_state).then_some(UpgradeStep::StopOutvoted { index });
         }
-        // A durable state that went on would not get the entry again after a crash, and nothing would tell its version.
+        // A durable state that went on would not get the entry again after a crash, and nothing would record its
+        // version.
         if index > self.upgrades.attempts.stored_through {
             return None;
         }

@@ -1,11 +1,12 @@
 //! Keeps a snapshot available for the voters that lack an undecided upgrade entry (rule E27).
 //!
-//! The decision may need such a voter for its quorum, and that voter may need a snapshot. But once `upgrade` has run, the
-//! state cannot be exported until the decision. So a voter that has only a bookmark delays its attempt until all other
-//! voters have the entry. If they do not get it soon, it takes a whole snapshot of the state before the entry instead.
+//! The decision may need such a voter for its quorum, and that voter may need a snapshot. But once `upgrade` has run,
+//! the state cannot be exported until the decision. So a voter that has only a metadata snapshot delays its attempt
+//! until all other voters have the entry. If they do not get it soon, it takes a whole snapshot of the state before the
+//! entry instead.
 //!
-//! Unlike an export, that snapshot is named by the log, so it survives a restart. A bookmark replaces it after the
-//! decision.
+//! Unlike an export, that snapshot is named by the log, so it survives a restart. A metadata snapshot replaces it after
+//! the decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ use crate::engine::{versions, NodeId, ReplicatedState};
 /// How many election timeouts the voters have to receive the entry, before the whole state is written for them.
 const GRACE_TIMEOUTS: usize = 2;
 
-/// Empty unless the application takes bookmarks, and an upgrade is undecided.
+/// Empty unless the application takes metadata snapshots, and an upgrade is undecided.
 #[derive(Default)]
 pub(super) struct UpgradeSnapshots {
     /// By the index of the upgrade entry.

@@ -261,7 +261,7 @@ impl Engine {
             && !self.upgrades.former_peers.iter().any(lacks_entry)
     }
 
-    /// Repeats this replica's reports, which also ask for those of its peers.
+    /// Resends this replica's reports, which also ask for those of its peers.
     pub(super) fn tick_upgrades(&mut self) {
         // A skipped duplicate of an upgrade entry has a plan too, and is never settled.
         self.upgrades.snapshots.drop_decided(self.undecided_upgrade());

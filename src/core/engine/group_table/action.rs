@@ -91,7 +91,8 @@ pub enum TableAction {
     },
     /// The cluster was recovered, and may have lost groups. Only `aioraft recover` writes this.
     GroupsLost,
-    /// Continue the fencing tokens of this log at `floor`. Only a recovery or a revival writes this.
+    /// Continue the fencing tokens of this log at `floor`. Only `aioraft recover` or a group's quorum recovery writes
+    /// this.
     RaiseTokens {
         /// A token that no lost entry has reached.
         floor: u64,

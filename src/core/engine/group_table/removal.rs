@@ -9,7 +9,7 @@
 //!
 //! The third step also records how long the group's log was, and which of its locks are held. Later groups begin their
 //! logs beyond that index, so that indexes and fencing tokens only grow. If one has the same name, it begins with these
-//! locks taken, until their leases have ended: a holder that is cut off learns of the removal no sooner.
+//! locks taken, until their leases have ended: a partitioned holder learns of the removal no sooner.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +72,7 @@ pub struct FormerGroups {
 /// The locks that a group had when it was removed.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct FormerLocks {
-    /// Replicated time of the removal.
+    /// Cluster time of the removal.
     #[prost(uint64, tag = "1")]
     since_ns: u64,
     #[prost(message, repeated, tag = "2")]
@@ -109,8 +109,8 @@ struct StoredFormerGroup {
 }
 
 impl FormerGroups {
-    /// What a restored cluster knows: the former one may have had more groups, and longer logs. Its locks are void.
-    /// `last_token` is one that it cannot have reached.
+    /// What a restored cluster knows: the previous cluster may have had more groups, and longer logs. Its locks are
+    /// void. `last_token` is one that it cannot have reached.
     pub fn after_restore(&self, wall_ns: u64, last_token: u64) -> Self {
         Self { last_index: epoch::index_beyond_lost_log(self.last_index, wall_ns), last_token, locks: BTreeMap::new() }
     }
@@ -130,7 +130,7 @@ impl FormerGroups {
         self.last_index = epoch::index_beyond_lost_log(self.last_index, wall_ns);
     }
 
-    /// How a group of this kind and name begins if it is created at the replicated time `now_ns`.
+    /// How a group of this kind and name begins if it is created at the cluster time `now_ns`.
     pub fn start_of(&self, kind: &str, name: &str, recoveries: u64, now_ns: u64) -> GroupStart {
         if self.last_index == 0 || mutants::on(Mutant::GroupsReuseIndexes) {
             return GroupStart::default();
@@ -172,7 +172,7 @@ impl GroupTable {
         self.get(id).is_some_and(|group| group.is_being_removed)
     }
 
-    /// Removes a sealed group at the replicated time `now_ns`. Returns whether it was there.
+    /// Removes a sealed group at the cluster time `now_ns`. Returns whether it was there.
     pub fn finish_removal(&mut self, id: GroupId, last_index: u64, locks: Vec<HeldLock>, now_ns: u64) -> bool {
         let Some(group) = self.groups.get(&id) else { return false };
         let former = &mut self.former;

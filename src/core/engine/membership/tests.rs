@@ -144,7 +144,7 @@ fn an_identity_is_bound_once() {
 }
 
 #[test]
-fn a_call_repeated_after_a_lost_answer_changes_nothing() {
+fn a_call_retried_after_a_lost_answer_changes_nothing() {
     let two = without_node_3();
     let members = conf(&[1, 2], &[]);
     let known = Change::AddLearner { id: 1, member: Member::default() };

@@ -1,4 +1,5 @@
-//! Commands whose calls ended while they were in flight. The disks still have to write them, so they use the budget.
+//! Abandoned commands: those whose calls ended while they were in flight. The disks still have to write them, so they
+//! use the budget.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
-//! Decides which overdue commands a follower sends to the leader again.
+//! Retransmission: decides which overdue commands a follower sends to the leader again.
 //!
 //! A connection delivers in order, and its end is reported. So an overdue command almost always waits for a slow disk
-//! or link, which a second copy would slow down further. As in TCP, a command counts as lost if one that was sent later
+//! or link, which a duplicate would slow down further. As in TCP, a command counts as lost if one that was sent later
 //! has been applied. While nothing is applied, only the oldest command is sent again, as a *probe*.
 
-/// The pause between two probes doubles this many times.
+/// The backoff between two probes doubles this many times.
 const DOUBLINGS_MAX: u32 = 4;
 
 /// What the answers to a node's commands show about those without an answer.
@@ -18,8 +18,8 @@ pub(super) struct Silence {
     probes: u32,
     /// When the newest applied command was sent, among those that were sent once.
     answered_sent_ns: u64,
-    /// The last applied command was sent more than once. If silence follows, its first copy was lost, and the commands
-    /// after that too.
+    /// The last applied command was sent more than once. If nothing is applied after it, its first transmission was
+    /// lost, and the commands after that too.
     is_loss_likely: bool,
 }
 

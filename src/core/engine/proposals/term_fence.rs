@@ -33,7 +33,7 @@ impl Proposals {
     }
 
     /// This node leads in another term than before, or with `None` no longer leads. Call this before
-    /// [`Self::send_due`], which would otherwise send the commands of the former term.
+    /// [`Self::send_due`], which would otherwise send the commands of the previous term.
     pub fn set_own_term(&mut self, term: Option<u64>) {
         self.own_term = term;
         let ended = &mut self.ended;

@@ -1,5 +1,5 @@
-//! A node numbers its proposals. The *floor* is the lowest number that is still pending. Numbers are given out only up
-//! to `WINDOW` above it.
+//! Tests of proposal tracking. A node numbers its proposals. The *floor* is the lowest number that is still pending.
+//! Numbers are given out only up to `WINDOW` above it.
 
 use super::*;
 use crate::engine::command::CommandKind;
@@ -82,7 +82,7 @@ fn another_attempt_is_due_when_the_last_can_no_longer_succeed() {
 }
 
 #[test]
-fn an_unanswered_attempt_is_repeated_at_growing_intervals() {
+fn an_unanswered_attempt_is_retried_at_growing_intervals() {
     let mut proposals = proposals(1);
     let mut made_at = Vec::new();
     for tick in 0..200 {
@@ -106,7 +106,7 @@ fn numbers_sent(proposals: &mut Proposals, ticks: u64) -> Vec<u64> {
     numbers
 }
 
-/// A leader of an older release appends every copy that it gets.
+/// A leader of an older release appends every duplicate that it gets.
 #[test]
 fn a_slow_leader_is_sent_only_the_oldest_command_again() {
     let mut proposals = proposals(100);
@@ -136,7 +136,7 @@ fn lost_commands_are_sent_again_once_another_one_gets_through() {
 }
 
 #[test]
-fn commands_that_were_given_up_use_the_budget_until_they_are_applied() {
+fn abandoned_commands_use_the_budget_until_they_are_applied() {
     let mut proposals = Proposals::new(OWN, 10, SendBudget::new(2500, 1));
     for token in 1..=9 {
         proposals.add(token, Command::new(&[0; 1000]), if token <= 3 { 1 } else { u64::MAX });
@@ -182,7 +182,7 @@ fn sent_at(proposals: &mut Proposals, ticks: u64, mut answer: impl FnMut(&mut Pr
 }
 
 #[test]
-fn the_pause_grows_with_each_refusal_and_ends_with_a_new_leader() {
+fn the_backoff_grows_with_each_refusal_and_ends_with_a_new_leader() {
     let mut proposals = proposals(1);
     let at = sent_at(&mut proposals, 40, |proposals| proposals.handle_refusal(1, 1, 2, RetryAdvice::Later));
     assert_eq!(at, [0, 1, 3, 7, 15, 31]);
@@ -193,7 +193,7 @@ fn the_pause_grows_with_each_refusal_and_ends_with_a_new_leader() {
 
 /// A learner does not notice that its leader has stepped down, so it keeps sending to that node.
 #[test]
-fn the_pause_grows_for_a_change_of_the_members_too() {
+fn the_backoff_grows_for_a_membership_change_too() {
     let mut proposals = new_proposals();
     proposals.add(1, Command::of(CommandKind::Membership, b""), u64::MAX);
     let at = sent_at(&mut proposals, 40, |proposals| proposals.handle_refusal(1, 1, 2, RetryAdvice::Later));
@@ -201,7 +201,7 @@ fn the_pause_grows_for_a_change_of_the_members_too() {
 }
 
 #[test]
-fn a_full_leader_is_sent_nothing_until_it_has_room() {
+fn a_full_leader_is_sent_nothing_until_it_has_capacity() {
     let mut proposals = proposals(2);
     proposals.send_due(Some(2), 2, |command| command.header().number == 1);
     let refuse = |proposals: &mut Proposals| {
@@ -215,7 +215,7 @@ fn a_full_leader_is_sent_nothing_until_it_has_room() {
     proposals.set_leader_has_room(2);
     assert_eq!(send(&mut proposals, Some(2), 2).len(), 2);
     refuse(&mut proposals);
-    // The leader's message that it has room can be lost.
+    // The leader's message that it has capacity can be lost.
     assert_eq!(sent_at(&mut proposals, 100, refuse), [20, 60]);
     assert_eq!(send(&mut proposals, None, 3).len(), 2, "as the leader, this node appends them itself");
 }
@@ -271,7 +271,7 @@ fn s4_a_command_too_long_for_this_leader_may_be_in_the_log_of_the_previous_one()
 }
 
 #[test]
-fn s4_two_copies_that_one_leader_refuses_are_not_committed() {
+fn s4_two_attempts_that_one_leader_refuses_are_not_committed() {
     let mut proposals = long_and_short();
     send(&mut proposals, Some(2), 2);
     (0..20).for_each(|_| proposals.tick());
@@ -344,7 +344,7 @@ fn s1_beyond_the_window_a_proposal_waits_for_a_number() {
 }
 
 #[test]
-fn s1_a_change_that_waits_for_a_learner_leaves_room_for_other_proposals() {
+fn s1_a_change_that_waits_for_a_learner_leaves_capacity_for_other_proposals() {
     let mut proposals = new_proposals();
     proposals.add(1, Command::of(CommandKind::Membership, b""), u64::MAX);
     send(&mut proposals, None, 2);

@@ -12,7 +12,7 @@ use crate::mutants::{self, Mutant};
 /// State of a proposal's last attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attempt {
-    /// No attempt is under way: the next is due as soon as there is a leader.
+    /// No attempt is in flight: the next is due as soon as there is a leader.
     Due,
     /// Appended to this node's log as the leader of `term`.
     Appended { term: u64 },
@@ -28,7 +28,7 @@ pub(super) enum Attempt {
 }
 
 impl Attempt {
-    /// The tick at which this attempt is repeated or given up; `u64::MAX` for none.
+    /// The tick at which this attempt is retried or abandoned; `u64::MAX` for none.
     fn ends_at(self) -> u64 {
         match self {
             Self::Forwarded { retry: at, .. }
@@ -65,7 +65,7 @@ pub(super) struct NumberedProposal {
     /// The number of attempts, and how many of them were refused. A refused attempt has appended nothing.
     pub attempts: u32,
     pub refused_attempts: u32,
-    /// Refusals in a row. The pause doubles with each.
+    /// Refusals in a row. The backoff doubles with each.
     pub refusals_in_a_row: u32,
     /// Attempts in a row without any answer. The time until the next doubles with each.
     pub unanswered_in_a_row: u32,
@@ -103,7 +103,7 @@ pub(super) struct Window {
     urgent: BTreeSet<u64>,
     /// Bytes of appended and forwarded commands without an outcome.
     pub in_flight_bytes: usize,
-    /// No attempt is repeated or given up before this tick.
+    /// No attempt is retried or abandoned before this tick.
     pub next_retry: u64,
 }
 

@@ -1,9 +1,9 @@
-//! Snapshots without the application's state, and exports of that state (rule D5).
+//! Metadata snapshots, which omit the application's state, and exports of that state (rule D5).
 
 use super::bookmark::Bookmark;
 use super::*;
 
-/// Node 3 is cut off, and lacks three commands that the others have compacted.
+/// Node 3 is partitioned, and lacks three commands that the others have compacted.
 pub(super) fn compacted() -> TestCluster {
     let mut world = TestCluster::with(3, SnapshotPolicy { entries: 1, ..ON_DEMAND });
     world.machines.values_mut().for_each(|it| it.engine.admit_application(true).unwrap());
@@ -33,7 +33,7 @@ fn d5_the_state_is_written_only_for_a_follower_and_no_node_keeps_that_file() {
 }
 
 #[test]
-fn d5_a_bookmark_does_not_outdate_an_export_before_it_is_sent() {
+fn d5_a_metadata_snapshot_does_not_outdate_an_export_before_it_is_sent() {
     let mut world = compacted();
     world.machine(1).captures_stalled = true;
     world.heal();
@@ -47,7 +47,7 @@ fn d5_a_bookmark_does_not_outdate_an_export_before_it_is_sent() {
 }
 
 #[test]
-fn d5_a_backup_needs_no_majority_and_its_failure_delays_no_bookmark() {
+fn d5_a_backup_needs_no_majority_and_its_failure_delays_no_metadata_snapshot() {
     let mut world = compacted();
     world.machine(1).engine.handle_backup_call(50, None, u64::MAX);
     world.poll(1);
@@ -67,7 +67,7 @@ fn d5_a_backup_needs_no_majority_and_its_failure_delays_no_bookmark() {
 }
 
 #[test]
-fn d5_a_start_needs_the_bookmarked_state() {
+fn d5_a_start_needs_the_state_that_the_metadata_snapshot_refers_to() {
     let mut world = compacted();
     let (index, term) = world.machine(2).state.truncated;
     for (durable, is_lost) in [(None, true), (Some((index - 1, term)), true), (Some((index, term)), false)] {

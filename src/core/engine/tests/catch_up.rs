@@ -209,7 +209,7 @@ fn a5_a_follower_gets_retained_entries_even_from_a_restarted_leader() {
 }
 
 #[test]
-fn a5_retained_entries_replace_the_uncommitted_ones_of_a_former_leader() {
+fn a5_retained_entries_replace_the_uncommitted_ones_of_a_previous_leader() {
     let mut world = TestCluster::retaining(3, COMPACTING, Some(Retention::UNLIMITED));
     world.elect(3);
     world.propose(3, 0, b"committed");

@@ -36,7 +36,7 @@ impl TestCluster {
 }
 
 #[test]
-fn s1_a_command_repeated_by_another_host_is_reported_as_applied() {
+fn s1_a_command_retried_by_another_host_is_reported_as_applied() {
     let mut world = TestCluster::led_by(1, 3);
     let client = world.open(2);
     assert_ne!(client & CLIENT_BIT, 0);
@@ -171,7 +171,7 @@ fn c2_sessions_of_clients_travel_in_snapshots() {
 }
 
 #[test]
-fn l5_a_fence_is_decided_at_its_entry_and_a_second_copy_has_the_outcome_of_the_first() {
+fn l5_a_fence_is_decided_at_its_entry_and_a_duplicate_has_the_outcome_of_the_original() {
     let mut world = TestCluster::led_by(1, 3);
     let client = world.open(2);
     let command =

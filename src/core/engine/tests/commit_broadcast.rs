@@ -66,7 +66,7 @@ fn a_commands_origin_gets_its_commit_at_once() {
 }
 
 #[test]
-fn neither_a_former_leader_nor_a_sole_node_broadcasts_commits() {
+fn neither_a_previous_leader_nor_a_sole_node_broadcasts_commits() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"committed and not broadcast");
     world.run_until_idle();

@@ -1,11 +1,11 @@
-//! Who leads and who is elected while disks hang or are slow (rules H1, H2).
+//! Leadership and elections while disks hang or are slow (rules H1, H2).
 
 use super::*;
 
 const HUNG_TICKS: usize = HUNG_WRITE_ELECTION_TIMEOUTS * ELECTION_TICKS;
 
 impl TestCluster {
-    /// Lets these disks hang during a write, until the nodes have told their engines so.
+    /// Lets these disks hang during a write, until the nodes have reported that to their engines.
     fn hang_disks(&mut self, hung: &[NodeId]) {
         hung.iter().for_each(|id| self.machine(*id).disk_stalled = true);
         self.propose(1, 1, b"hangs");
@@ -105,7 +105,7 @@ fn h1_a_leader_does_not_hand_over_to_voters_that_are_as_slow() {
 }
 
 #[test]
-fn h1_a_hung_follower_does_not_keep_a_leader_that_is_cut_off_from_a_working_majority() {
+fn h1_a_hung_follower_does_not_keep_a_leader_that_is_partitioned_from_a_working_majority() {
     let mut world = TestCluster::led_by(1, 5);
     world.hang_disks(&[2]);
     world.cut.extend([(1, 4), (4, 1), (1, 5), (5, 1)]);

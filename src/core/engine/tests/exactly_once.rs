@@ -18,7 +18,7 @@ fn a_proposal_on_any_node_is_applied_once_everywhere_and_resolved_where_it_was_m
 }
 
 #[test]
-fn s1_a_second_copy_in_the_log_is_skipped_everywhere() {
+fn s1_a_duplicate_in_the_log_is_skipped_everywhere() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 1, b"x");
     world.poll(2);
@@ -27,7 +27,7 @@ fn s1_a_second_copy_in_the_log_is_skipped_everywhere() {
     world.deliver(2, 1, packet);
     world.machine(2).engine.handle_connected(1);
     world.poll(2);
-    // That copy is late, and reaches the next leader, which does not know of the first.
+    // That duplicate is late, and reaches the next leader, which does not know of the first.
     let (_, _, copy) = world.network.pop_front().unwrap();
     world.settle();
     world.machine(1).engine.raw.transfer_leader(3);
@@ -119,7 +119,7 @@ fn s2_a_command_from_a_copied_directory_resolves_no_call_with_the_same_number() 
 }
 
 #[test]
-fn a_former_leader_refuses_a_command_and_its_origin_finds_the_new_leader() {
+fn a_previous_leader_refuses_a_command_and_its_origin_finds_the_new_leader() {
     let mut world = TestCluster::led_by(1, 3);
     world.isolate(1);
     world.elect(2);

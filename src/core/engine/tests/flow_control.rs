@@ -82,7 +82,7 @@ fn catch_up_during_reads(world: &mut TestCluster, lost: Option<usize>) -> Traffi
 }
 
 #[test]
-fn p7_reads_do_not_make_the_leader_repeat_a_probe() {
+fn p7_reads_do_not_make_the_leader_resend_a_probe() {
     let mut world = with_returning_follower();
     let traffic = catch_up_during_reads(&mut world, None);
     assert_eq!(world.agreed_payloads().len(), MISSED);
@@ -160,7 +160,7 @@ fn p7_a_probe_has_entries_only_if_the_rejection_before_it_names_a_common_entry()
 }
 
 #[test]
-fn p7_a_late_rejection_does_not_repeat_entries_that_are_in_flight() {
+fn p7_a_late_rejection_does_not_resend_entries_that_are_in_flight() {
     let mut world = TestCluster::led_by(1, 3);
     let status = world.machine(1).engine.status();
     world.propose(1, 1, &PAYLOAD);

@@ -1,6 +1,6 @@
-//! The *first group* is the cluster's own log, whose state has the table of all other groups. These tests show how its
-//! engine removes a member that is in other groups (rule G2), and when it reports changes of the table (rule G5). They
-//! also show how an idle group *rests*: it stops its ticks and heartbeats (rule G3).
+//! The state of the main log has the table of all other groups. These tests show how its engine removes a member that
+//! is in other groups (rule G2), and when it reports changes of the table (rule G5). They also show how an idle group
+//! *hibernates*: it stops its ticks and heartbeats (rule G3).
 
 use raft::eraftpb::ConfState;
 
@@ -10,7 +10,7 @@ use super::level::{self, KnownLevels};
 use super::membership::Change;
 use super::*;
 
-/// Lets this leader try to rest for a few ticks.
+/// Lets this leader try to hibernate for a few ticks.
 fn try_rest(world: &mut TestCluster, leader: NodeId) -> bool {
     (0..5).any(|_| world.machine(leader).engine.try_rest_as_leader())
 }
@@ -140,7 +140,7 @@ fn g2_a_member_is_removed_once_it_has_left_all_other_groups() {
 }
 
 #[test]
-fn g3_followers_rest_with_their_leader_and_wake_it() {
+fn g3_followers_hibernate_with_their_leader_and_wake_it() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 10, b"x");
     world.tick(3);
@@ -158,7 +158,7 @@ fn g3_followers_rest_with_their_leader_and_wake_it() {
 }
 
 #[test]
-fn g3_a_leader_frees_its_buffers_when_it_rests() {
+fn g3_a_leader_frees_its_buffers_when_it_hibernates() {
     let mut world = TestCluster::led_by(1, 3);
     (0..1000).for_each(|token| world.propose(1, token, b"x"));
     world.tick(3);
@@ -180,7 +180,7 @@ fn g3_answers_to_earlier_heartbeats_do_not_wake_the_leader() {
         world.machine(1).engine.handle_tick();
         world.poll(1);
     }
-    // The leader begins to rest while these heartbeats are on their way, and others are due.
+    // The leader begins to hibernate while these heartbeats are on their way, and others are due.
     (0..2).for_each(|_| world.machine(1).engine.handle_tick());
     assert!(try_rest(&mut world, 1));
     world.poll(1);
@@ -205,7 +205,7 @@ fn g3_a_leader_stays_awake_while_a_connected_member_lacks_entries() {
     assert!(try_rest(&mut world, 1));
 }
 
-/// Three nodes whose leader, node 1, rests with its followers.
+/// Three nodes whose leader, node 1, hibernates with its followers.
 fn resting_cluster() -> TestCluster {
     let mut world = TestCluster::led_by(1, 3);
     world.tick(3);
@@ -216,7 +216,7 @@ fn resting_cluster() -> TestCluster {
 }
 
 #[test]
-fn g3_a_leader_rests_without_a_member_that_is_down_but_not_without_a_majority() {
+fn g3_a_leader_hibernates_without_a_member_that_is_down_but_not_without_a_majority() {
     for (down, rests) in [(&[3][..], true), (&[2, 3], false)] {
         let mut world = TestCluster::led_by(1, 3);
         world.isolate(3);
@@ -244,7 +244,7 @@ fn g3_replicas_that_have_lost_their_leader_elect_none_until_one_is_asked() {
 }
 
 #[test]
-fn g3_a_resting_leader_steps_down_once_it_has_lost_its_majority() {
+fn g3_a_hibernating_leader_steps_down_once_it_has_lost_its_majority() {
     let mut world = resting_cluster();
     for (lost, leader) in [(2, Some(1)), (3, None)] {
         world.machine(1).engine.handle_disconnected(lost);

@@ -1,4 +1,4 @@
-//! Elections as the application sees them, and replicated time: the timestamps that leaders write into entries.
+//! Elections as the application sees them, and cluster time.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn a_new_cluster_elects_its_first_leader_within_an_election_timeout() {
 }
 
 #[test]
-fn leading_begins_behind_the_first_entry_of_the_term() {
+fn leading_begins_after_the_first_entry_of_the_term() {
     let mut world = TestCluster::led_by(1, 3);
     let leadership = world.machine(1).leadership;
     assert_eq!(leadership.leading_from, Some(world.machine(1).engine.status().last_index));
@@ -29,7 +29,7 @@ fn a_leader_without_a_quorum_steps_down() {
 }
 
 #[test]
-fn replicated_time_goes_on_from_the_last_entry_in_the_new_leaders_log() {
+fn cluster_time_goes_on_from_the_last_entry_in_the_new_leaders_log() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"a");
     world.settle();
@@ -50,7 +50,7 @@ fn replicated_time_goes_on_from_the_last_entry_in_the_new_leaders_log() {
 }
 
 #[test]
-fn replicated_time_survives_a_restart_of_all_nodes() {
+fn cluster_time_survives_a_restart_of_all_nodes() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"a");
     world.settle();
@@ -70,7 +70,7 @@ fn replicated_time_survives_a_restart_of_all_nodes() {
 }
 
 #[test]
-fn replicated_time_passes_while_a_leader_has_nothing_to_append() {
+fn cluster_time_passes_while_a_leader_has_nothing_to_append() {
     let mut world = TestCluster::led_by(1, 3);
     world.tick(1);
     world.now.boottime_ns += 3_600_000_000_000;

@@ -1,5 +1,5 @@
-//! Locks in the engine: the answers to calls, and entries that only advance replicated time (the leader's timestamps
-//! in the log, by which locks expire). A claim is a request to hold a lock. `coordination` has tests of its own.
+//! Locks in the engine: the answers to calls, and entries that only advance cluster time, by which locks expire. A
+//! claim is a request to hold a lock. `coordination` has tests of its own.
 
 use super::*;
 use crate::engine::command::CommandKind;
@@ -31,7 +31,7 @@ impl TestCluster {
         std::mem::take(&mut self.machine(id).answered)
     }
 
-    /// Number of entries that only advance replicated time.
+    /// Number of entries that only advance cluster time.
     fn count_time_entries(&mut self, id: NodeId) -> usize {
         let machine = self.machine(id);
         let entries = machine.disk.reader.entries(FIRST_GROUP, 2, machine.state.last_index + 1, u64::MAX);
@@ -139,7 +139,7 @@ fn l1_a_lock_lapses_also_under_the_next_leader_and_no_sooner() {
 }
 
 #[test]
-fn l1_an_overwritten_entry_does_not_advance_replicated_time() {
+fn l1_an_overwritten_entry_does_not_advance_cluster_time() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"before");
     world.settle();

@@ -1,4 +1,4 @@
-//! Changes of the members (rules M2, M3, S3), and raft-rs' problems with them.
+//! Membership changes (rules M2, M3, S3), and raft-rs' problems with them.
 
 use raft::eraftpb::{ConfState, MessageType};
 use raft::StateRole;
@@ -147,7 +147,7 @@ fn a_new_member_gets_the_log_if_the_leaders_application_hangs() {
 }
 
 /// A restarted node knows the current voters only once it has applied its log again. In an earlier campaign it would
-/// count the votes of the former voters. Here its own vote would be enough.
+/// count the votes of the previous voters. Here its own vote would be enough.
 #[test]
 fn a_node_does_not_campaign_before_it_knows_the_voters() {
     let mut world = TestCluster::led_by(1, 1);
@@ -224,7 +224,7 @@ fn s3_what_a_removed_member_proposed_is_skipped_and_its_session_is_gone() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(3, 30, b"as a member");
     world.settle();
-    // This command is still under way when the member is removed.
+    // This command is still in flight when the member is removed.
     world.propose(3, 31, b"as no member");
     world.poll(3);
     let at = world.network.iter().position(|(.., packet)| matches!(packet, Packet::Forward(_))).unwrap();
@@ -513,7 +513,7 @@ fn a_change_is_not_published_together_with_an_earlier_one_that_is_durable() {
 }
 
 #[test]
-fn every_id_that_a_founder_can_have_can_be_added_and_removed() {
+fn every_id_that_an_initial_member_can_have_can_be_added_and_removed() {
     const HIGHEST: NodeId = (1 << 63) - 1;
     let mut world = TestCluster::led_by(1, 3);
     let at = |address: &str| Member { address: address.into(), ..Member::default() };
@@ -607,7 +607,8 @@ fn a_leader_that_is_to_leave_and_one_that_closes_do_not_hand_over_to_each_other_
     world.isolate(2);
     let term = |world: &mut TestCluster| world.machine(3).engine.raw.raft.term;
     let before = term(&mut world);
-    // Node 1 closes and node 3 is to be removed. Node 2 is cut off, so each can transfer leadership only to the other.
+    // Node 1 closes and node 3 is to be removed. Node 2 is partitioned, so each can transfer leadership only to the
+    // other.
     world.machine(1).engine.prepare_to_close(u64::MAX);
     world.change(4, 11, &[Change::Remove(3)]);
     world.tick(4 * ELECTION_TICKS);

@@ -150,7 +150,7 @@ fn commit_of(persist: &PersistRequest) -> u64 {
     persist.hard_state.as_ref().map_or(0, |hard_state| hard_state.commit)
 }
 
-/// An entry that the application has applied: index, payload, and the leader's timestamp (replicated time).
+/// An entry that the application has applied: index, payload, and the leader's timestamp (cluster time).
 type AppliedEntry = (u64, Vec<u8>, u64);
 type Files = BTreeMap<SnapshotName, (Vec<u8>, Vec<AppliedEntry>)>;
 
@@ -393,7 +393,7 @@ impl TestCluster {
         }
     }
 
-    /// Delivers a packet even if its link is cut, as if it had been sent before.
+    /// Delivers a packet even if its link is partitioned, as if it had been sent before.
     fn deliver_anyway(&mut self, from: NodeId, to: NodeId, packet: Packet) {
         if let Packet::Snapshot(name, message) = packet {
             let file = self.machines[&from].files[&name].clone();
@@ -493,7 +493,7 @@ impl TestCluster {
         }
     }
 
-    /// Restores all links that were cut. The nodes connect again.
+    /// Restores all partitioned links. The nodes connect again.
     pub fn heal(&mut self) {
         for (from, to) in std::mem::take(&mut self.cut) {
             if from != to {

@@ -29,7 +29,7 @@ fn s4_a_refusal_of_an_earlier_boots_proposal_says_nothing_of_this_boots() {
 }
 
 #[test]
-fn s4_a_late_refusal_of_another_node_leaves_the_attempt_under_way_alone() {
+fn s4_a_late_refusal_of_another_node_leaves_the_attempt_in_flight_alone() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(3, 7, b"x");
     world.poll(3);
@@ -150,7 +150,7 @@ fn a_command_too_long_for_the_leader_fails_at_once_and_others_continue() {
 }
 
 #[test]
-fn a_leader_without_room_is_sent_a_command_again_when_it_reports_room() {
+fn a_leader_without_capacity_is_sent_a_command_again_when_it_reports_capacity() {
     let mut world = TestCluster::led_by(1, 3);
     for id in [2, 3] {
         world.machine(id).disk_stalled = true;

@@ -92,7 +92,7 @@ impl LoadedCluster {
 }
 
 #[test]
-fn a_cluster_drains_after_its_disks_have_paused() {
+fn a_cluster_clears_its_backlog_after_its_disks_have_paused() {
     for (callers, pause_ticks) in [(&[1, 2, 3][..], 60), (&[1], 60), (&[2], 60), (&[1, 2, 3], 200)] {
         let mut cluster = LoadedCluster::new(callers);
         let term = cluster.term();
@@ -136,7 +136,7 @@ fn a_slow_follower_adds_no_duplicates_to_the_log() {
     assert!(sent_again as u64 <= cluster.proposed / 100, "{sent_again} commands were sent again");
 }
 
-/// Calls that end after sending must not make room for further ones, which would end in the same way.
+/// Calls that end after sending must not free capacity for further ones, which would end in the same way.
 #[test]
 fn calls_that_time_out_do_not_fill_the_log() {
     let mut cluster = LoadedCluster::new(&[1]);
@@ -184,14 +184,14 @@ fn followers_answer_heartbeats_until_their_disks_hang() {
     cluster.run(9 * ELECTION_TICKS as u64, 1);
     assert_eq!(cluster.world.machine(1).leadership.leader, Some(1));
     assert_eq!(cluster.sum(|machine| machine.resolved.len()), 0, "a heartbeat's answer acknowledges no entry");
-    // Only the followers know of it, as if the leader ran a former release.
+    // Only the followers know of it, as if the leader ran an earlier release.
     [2, 3].into_iter().for_each(|id| cluster.world.machine(id).engine.set_hung_disks(&[id]));
     cluster.run(4 * ELECTION_TICKS as u64, 1);
     assert_eq!(cluster.world.machine(1).leadership.leader, None);
 }
 
 #[test]
-fn p5_a_log_without_room_does_not_grow_and_loses_no_command() {
+fn p5_a_log_without_capacity_does_not_grow_and_loses_no_command() {
     use crate::engine::LogRoom;
 
     let mut world = TestCluster::led_by(1, 3);

@@ -1,4 +1,4 @@
-//! Checkpoints, checks of a replay, repairs, and entries that are passed over (rules E1 to E4).
+//! Checkpoints, checks of a replay, repairs, and entries that are skipped (rules E1 to E4).
 
 use super::*;
 use crate::engine::replay::{ReplayRecord, Stop};
@@ -148,7 +148,7 @@ fn e3_a_repair_ends_only_after_the_restore() {
 }
 
 #[test]
-fn e3_a_repeated_order_gets_its_lost_answer_again() {
+fn e3_a_resent_order_gets_its_lost_answer_again() {
     let mut world = before_restore();
     world.machine(3).application_stalled = false;
     (0..2).for_each(|_| world.poll(3));

@@ -8,7 +8,7 @@ fn peer_state(world: &mut TestCluster, id: NodeId, peer: NodeId) -> &'static str
     progress.unwrap().state
 }
 
-/// Delivers each packet that is under way, but not the replies.
+/// Delivers each packet that is in flight, but not the replies.
 fn deliver_one_hop(world: &mut TestCluster) {
     for id in world.members.clone() {
         world.poll(id);

@@ -172,14 +172,14 @@ fn c2_a_capture_carries_the_sessions_as_of_its_index_though_the_application_lags
 fn s5_a_proposal_in_an_installed_snapshot_ends_as_applied_without_result() {
     let mut world = TestCluster::led_by(1, 3);
     propose(&mut world, 3, 1..2);
-    // Node 3 forwards a command and is then cut off. The leader appends the command.
+    // Node 3 forwards a command and is then partitioned. The leader appends the command.
     world.propose(3, 2, &payload(2));
     world.poll(3);
     let (_, _, forwarded) = world.network.pop_front().unwrap();
     world.isolate(3);
     world.deliver_anyway(3, 1, forwarded);
     world.settle();
-    // This command never leaves node 3 while it is cut off.
+    // This command never leaves node 3 while it is partitioned.
     world.propose(3, 3, &payload(3));
     propose(&mut world, 1, 4..6);
     world.machine(1).engine.handle_snapshot_call(100, u64::MAX);
@@ -213,7 +213,7 @@ fn l5_a_command_in_an_installed_snapshot_has_an_unknown_outcome_if_its_lock_has_
 fn s5_a_node_that_needs_a_snapshot_gets_the_result_of_what_it_proposes_meanwhile() {
     let mut world = with_lagging_follower(0);
     world.heal();
-    // The snapshot is sent, and is under way while node 3 proposes.
+    // The snapshot is sent, and is in flight while node 3 proposes.
     let mut under_way = Vec::new();
     for _ in 0..2 * ELECTION_TICKS {
         world.tick_holding_snapshots(3, &mut under_way);
@@ -360,7 +360,7 @@ fn c4_a_restart_goes_on_from_the_snapshot_and_replays_what_follows() {
 }
 
 #[test]
-fn a_second_copy_of_a_command_in_the_snapshot_is_skipped() {
+fn a_duplicate_of_a_command_in_the_snapshot_is_skipped() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 1, &payload(1));
     world.poll(2);

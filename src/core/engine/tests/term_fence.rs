@@ -14,7 +14,7 @@ fn refused() -> Vec<(Token, Failure)> {
     vec![(FENCED, Failure::Refused { reason: TERM_ENDED_REASON.into() })]
 }
 
-/// Node 1 has appended a fenced command and was cut off, and node 2 has been elected and committed a command.
+/// Node 1 has appended a fenced command and was partitioned, and node 2 has been elected and committed a command.
 fn with_deposed_leader(has_sent_entry: bool) -> TestCluster {
     let mut world = TestCluster::led_by(1, 3);
     propose_fenced(&mut world);

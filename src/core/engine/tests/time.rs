@@ -1,4 +1,4 @@
-//! Replicated time through changes of the leader (rule T1).
+//! Cluster time through changes of the leader (rule T1).
 
 use super::*;
 use crate::engine::command::CommandKind;
@@ -23,7 +23,7 @@ impl TestCluster {
         self.machine(id).applied.last().unwrap().2
     }
 
-    /// Time passes without ticks and messages, as in a group that rests.
+    /// Time passes without ticks and messages, as in a hibernating group.
     fn pass(&mut self, time_ns: u64) {
         self.now.boottime_ns += time_ns;
         self.settle();
@@ -205,7 +205,7 @@ fn t1_a_follower_gets_its_time_entry_from_a_leader_without_an_application() {
 }
 
 #[test]
-fn t1_a_group_rests_until_a_distant_deadline() {
+fn t1_a_group_hibernates_until_a_distant_deadline() {
     let mut world = TestCluster::quiet(3);
     let began_ns = world.now.boottime_ns;
     (1..=3).for_each(|id| world.machine(id).engine.handle_alarm(HOUR_NS));

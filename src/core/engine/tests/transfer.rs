@@ -361,7 +361,7 @@ fn a_node_that_closes_ends_its_calls() {
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Ended(7, CallEnd::Failed(Failure::Closed)))));
 }
 
-/// raft-rs never confirms a read that was under way when leadership went elsewhere.
+/// raft-rs never confirms a read that was in flight when leadership went elsewhere.
 #[test]
 fn reads_go_on_under_the_next_leader() {
     let mut world = TestCluster::led_by(1, 3);
@@ -377,7 +377,7 @@ fn reads_go_on_under_the_next_leader() {
 }
 
 #[test]
-fn a_former_leaders_refusal_does_not_hold_up_what_the_next_one_takes() {
+fn a_previous_leaders_refusal_does_not_hold_up_what_the_next_one_takes() {
     let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     world.propose(2, 8, b"x");

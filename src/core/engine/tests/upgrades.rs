@@ -111,7 +111,7 @@ fn e22_no_upgrade_begins_while_a_connected_voter_needs_a_snapshot() {
 }
 
 #[test]
-fn e18_the_first_leader_sends_the_founding_upgrades_together_with_its_first_entry() {
+fn e18_the_first_leader_sends_the_bootstrap_upgrades_together_with_its_first_entry() {
     let mut world = TestCluster::new(3);
     (1..=3).for_each(|id| world.machine(id).engine.set_founding_version(3));
     world.machine(1).engine.raw.campaign().unwrap();
@@ -130,7 +130,7 @@ fn e18_the_first_leader_sends_the_founding_upgrades_together_with_its_first_entr
     assert_eq!(first_append.entries.len(), 3);
 }
 
-/// Nodes 1 and 2 have only bookmarks. Node 3 is disconnected, and lacks the entries that they have compacted.
+/// Nodes 1 and 2 have only metadata snapshots. Node 3 is disconnected, and lacks the entries that they have compacted.
 fn with_absent_voter() -> TestCluster {
     let mut world = super::bookmarks::compacted();
     disconnect(&mut world, 3);

@@ -23,14 +23,13 @@ pub struct ListedClient {
     /// The session's id; 0 for a client that is connected to a group without one.
     #[prost(fixed64, tag = "1")]
     pub session: NodeId,
-    /// Time since a node last reported the client as connected. It is measured in replicated time: by the timestamps
-    /// that the leader writes into the entries.
+    /// Time since a node last reported the client as connected. It is measured in cluster time.
     #[prost(uint64, tag = "2")]
     pub silent_ns: u64,
     /// The client's connection, if it is connected to the answering node.
     #[prost(message, optional, tag = "3")]
     pub connection: Option<ClientConnection>,
-    /// The session's group, as "kind/name"; `None` for the first group.
+    /// The session's group, as "kind/name"; `None` for the main log.
     #[prost(string, optional, tag = "4")]
     pub group: Option<String>,
 }

@@ -46,7 +46,7 @@ pub struct GroupList {
     pub is_cut: bool,
 }
 
-/// A group besides the first group (the cluster's own log, which every node has).
+/// A group other than the main log.
 #[derive(Clone, PartialEq, Message)]
 pub struct ListedGroup {
     /// Its id.
@@ -58,15 +58,15 @@ pub struct ListedGroup {
     /// Its name.
     #[prost(string, tag = "3")]
     pub name: String,
-    /// What the answering node knows from its copy (replica) of the group; `None` without a copy.
+    /// What the answering node knows from its replica of the group; `None` without a replica.
     #[prost(message, optional, tag = "4")]
     pub copy: Option<GroupCopy>,
-    /// The ids of the members that have a copy.
+    /// The ids of the members that have a replica.
     #[prost(uint64, repeated, tag = "5")]
     pub members: Vec<NodeId>,
 }
 
-/// A node's copy of a group.
+/// A node's replica of a group.
 #[derive(Clone, PartialEq, Message)]
 pub struct GroupCopy {
     /// The leader; 0 if none is known.
@@ -93,13 +93,13 @@ pub struct GroupCounts {
     /// Groups of the cluster.
     #[prost(uint64, tag = "1")]
     pub known: u64,
-    /// Groups of which the node has a copy.
+    /// Groups of which the node has a replica.
     #[prost(uint64, tag = "2")]
     pub copies: u64,
     /// Groups that the node leads.
     #[prost(uint64, tag = "3")]
     pub led: u64,
-    /// Groups of which the node has a copy, but knows no leader.
+    /// Groups of which the node has a replica, but knows no leader.
     #[prost(uint64, tag = "4")]
     pub leaderless: u64,
     /// Groups whose state machine has failed on the node.
@@ -107,10 +107,10 @@ pub struct GroupCounts {
     pub failed: u64,
 }
 
-/// The state of all groups of the cluster, also of those without a copy on the answering node.
+/// The state of all groups of the cluster, also of those without a replica on the answering node.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct GroupHealth {
-    /// Groups without a connected majority, or in which no copy has known a leader for an election timeout.
+    /// Groups without a connected majority, or in which no replica has known a leader for an election timeout.
     #[prost(uint64, tag = "1")]
     pub leaderless: u64,
     /// Groups whose state has failed on at least one node.
@@ -136,10 +136,10 @@ pub struct GroupLock {
     /// The group, as "kind/name".
     #[prost(string, tag = "2")]
     pub group: String,
-    /// The node from whose copy this was read.
+    /// The node from whose replica this was read.
     #[prost(uint64, tag = "3")]
     pub node: NodeId,
-    /// The replicated time of that copy.
+    /// The cluster time of that replica.
     #[prost(uint64, tag = "4")]
     pub now_ns: u64,
     /// The lock and its holder.
@@ -168,7 +168,7 @@ impl GroupLockList {
         Self { locks, is_cut: all.next().is_some(), lacks_reported: false }
     }
 
-    /// Cuts it to what fits into an answer.
+    /// Truncates it to what fits into an answer.
     #[must_use]
     pub fn fitting(self) -> Self {
         let count = self.locks.len();
@@ -191,7 +191,7 @@ pub struct RemoveGroup {
     pub is_forced: bool,
 }
 
-/// A group to revive.
+/// A group whose quorum is to be recovered.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReviveGroup {
     /// Its kind.
@@ -205,16 +205,16 @@ pub struct ReviveGroup {
     pub is_confirmed: bool,
 }
 
-/// What the revival of a group does.
+/// What the quorum recovery of a group does.
 #[derive(Clone, PartialEq, Message)]
 pub struct Revival {
-    /// The node whose copy continues.
+    /// The node whose replica continues.
     #[prost(uint64, tag = "1")]
     pub node: NodeId,
     /// The members that are removed from the cluster.
     #[prost(uint64, repeated, tag = "2")]
     pub lost: Vec<NodeId>,
-    /// The last entry that the copy knows to be committed.
+    /// The last entry that the replica knows to be committed.
     #[prost(uint64, tag = "3")]
     pub commit: u64,
     /// The last entry that is kept.
@@ -222,9 +222,9 @@ pub struct Revival {
     pub last_index: u64,
 }
 
-/// A request about a group other than the first one. It is a separate kind of request, so that older builds (versions
-/// of aioraft) without groups refuse it. They would ignore a new field in an existing request, and carry the request
-/// out on the first group.
+/// A request about a group other than the main log. It is a separate kind of request, so that older builds (versions of
+/// aioraft) without groups refuse it. They would ignore a new field in an existing request, and carry the request out
+/// on the main log.
 #[derive(Clone, PartialEq, Message)]
 pub struct InGroup {
     /// The group's kind.
@@ -238,7 +238,7 @@ pub struct InGroup {
     pub ask: Option<GroupOperation>,
 }
 
-/// The kinds of requests for one group. The answers are those of the same requests for the first group.
+/// The kinds of requests for one group. The answers are those of the same requests for the main log.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum GroupOperation {
     /// As [`AdminOperation::Locks`].
@@ -259,8 +259,8 @@ pub enum GroupOperation {
 }
 
 impl GroupOperation {
-    /// The request for this operation on the group of this kind and name, or on the first group. The latter has forms
-    /// of its own, which every release knows.
+    /// The request for this operation on the group of this kind and name, or on the main log. The latter has forms of
+    /// its own, which every release knows.
     pub fn into_request(self, group: Option<(String, String)>) -> AdminOperation {
         match (group, self) {
             (Some((kind, name)), ask) => AdminOperation::InGroup(InGroup { kind, name, ask: Some(ask) }),
@@ -288,7 +288,7 @@ mod tests {
     use crate::messages::admin::{encode_response, Answer, Response};
 
     #[test]
-    fn the_list_is_cut_where_an_answer_is_full() {
+    fn the_list_is_truncated_where_an_answer_is_full() {
         let group =
             |id: u64| ListedGroup { id, kind: "rooms".into(), name: format!("{id:0>250}"), ..Default::default() };
         let all = GroupList::new((1..=3).map(group));

@@ -1,12 +1,12 @@
 //! The messages with which a tool reads the committed entries of a node's log. The node keeps nothing between two
-//! requests, so a tool may repeat any of them on another connection.
+//! requests, so a tool may retry any of them on another connection.
 
 use prost::Message;
 use raft::eraftpb::Entry;
 
 use crate::engine::{GroupId, NodeId};
 
-/// The size of the entries in one [`LogPage`]. With [`PAGE_ENTRIES_MAX`], it leaves room for the rest of an answer.
+/// The size of the entries in one [`LogPage`]. With [`PAGE_ENTRIES_MAX`], it leaves space for the rest of an answer.
 pub const PAGE_BYTES: usize = 192 << 10;
 
 /// The most entries in one [`LogPage`].
@@ -56,8 +56,8 @@ pub struct LogRange {
     /// No entry before the range is from after this wall time; 0 if the node does not know.
     #[prost(uint64, tag = "11")]
     pub lost_until_ns: u64,
-    /// The identities of the cluster's founders and present members, 16 bytes each. They tell it from all other clusters,
-    /// also from those of the same name (rule M1).
+    /// The identities of the cluster's initial members and present members, 16 bytes each. They distinguish it from all
+    /// other clusters, also from those of the same name (rule M1).
     #[prost(bytes = "vec", repeated, tag = "9")]
     pub identities: Vec<Vec<u8>>,
 }
@@ -86,7 +86,7 @@ pub struct LogPage {
     #[prost(message, repeated, tag = "1")]
     pub entries: Vec<Entry>,
     /// The indexes of those commands among them that the node has withheld from its application, ascending. Most are
-    /// repeats, or had lost their lock.
+    /// duplicates, or had lost their lock.
     #[prost(uint64, repeated, tag = "2")]
     pub skipped: Vec<u64>,
     /// Whether the page has only a part of one long entry, whose data goes on ([`ReadLog::offset`]).

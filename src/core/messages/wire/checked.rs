@@ -1,8 +1,9 @@
-//! Bodies that begin with a checksum.
+//! Frame bodies that begin with a checksum.
 
 use super::Fields;
 
-/// Reserves room for the checksum of what follows. Pass the returned position to [`put_checksum`] once that is written.
+/// Reserves space for the checksum of what follows. Pass the returned position to [`put_checksum`] once that is
+/// written.
 pub fn reserve_checksum(buffer: &mut Vec<u8>) -> usize {
     buffer.extend_from_slice(&[0; 4]);
     buffer.len()

@@ -73,7 +73,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whole_cut_and_damaged_messages_are_read_as_prost_reads_them(
+        fn whole_truncated_and_damaged_messages_are_read_as_prost_reads_them(
             message in any_message(),
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
