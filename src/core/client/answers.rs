@@ -373,8 +373,8 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    /// Looks for another host if this one has had no leader for a while: it may be cut off from the majority. If the
-    /// client stayed, its session would expire, and its locks with it.
+    /// Looks for another host if this one has had no leader for a while: it may be partitioned from the majority. If
+    /// the client stayed, its session would expire, and its locks with it.
     fn check_leader(&self, host: &mut Host, status: &Status) {
         let (now, timeout) = (self.now, self.settings.silence_timeout);
         if host.health.note_leader(status.leader != 0, now, timeout) && !self.is_idle() {

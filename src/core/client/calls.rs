@@ -126,7 +126,7 @@ pub struct Calls {
     waits: BTreeMap<Token, u64>,
     /// The same for the watches of holders.
     holder_watches: BTreeMap<Token, u64>,
-    /// Whether the host is behind a local socket. Otherwise a [`Question::LocalQuery`] waits for the next host.
+    /// Whether the host is reached over a local socket. Otherwise a [`Question::LocalQuery`] waits for the next host.
     pub has_local_host: bool,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,
@@ -219,8 +219,8 @@ impl Calls {
         too_long
     }
 
-    /// Passes the stale queries with numbers above `after` to `put`. A host answers these without a session.
-    /// `is_local` says whether it is behind a local socket. Returns the number of the last call.
+    /// Passes the stale queries with numbers above `after` to `put`. A host answers these without a session. `is_local`
+    /// says whether it is reached over a local socket. Returns the number of the last call.
     pub fn send_stale_queries(
         &self,
         now_ns: u64,

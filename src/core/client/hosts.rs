@@ -10,7 +10,7 @@ use crate::messages::Address;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The longest pause of a client that is not used. There may be thousands, for groups whose nodes are down.
+/// The longest backoff of a client that is not used. There may be thousands, for groups whose nodes are down.
 const UNUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Bounds of the backoff between attempts to reach the leader, while another node is the host.
@@ -23,7 +23,7 @@ const AVOID_DURATION: Duration = Duration::from_secs(60);
 /// The time after which a host's application counts as hung doubles this many times.
 const HANG_DOUBLINGS_MAX: u32 = 4;
 
-/// After a connection that has lasted this long, the next host is dialled without a pause.
+/// After a connection that has lasted this long, the next host is dialled without backoff.
 const STABLE_CONNECTION_MIN: Duration = Duration::from_secs(1);
 
 /// The most addresses that a client keeps, including those that nodes have sent.
@@ -56,7 +56,7 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// `seed` decides the jitter of the pauses.
+    /// `seed` decides the jitter of the backoff.
     pub fn new(addresses: Vec<Address>, seed: u64, now: Duration) -> Self {
         Self {
             given_count: addresses.len(),
@@ -78,7 +78,7 @@ impl Hosts {
         self.due
     }
 
-    /// As [`Self::next_dial_at`], for a client that is not used: its pauses go on doubling.
+    /// As [`Self::next_dial_at`], for a client that is not used: its backoff keeps doubling.
     pub fn next_unused_dial_at(&self) -> Duration {
         match self.failed_attempts / self.addresses.len().max(1) {
             0 => self.due,
@@ -135,7 +135,7 @@ impl Hosts {
         self.failed_attempts >= rounds * self.addresses.len()
     }
 
-    /// Records a failed attempt. After a round in which all addresses have failed, begins a pause and returns true.
+    /// Records a failed attempt. After a round in which all addresses have failed, begins a backoff and returns true.
     pub fn record_failure(&mut self, now: Duration) -> bool {
         self.failed_attempts += 1;
         let is_round_over = self.failed_attempts % self.addresses.len().max(1) == 0;

@@ -1,4 +1,4 @@
-//! Limits the requests of one kind that are on their way to the host, or wait there.
+//! Limits the requests of one kind that are in flight to the host, or queued there.
 //!
 //! A connection delivers in order, so whatever is sent delays the renewals after it. And a request that was sent cannot
 //! be dropped at its deadline.

@@ -1,7 +1,7 @@
 //! What a client does while its host knows no leader.
 //!
-//! It holds its proposals back, in order. One that has never left the client is certainly not committed at its deadline,
-//! whereas the outcome of one that a host has got is unknown (rule S4).
+//! It defers its proposals, in order. One that has never left the client is certainly not committed at its deadline,
+//! whereas the outcome of one that a host has received is unknown (rule S4).
 
 use super::link::{Connection, Link};
 use super::session::Client;
@@ -14,7 +14,8 @@ pub(super) const NUDGE: u64 = super::roaming::CATCH_UP + 1;
 const NUDGE_TIMEOUT_MS: u64 = 1000;
 
 impl<C: Connection> Link<C> {
-    /// Sends a read barrier in place of the held proposals. A resting group elects no leader until something needs one.
+    /// Sends a read barrier in place of the deferred proposals. A hibernating group elects no leader until something
+    /// needs one.
     pub(super) fn nudge(&mut self) {
         if !std::mem::replace(&mut self.host.is_nudged, true) {
             self.put(&ClientRequest::Ask { call: NUDGE, timeout_ms: NUDGE_TIMEOUT_MS, ask: ClientRead::Barrier });

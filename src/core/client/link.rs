@@ -136,7 +136,7 @@ pub struct Host {
     pub endpoint: SocketAddr,
     /// When the connection was established, or a session was last requested.
     pub since: Duration,
-    /// Whether the host has opened the session on this connection, or has attached the resting client.
+    /// Whether the host has opened the session on this connection, or has attached the hibernating client.
     pub is_open: bool,
     /// Whether the node has yet to pass a worker's trial. The session is requested after that.
     pub is_on_trial: bool,
@@ -186,7 +186,7 @@ pub struct HostHealth {
     pub cannot_serve: bool,
     /// Since when the host has reported no leader.
     pub leaderless_since: Option<Duration>,
-    /// The host has reported no leader for so long that it may be cut off from the other nodes.
+    /// The host has reported no leader for so long that it may be partitioned from the other nodes.
     pub lacks_leader: bool,
     /// Whether commands of this client wait for the application's check, as of the status that arrives next.
     pub is_checking: bool,

@@ -3,7 +3,7 @@
 //! This is a state machine: calls, answers and the time go in, and dials, requests and completions come out. One node
 //! of the cluster, the client's *host*, proposes the client's commands, and the host's application computes the
 //! results. The client keeps each call until it has an outcome. If the host changes, the client sends all pending calls
-//! to the new one, in order. Replicas know the client's session and skip repeated commands.
+//! to the new one, in order. Replicas know the client's session and skip duplicate commands.
 //!
 //! | file | content |
 //! |---|---|

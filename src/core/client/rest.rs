@@ -1,4 +1,5 @@
-//! The client of a group *rests* while it has no commands and no claims, so that the group can rest too (rule G3).
+//! Client hibernation: the client of a group *hibernates* while it has no commands and no claims, so that the group can
+//! hibernate too (rule G3).
 //!
 //! It closes its session, which would need renewals in the group's log, and opens a new one for its next command. Reads
 //! and watches need none. It stays attached to its host, and sends no heartbeats while it awaits no answer: the host
@@ -19,7 +20,7 @@ use crate::messages::client::ClientRequest;
 const UNUSED_DIVISOR: u32 = 6;
 const UNUSED_MAX: Duration = Duration::from_secs(10);
 
-/// What decides whether a client rests.
+/// The state that decides whether a client hibernates.
 #[derive(Default)]
 pub(super) struct Rest {
     /// The client has closed its session, and has no new one yet.
@@ -75,7 +76,7 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    /// The host has opened the session that ends the rest.
+    /// The host has opened the session that ends the hibernation.
     pub(super) fn on_woken(&mut self, host: &mut Host, session: u64) {
         (self.session.id, self.rest.is_resting, self.status.edit().id) = (session, false, session);
         (host.session, host.floor, host.is_waking, host.is_resumed) = (session, 0, false, false);
@@ -83,13 +84,13 @@ impl<C: Connection> Client<C> {
         self.links.next_host = None;
     }
 
-    /// Whether the client rests, and awaits no answer. Its troubles are no cause for warnings then: there may be
-    /// thousands like it.
+    /// Whether the client hibernates, and awaits no answer. Its connection problems are not logged as warnings then:
+    /// there may be thousands like it.
     pub(super) fn is_idle(&self) -> bool {
         self.rest.is_resting && !self.awaits_answers()
     }
 
-    /// Whether the client rests, and its application waits for nothing, not even for a change.
+    /// Whether the client hibernates, and its application waits for nothing, not even for a change.
     pub(super) fn is_unused(&self) -> bool {
         self.is_idle() && self.calls.is_empty() && !self.session.is_following
     }

@@ -1,11 +1,13 @@
-//! A worker *roams*: while the node behind its local socket cannot serve it, it uses another member, and then returns.
+//! Worker failover: while the node on its local socket cannot serve it, a worker uses another member. It fails back
+//! afterwards.
 //!
-//! A node that is to replace the host first gets a *trial*: one linearizable query in the first group, without a
-//! session. Any answer shows that the node has a leader, has caught up, and that its application runs. Another member
-//! must also answer that it runs the worker's code (rule W1). The old connection stays until the new one has the
-//! session, so a false alarm delays no call.
+//! A node that is to replace the host first gets a *trial*: one linearizable query in the main log, without a session.
+//! Any answer shows that the node has a leader, has caught up, and that its application runs. Another member must also
+//! answer that it runs the worker's code (rule W1). The old connection stays until the new one has the session, so a
+//! false alarm delays no call.
 //!
-//! A worker gets its terms only if the cluster has admitted its node, and loses them at a refusal (rule W4).
+//! A worker gets its failover targets only if the cluster has admitted its node, and loses them when a peer refuses
+//! that node (rule W4).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,16 +40,17 @@ const YES: &[u8] = b"\0\xc3";
 /// the whole `silence_timeout`, little would be left of its leases.
 const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
-/// The pauses between attempts to return. A worker may have thousands of groups.
+/// The backoff between attempts to fail back. A worker may have thousands of groups.
 const RETURN_PAUSE: Duration = Duration::from_millis(200);
 const GROUP_RETURN_PAUSE: Duration = Duration::from_secs(2);
 
-/// What decides where a worker's client connects.
+/// The state that decides where a worker's client connects.
 #[derive(Default)]
 pub(super) struct Roamer {
     /// `None` for a plain client.
     terms: Option<Arc<Roaming>>,
-    /// The worker's own node has no usable copy of this group. Waiting for it would not help, so this is a plain client.
+    /// The worker's own node has no usable replica of this group. Waiting for it would not help, so this is a plain
+    /// client.
     pub lacks_own_copy: bool,
     return_at: Duration,
 }
@@ -57,7 +60,7 @@ impl Roamer {
         self.terms.as_deref().filter(|_| !self.lacks_own_copy)
     }
 
-    /// Whether the worker may use no other member any more, not even for a group of which its node has no copy.
+    /// Whether the worker may use no other member any more, not even for a group of which its node has no replica.
     pub fn is_confined(&self) -> bool {
         self.terms.as_ref().is_some_and(|terms| terms.lineage == 0)
     }
@@ -101,7 +104,7 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    /// New terms come from a node that runs. A worker that nothing serves turns to it at once: in an outage, each
+    /// New targets come from a running node. A worker without a host dials it at once: in an outage, each
     /// attempt to reach another member may take seconds, and its own node could answer stale queries meanwhile.
     fn try_own_node_next(&mut self) {
         let Links { host, next_host, dialling } = &mut self.links;
@@ -188,8 +191,8 @@ impl<C: Connection> Client<C> {
     }
 
     /// Rule W2: whether a host that has opened the session at `applied` may lack something that this worker has seen.
-    /// It has caught up before, but the former host went on answering meanwhile. A worker may also have read its own
-    /// node's copy of the first group directly, at an index that this client does not know.
+    /// It has caught up before, but the previous host went on answering meanwhile. A worker may also have read its own
+    /// node's replica of the main log directly, at an index that this client does not know.
     pub(super) fn may_be_behind(&self, host: &Host, applied: u64) -> bool {
         self.roamer.roams() && applied < epoch::plain(self.deliveries.through())
             || self.roamer.is_away_at(&host.address) && self.settings.group.is_none()

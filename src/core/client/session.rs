@@ -60,7 +60,7 @@ pub struct Client<C> {
     pub(super) fatal: Option<Fatal>,
     /// When the current requests of the application, or answers of the host, have arrived.
     pub(super) now: Duration,
-    /// The same moment on the clock of the calls' deadlines.
+    /// The same time on the clock of the calls' deadlines.
     pub(super) now_ns: u64,
     /// Whether there may be more requests than one round sends.
     has_more: bool,
@@ -98,7 +98,7 @@ pub(super) struct DialFailures {
 }
 
 impl<C: Connection> Client<C> {
-    /// A client without a connection. `seed` decides the jitter of its pauses between attempts to connect.
+    /// A client without a connection. `seed` decides the jitter of its backoff between attempts to connect.
     pub fn new(settings: ClientSettings, seed: u64, now: ClockReading) -> Self {
         let fatal = settings.addresses.is_empty().then(|| {
             let message = "a client needs the address of at least one node".to_owned();
@@ -454,7 +454,7 @@ impl<C: Connection> Client<C> {
     }
 
     /// Call this before each round of a group's client. `home` returns the status of the node or client that has opened
-    /// the group. That one knows the current nodes, which may all have been replaced while this client was resting.
+    /// the group. That one knows the current nodes, which may all have been replaced while this client was hibernating.
     pub fn learn_addresses<S: std::ops::Deref<Target = Status>>(&mut self, home: impl FnOnce() -> S) {
         let is_lost =
             self.hosts.has_any_failed() && self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement());
@@ -563,7 +563,7 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    /// Requests the client's session, or a new one if it has none and does not rest.
+    /// Requests the client's session, or a new one if it has none and does not hibernate.
     pub(super) fn request_session(&mut self, link: &mut Link<C>) {
         (link.host.session, link.host.since) = (self.session.id, self.now);
         link.put(&match self.settings.group.filter(|_| self.rest.is_resting) {
@@ -623,7 +623,7 @@ impl<C: Connection> Client<C> {
             return;
         }
         match received.and_then(|()| self.handle_answers(&mut link)) {
-            // Calls that the former host has not answered are sent again.
+            // Calls that the previous host has not answered are sent again.
             Ok(()) if link.host.is_open || self.session.id == 0 && !self.rest.is_resting && !was_on_trial => {
                 self.links.host = Some(link)
             }

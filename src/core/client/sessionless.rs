@@ -1,8 +1,8 @@
 //! Stale queries while the client has no session. A session needs a majority, and a stale query does not.
 //!
 //! A host that has opened the session has caught up with the client. One that has not may be behind it: a worker's node
-//! that was taken over applies its log anew. So its answer counts only if it has applied all that the client has seen
-//! (rule W2). Otherwise the query is repeated.
+//! that was taken over applies its log again. So its answer counts only if it has applied all that the client has seen
+//! (rule W2). Otherwise the query is retried.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(super) const SESSIONLESS: u64 = 1 << 60;
 /// The call number of a request that only shows whether the node still runs. No call of the application has number 0.
 const PROBE: u64 = SESSIONLESS;
 
-/// The pause before the queries are repeated for a host that was behind.
+/// The backoff before the queries are retried on a host that was behind.
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The state of a connection's queries without a session.

@@ -17,7 +17,7 @@ pub struct ClientSettings {
     pub session_ttl: Duration,
     /// The client does not move to the leader, because it asks about its host.
     pub keeps_host: bool,
-    /// The group to use; `None` for the first group, the cluster's own log.
+    /// The group to use; `None` for the main log.
     pub group: Option<GroupId>,
     /// While the application has more bytes of results than this to process, the client reads nothing from its host.
     pub max_unapplied_bytes: usize,

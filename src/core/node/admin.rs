@@ -123,7 +123,7 @@ impl Node {
 
     /// Answers a request, or makes the call whose end answers it.
     ///
-    /// On the wire, most operations have one form for the first group, which every release knows, and one for the other
+    /// On the wire, most operations have one form for the main log, which every release knows, and one for the other
     /// groups. Both take the same path from here on.
     fn begin_operation(
         &mut self,

@@ -73,8 +73,8 @@ impl Node {
         routes: &dyn Routes,
     ) -> Result<(), Fault> {
         let (mut proposals, requests) = (proposals.into_iter().peekable(), Vec::from_iter(requests));
-        // These concern no peer, and follow for each changed group long after it has begun to rest. A repair keeps its
-        // group awake by itself.
+        // These concern no peer, and follow for each changed group long after it has begun to hibernate. A repair keeps
+        // its group awake by itself.
         let is_local = |request: &Request| {
             use ReplayRequest::{Check, Checkpoint, Memo, Restored};
             matches!(request, Request::Replay(Check { .. } | Checkpoint | Memo { .. } | Restored(_)))
@@ -170,13 +170,13 @@ impl Node {
         self.closing.begin(until);
     }
 
-    /// Delivers the entries that a group's engine has applied to its application, as far as its queue has room (rule
-    /// C1). `queued` bytes wait for this application, and `queued_total` bytes for the applications of all groups but
-    /// the first one. What these get is added to `queued_total`.
+    /// Delivers the entries that a group's engine has applied to its application, as far as its queue has capacity
+    /// (rule C1). `queued` bytes wait for this application, and `queued_total` bytes for the applications of all groups
+    /// other than the main log. What these get is added to `queued_total`.
     ///
-    /// These applications share a budget as large as that of the first group. Once it is used up, each application gets
-    /// a small batch whenever it has applied all entries that it has received. So an application that is slow, or
-    /// hangs, holds up no other group.
+    /// These applications share a budget as large as that of the main log. Once it is used up, each application gets a
+    /// small batch whenever it has applied all entries that it has received. So an application that is slow, or hangs,
+    /// holds up no other group.
     ///
     /// Returns false if entries may have been withheld. Then the application must wake the node with
     /// [`Self::handle_calls`] once it has applied all entries that it has received.

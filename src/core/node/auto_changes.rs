@@ -1,4 +1,4 @@
-//! Changes of the members that a node requests by itself, one after the other.
+//! Membership changes that a node requests by itself, one after the other.
 //!
 //! - The leader *binds* a new member's id to its data directory: it records the directory's random *identity* in the
 //!   log, so that no other directory can use the id (rule M1).

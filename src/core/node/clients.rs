@@ -126,7 +126,7 @@ impl ClientContext<'_> {
 struct ConnectedClient {
     /// 0 while the client has no session.
     session: NodeId,
-    /// The time to live of the session; `None` while the client rests, and wants none.
+    /// The time to live of the session; `None` while the client hibernates, and wants none.
     ttl: Option<Duration>,
     /// The client has an outcome for each of its commands below this number.
     floor: u64,
@@ -761,7 +761,7 @@ impl HostedClients {
             (call @ ClientCall::Propose { .. }, Failure::AppliedWithoutResult { index }) => {
                 self.waiting.push((index, WaitingCall { call, answer: None }));
             }
-            // A command that the client has given up may belong to a session before its last rest.
+            // A command that the client has given up may belong to a session before its last hibernation.
             (ClientCall::Propose { connection, client, .. }, _)
                 if self.session_of(connection) == Some(client)
                     && context.replica.engine.clients().floor(client).is_none() =>

@@ -1,7 +1,8 @@
-//! Which voters run, but cannot reach each other (rule H3).
+//! Detects partial partitions: voters that run, but cannot reach each other (rule H3).
 //!
-//! Each voter reports the voters to which it has no connection. Former releases report none. Of each pair with a cut
-//! link, one does not count, so that all voters that count reach each other. Any majority of them can then commit.
+//! Each voter reports the voters to which it has no connection. Earlier releases report none. Of each pair with a
+//! broken link, one does not count, so that all voters that count reach each other. Any majority of them can then
+//! commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,11 +10,12 @@ use std::time::Duration;
 use crate::engine::NodeId;
 use crate::messages::ReplicaHealth;
 
-/// Since when each link has been reported as cut, by its two ends, the lower id first.
+/// Since when each link has been reported as broken, keyed by its two ends, the lower id first.
 #[derive(Default)]
 pub(super) struct CutLinks {
     since: BTreeMap<(NodeId, NodeId), Duration>,
-    /// Those that have lasted. After a node starts or ends, its peers do not all notice that at the same moment.
+    /// The links that have stayed broken. After a node starts or ends, its peers do not all notice that at the same
+    /// time.
     lasting: Vec<(NodeId, NodeId)>,
 }
 
@@ -34,7 +36,8 @@ impl CutLinks {
         self.since.values().map(|since| *since + grace).filter(|at| now < *at).min()
     }
 
-    /// Chooses the voters that do not count, beside those that are `impaired` anyway: first that with most cut links.
+    /// Chooses the voters that do not count, besides those that are `impaired` anyway: first the one with the most
+    /// broken links.
     pub fn cut_off(&self, impaired: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
         let mut links = self.lasting.clone();
         links.retain(|(one, other)| !impaired(*one) && !impaired(*other));

@@ -1,4 +1,4 @@
-//! Finds out whose disk hangs (rule H1). Such a node stays connected, so it reports the hang to its peers.
+//! Detects which nodes have a hung disk (rule H1). Such a node stays connected, so it reports the hang to its peers.
 //!
 //! All groups of a node share one log, so the node watches its disk for all of them. It notices a hang only when it
 //! has something to write.
@@ -35,7 +35,7 @@ impl DiskWatch {
         self.waiting_since = tick;
     }
 
-    /// Tells an engine what is known about the disks.
+    /// Passes the known state of the disks to an engine.
     pub fn inform(&self, engine: &mut Engine) {
         engine.set_hung_disks(&self.hung_nodes);
         engine.set_reached_by_peers(&self.reached_by_peers);

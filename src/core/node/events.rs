@@ -1,4 +1,4 @@
-//! Events of the network: messages from peers, clients and tools, and changes of connections.
+//! Handles network events: messages from peers, clients and tools, and changes of connections.
 
 use raft::eraftpb::Message;
 

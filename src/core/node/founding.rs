@@ -1,15 +1,16 @@
-//! Whether a node may found a cluster (rule M5).
+//! Decides whether a node may bootstrap a cluster (rule M5).
 //!
-//! Founders on empty disks cannot tell a first start from the loss of all their disks. But a cluster that lives on
-//! other members dials their addresses. So a founder with a name first listens for longer than a dialer pauses, and
-//! never founds a cluster once a member of one has reached it. It names that member to all nodes that ask to join.
+//! Initial members on empty disks cannot distinguish a first start from the loss of all their disks. But a cluster that
+//! survives on other members dials their addresses. So an initial member with a name first listens for longer than a
+//! dialer's backoff, and never bootstraps a cluster once a member of one has reached it. It names that member to all
+//! nodes that ask to join.
 
 use super::{Node, Routes};
 use crate::engine::NodeId;
 use crate::messages::admin::{Problem, ProblemKind};
 use crate::mutants::{self, Mutant};
 
-/// Why a node founds no cluster.
+/// Why a node does not bootstrap a cluster.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Restraint {
     #[error(
@@ -44,7 +45,7 @@ impl Node {
         self.members.borrow().living_member.clone().filter(|_| is_used)
     }
 
-    /// Applies [`Self::restraint`], and takes the next step of the formation that it allows.
+    /// Applies [`Self::restraint`], and takes the next bootstrap step that it allows.
     pub(super) fn continue_founding(&mut self) {
         let holds_back = self.restraint().is_some();
         if self.members.borrow_mut().formation.hold_back(holds_back) {

@@ -1,4 +1,4 @@
-//! Decides which nodes and tools may connect (rules M1 and S2).
+//! Peer admission: decides which nodes and tools may connect (rules M1 and S2).
 //!
 //! A *start* is one run of a node, identified by a boot number and a nonce. A node stores the latest start of each peer
 //! in its record (`NodeRecord`), so that it can refuse a peer whose data directory was rolled back or copied.
@@ -369,7 +369,7 @@ impl Members {
 }
 
 /// Returns a random number that distinguishes this cluster from another one of the same name: the identity of the data
-/// directory of a founder (one of the cluster's first members). 0 if it is not known yet.
+/// directory of an initial member. 0 if it is not known yet.
 fn lineage(identities: Option<&Identities>) -> u128 {
     identities.and_then(|identities| identities.values().next().copied()).unwrap_or_default()
 }
@@ -561,9 +561,9 @@ mod tests {
         assert_eq!(two.admit(&newer), Ok(()));
     }
 
-    /// Both sides of a connection ask their gate, so this holds whichever node has dialled.
+    /// Both sides of a connection run peer admission, so this holds whichever node has dialled.
     #[test]
-    fn r1_a_peer_before_the_former_release_is_refused_and_not_recorded() {
+    fn r1_a_peer_before_the_previous_release_is_refused_and_not_recorded() {
         let gate = formed();
         let with_levels = |words: &[u64]| Hello { levels: level::KnownLevels::from_words(words), ..hello(1, 1) };
         for older in [with_levels(&[]), with_levels(&[2, 1, level::OLDEST_PEER - 1, 3, 1, level::OWN])] {
@@ -582,7 +582,7 @@ mod tests {
         }
     }
 
-    /// Returns the gate of a node whose identity is its id times 10.
+    /// Returns the peer admission of a node whose identity is its id times 10.
     fn gate(id: NodeId, boot: u64, nonce: u64, stage: FormationStage) -> Gate {
         let (cluster, identity) = ("shop".to_string(), Identity::from(id) * 10);
         let nonces = StartNonces { identity, nonce, seed: 0 };
@@ -777,7 +777,7 @@ mod tests {
     }
 
     #[test]
-    fn m1_a_peer_whose_directory_was_replaced_before_the_formation_is_admitted() {
+    fn m1_a_peer_whose_directory_was_replaced_before_the_bootstrap_is_admitted() {
         let list = Formation::members_text(&members());
         let theirs = |identity, nonce| {
             let formation = FormationReport::new(identity, list.clone(), FormationStage::Unformed).encode();
@@ -866,7 +866,7 @@ mod tests {
     }
 
     #[test]
-    fn m1_each_mismatch_with_the_formation_has_its_own_refusal_code() {
+    fn m1_each_mismatch_with_the_bootstrap_has_its_own_refusal_code() {
         let report = |identity, members: &str, stage| FormationReport::new(identity, members.into(), stage).encode();
         let from = |from, identity, formation| {
             let levels = level::KnownLevels::from_words(&[from, 1, level::OWN]);

@@ -1,5 +1,6 @@
-//! Which group each client uses. A client names its group when it opens its session there, and waits until this node's
-//! application uses the group. This module also closes the session of a client whose process has exited (rule L3).
+//! Tracks which group each client uses. A client names its group when it opens its session there, and waits until this
+//! node's application uses the group. This module also closes the session of a client whose process has exited (rule
+//! L3).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,7 +19,7 @@ pub(super) const GROUP_REMOVED_REASON: &str = "the group was removed, with its s
 /// The reason why clients leave a node whose application has failed in a group.
 const GROUP_STOPPED_REASON: &str = "the node's copy of the group has stopped";
 
-/// After this many election timeouts without a leader of the first group, a node may be cut off.
+/// After this many election timeouts without a leader of the main log, a node may be partitioned.
 const CUT_OFF_ELECTION_TIMEOUTS: u32 = 3;
 
 /// How many groups such a node checks in a tick.
@@ -34,7 +35,7 @@ pub(super) struct GroupClients {
     /// The number of pending calls in each group that has had clients, and their sum.
     call_counts: BTreeMap<GroupId, u64>,
     pub call_count: u64,
-    /// Since when the first group has had no leader, and the last group that was checked for that reason.
+    /// Since when the main log has had no leader, and the last group that was checked for that reason.
     leaderless: Option<(Duration, GroupId)>,
     /// The connections that wait for their group.
     pending_opens: BTreeMap<u64, (GroupId, PendingOpen)>,
@@ -115,8 +116,9 @@ impl Node {
         }
     }
 
-    /// If this node may be cut off, lets each group with clients check its leader once. A resting replica does not miss
-    /// the leader while its peers look connected, and its idle clients would wait here for changes that never come.
+    /// If this node may be partitioned, lets each group with clients check its leader once. A hibernating replica does
+    /// not notice the loss of the leader while its peers look connected, and its idle clients would wait here for
+    /// changes that never come.
     pub(super) fn check_groups_if_cut_off(&mut self, routes: &dyn Routes) {
         let (now, timeout) = (self.now.uptime, CUT_OFF_ELECTION_TIMEOUTS * self.settings.tuning.election_timeout);
         if self.replica.engine.leader().0.is_some() {
@@ -225,8 +227,8 @@ impl Node {
         }
     }
 
-    /// Wakes a group if it rests (an idle group gets no ticks), and calls `act` with its clients. Returns `None` if the
-    /// group has no replica here.
+    /// Wakes a group if it hibernates (an idle group gets no ticks), and calls `act` with its clients. Returns `None`
+    /// if the group has no replica here.
     pub(super) fn with_clients<T>(
         &mut self,
         group: GroupId,

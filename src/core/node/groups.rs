@@ -1,6 +1,6 @@
-//! This node's replicas of Raft groups besides the first group, which every cluster has. A table in the first group's
-//! state says which other groups there are, and on which members ([`crate::engine::group_table`]). The leader of each
-//! group adapts the group's members to the table.
+//! This node's replicas of all Raft groups other than the main log. A table in the main log's state says which other
+//! groups there are, and on which members ([`crate::engine::group_table`]). The leader of each group adapts the group's
+//! members to the table.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -61,11 +61,11 @@ use crate::storage::snapshot::SnapshotName;
 /// voter has returned.
 const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The groups besides the first one share as much memory for entries as the first group has. That memory is divided
-/// into at least this many shares, and each group gets one.
+/// The groups other than the main log share as much memory for entries as the main log has. That memory is divided into
+/// at least this many shares, and each group gets one.
 const MEMORY_SHARES_MIN: usize = 16;
 
-/// A replica, with what the first group does not need: it never rests, moves or is removed.
+/// A replica, with the state that the main log does not need, because that never hibernates, moves or is removed.
 struct GroupReplica {
     replica: Replica,
     /// Its entry in [`GroupReplicas::alarms`].
@@ -73,9 +73,9 @@ struct GroupReplica {
     /// The earliest time of the next automatic leadership transfer.
     next_transfer_at: Duration,
     presence: Presence,
-    /// Whether it lacked its state or its vote at the last survey.
+    /// Whether it lacked its state or its vote at the last scan.
     is_arriving: bool,
-    /// On the leader: until when a former host may stay for its calls.
+    /// On the leader: until when a previous host may stay for its calls.
     calls_end_at: Option<Duration>,
     failure: Option<Box<failed::Failure>>,
     /// Whether the table has marked the group for removal.
@@ -90,24 +90,24 @@ struct GroupReplica {
     observed: Observed,
 }
 
-/// The replicas of all groups besides the first one.
+/// The replicas of all groups other than the main log.
 pub struct GroupReplicas {
     /// Boxed, because a B-tree's nodes can be half empty.
     replicas: BTreeMap<GroupId, Box<GroupReplica>>,
     store: GroupStore,
-    /// The groups that get ticks. All others are idle and rest, without ticks or heartbeats (rule G3).
+    /// The groups that get ticks. All others are idle and hibernate, without ticks or heartbeats (rule G3).
     awake: BTreeSet<GroupId>,
     /// The groups for which something has happened since their last poll.
     due: BTreeSet<GroupId>,
     /// When groups must be polled without an event, in nanoseconds of boottime.
     alarms: BTreeSet<(u64, GroupId)>,
     turns: Turns,
-    /// The turns in which leaders send new copies.
+    /// The turns in which leaders send the state to new replicas.
     copy_turns: Turns,
     logs: LogBudget,
     /// Into how many parts the memory for entries is divided.
     shares: usize,
-    /// On the first group's leader: the disconnected voters, and since when they are disconnected.
+    /// On the main log's leader: the disconnected voters, and since when they are disconnected.
     disconnected_since: BTreeMap<NodeId, Duration>,
     /// Whether this node has proposed an automatic change of the table that is still pending.
     is_table_change_pending: bool,
@@ -180,7 +180,7 @@ impl GroupReplicas {
         self.replicas.get(&group).map(|local| &local.replica)
     }
 
-    /// The replica of any group, without waking it. `first` is that of the first group.
+    /// The replica of any group, without waking it. `first` is the replica of the main log.
     pub(super) fn get_or_first<'a>(&'a mut self, first: &'a mut Replica, group: GroupId) -> Option<&'a mut Replica> {
         match group == first.group {
             true => Some(first),
@@ -202,7 +202,7 @@ impl GroupReplicas {
         std::mem::take(&mut self.due)
     }
 
-    /// Tells a replica what it shares with the others, before a round that polls this many.
+    /// Passes a replica its share of the common resources, before a round that polls this many groups.
     pub(super) fn prepare_poll(&mut self, group: GroupId, groups_in_round: usize) {
         let Some(local) = self.replicas.get_mut(&group) else { return };
         local.replica.engine.share_send_budget(self.awake.len());
@@ -320,14 +320,14 @@ fn memory_shares(groups: usize) -> usize {
 /// Groups get one in this many of the node's ticks (rule G3).
 ///
 /// A tick for thousands of groups takes longer than the interval between ticks. If every round had one, their messages
-/// would wait until elections time out, and they would never rest again. Leaders still send two heartbeats within the
-/// election timeout of a node that skips no ticks.
+/// would wait until elections time out, and they would never hibernate again. Leaders still send two heartbeats within
+/// the election timeout of a node that skips no ticks.
 fn tick_stride(awake: usize, turns_at_once: usize, heartbeats_per_election: usize) -> u64 {
     awake.div_ceil(4 * turns_at_once.max(1)).min(heartbeats_per_election / 2).max(1) as u64
 }
 
 impl Node {
-    /// Decides when a replica that was just polled is polled again, and whether it rests until then (rule G3).
+    /// Decides when a replica that was just polled is polled again, and whether it hibernates until then (rule G3).
     pub(super) fn reschedule(&mut self, group: GroupId) {
         if self.groups.has_stopped(group) && self.groups.is_awake(group) {
             self.rebuild_if_due(group);

@@ -1,5 +1,5 @@
 //! The node record: the identity of the data directory, the boot number (how often a node was started there), and the
-//! stage of forming the cluster (rules M1, S2).
+//! bootstrap stage (rules M1, S2).
 
 use std::collections::BTreeMap;
 
@@ -53,8 +53,8 @@ pub struct NodeRecord {
     pub levels: KnownLevels,
     /// Work under the locks of this node's runs up to this boot number may go on after the run has ended (rule L4).
     pub lingering_boot: u64,
-    /// The lowest version of the state machine among the founders, when this node agreed to form the cluster; 0 if it
-    /// has not, or an older release has written the record since.
+    /// The lowest version of the state machine among the initial members, when this node agreed to bootstrap the
+    /// cluster; 0 if it has not, or an older release has written the record since.
     pub founding_version: Version,
 }
 

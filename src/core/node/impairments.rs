@@ -1,8 +1,8 @@
-//! Which members could carry the cluster (rule H3). This is decided only here: the number of failures that the cluster
-//! tolerates, the health of its groups, and a drain all rest on it.
+//! Decides which members are healthy enough to keep the cluster available (rule H3). This is decided only here: the
+//! number of failures that the cluster tolerates, the health of its groups, and a drain all depend on it.
 //!
-//! A member *works* if it is connected, stores, has nearly all of the log, reaches the other voters that work
-//! (`cut_links`), and its application has been accepted and is not stalled. Otherwise it has an [`Impairment`].
+//! A member *works* if it is connected, can write its log, has nearly all of the log, reaches the other voters that
+//! work (`cut_links`), and its application has been accepted and is not stalled. Otherwise it has an [`Impairment`].
 //! Each node reports on its own disk, links and application, and each leader on the voters that lag in its groups
 //! (`groups::survey`). What an older release does not report counts as working.
 //!
@@ -18,8 +18,8 @@ use crate::messages::wire::printable;
 use crate::messages::ReplicaHealth;
 use crate::mutants::{self, Mutant};
 
-/// For how many election timeouts a voter that has lagged for long is still held to lag, once no leader reports it. The
-/// reason may be that its leader has changed, and the next one needs an election and a first round to find the lag.
+/// For how many election timeouts a voter that has lagged for long still counts as lagging, once no leader reports it.
+/// The reason may be that its leader has changed, and the next one needs an election and a first round to find the lag.
 const LAG_HELD_ELECTION_TIMEOUTS: u32 = 4;
 
 /// Why a member could not carry the cluster. If several reasons hold, the first is given.
@@ -89,16 +89,16 @@ pub(super) struct Impairments {
     pub is_accepted: bool,
     /// Whether its build is refused in a group.
     pub is_refused: bool,
-    /// The running voters that are held to lag.
+    /// The running voters that count as lagging.
     lag_periods: BTreeMap<NodeId, LagPeriod>,
     pub cut_links: CutLinks,
     /// The peers that have connected, and whose first reports have yet to arrive.
     unheard: BTreeSet<NodeId>,
-    /// The voters that lagged in the first group at the last tick, if this node leads it.
+    /// The voters that lagged in the main log at the last tick, if this node leads it.
     lagging: Vec<NodeId>,
-    /// The result of the last survey: the impairments of this node and of its connected peers.
+    /// The result of the last scan: the impairments of this node and of its connected peers.
     found: BTreeMap<NodeId, Impairment>,
-    /// What each stalled member was running, as of the same survey, so that a status never contradicts itself.
+    /// What each stalled member was running, as of the same scan, so that a status never contradicts itself.
     pub stalled: BTreeMap<NodeId, String>,
 }
 
@@ -224,7 +224,8 @@ impl Node {
         self.groups.survey.request();
     }
 
-    /// A peer has connected. It does not count until it has had its say, or a node that starts would count for a moment.
+    /// A peer has connected. It does not count as working until its first reports have arrived. Otherwise a starting
+    /// node would briefly count.
     pub(super) fn await_first_reports(&mut self, peer: NodeId) {
         self.impairments.unheard.insert(peer);
     }
@@ -236,7 +237,8 @@ impl Node {
         }
     }
 
-    /// Has a change of the first group's lagging voters reported. The survey observes the other groups itself.
+    /// Requests a status report if the main log's lagging voters have changed. The scan for that report observes the
+    /// other groups itself.
     pub(super) fn tick_lag(&mut self) {
         let lagging = self.replica.engine.lagging_voters();
         if lagging != self.impairments.lagging {
@@ -251,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h3_each_reason_is_found_and_a_former_release_works_once_it_was_heard() {
+    fn h3_each_reason_is_found_and_an_earlier_release_works_once_it_has_reported() {
         let leader = ReplicaHealth { lagging: vec![2, 3, 9], ..ReplicaHealth::default() };
         let hung = ReplicaHealth { has_hung_disk: true, ..ReplicaHealth::default() };
         let starting = ReplicaHealth { is_starting: true, ..ReplicaHealth::default() };

@@ -49,7 +49,7 @@ mod tests {
     use crate::engine::Failure;
 
     #[test]
-    fn a_call_that_keeps_failing_is_repeated_less_and_less() {
+    fn a_call_that_keeps_failing_is_retried_less_and_less() {
         let mut calls = InternalCalls::default();
         let mut begun_at_ms = Vec::new();
         for ms in (0..17_000).step_by(50) {

@@ -37,8 +37,8 @@ impl Node {
         self.settings.checks_replays && !(self.settings.has_durable_state && replica.group == self.replica.group)
     }
 
-    /// The node begins to close, and has `drain` for that. Call this before its groups are woken: one that rests has
-    /// all entries, or no leader to get them from.
+    /// The node begins to close, and has `drain` for that. Call this before its groups are woken: one that hibernates
+    /// has all entries, or no leader to get them from.
     pub(super) fn prepare_last_checkpoints(&mut self, drain: Duration) {
         if !self.settings.checks_replays || drain.is_zero() || self.closing.has_begun() {
             return;
@@ -70,7 +70,7 @@ impl Node {
         }
     }
 
-    /// The groups whose replays are checked. The first group comes last.
+    /// The groups whose replays are checked. The main log comes last.
     fn checked_groups(&self, is_wanted: impl Fn(&Replica) -> bool) -> Vec<GroupId> {
         self.replicas().filter(|it| self.checks_replays(it) && is_wanted(it)).map(|replica| replica.group).collect()
     }

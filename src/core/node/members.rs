@@ -104,7 +104,7 @@ impl Node {
     }
 
     /// Requests a change of the members. If it adds one, the known addresses of the present members are written to the
-    /// log first: the new member needs them, and the log may not contain the founders' addresses yet.
+    /// log first: the new member needs them, and the log may not contain the initial members' addresses yet.
     ///
     /// For `is_guarded`, see [`Engine::handle_change`](crate::engine::Engine::handle_change). Python's `force=True` turns
     /// it off.

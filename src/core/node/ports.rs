@@ -1,5 +1,5 @@
-//! The ports of all groups. A *port* has the queues between the driver and a group's application (its state machine and
-//! callers). All groups share the driver's thread and its wake-ups.
+//! The application channels of all groups. An *application channel* has the queues between the driver and a group's
+//! application (its state machine and callers). All groups share the driver's thread and its wake-ups.
 
 mod listed;
 mod status;
@@ -15,15 +15,15 @@ use crate::port::measures::Histogram;
 use crate::port::{Completion, Fatal, InboxBatch, Listing, Port, Request};
 use crate::storage::LogStats;
 
-/// The ports of the groups that an application uses.
+/// The application channels of the groups that an application uses.
 pub struct GroupPorts {
-    /// The first group's port, which also has the node's status.
+    /// The main log's application channel, which also has the node's status.
     first: Port,
     reported: StatusState,
     ports: BTreeMap<GroupId, GroupPort>,
     /// The groups with messages for their applications.
     to_push: Vec<GroupId>,
-    /// Swapped with the first group's inbox, to reuse the memory. Other groups keep none: thousands may be idle.
+    /// Swapped with the main log's inbox, to reuse the memory. Other groups keep none: thousands may be idle.
     spare_inbox: InboxBatch,
 }
 
@@ -35,7 +35,7 @@ struct GroupPort {
 }
 
 impl GroupPorts {
-    /// The ports of a node whose application has opened no other group yet.
+    /// The application channels of a node whose application has opened no other group yet.
     pub fn new(first: Port) -> Self {
         let (reported, ports, to_push, spare_inbox) = Default::default();
         let mut all = Self { first: first.clone(), reported, ports, to_push, spare_inbox };
@@ -43,7 +43,7 @@ impl GroupPorts {
         all
     }
 
-    /// The first group's port.
+    /// The main log's application channel.
     pub fn first(&self) -> &Port {
         &self.first
     }
@@ -53,17 +53,17 @@ impl GroupPorts {
         (self.reported.log, self.reported.measured.fsync) = (figures, fsyncs);
     }
 
-    /// Has the whole status written anew at the end of the round.
+    /// Causes the whole status to be rewritten at the end of the round.
     pub fn outdate_status(&mut self) {
         self.reported.is_stale = true;
     }
 
-    /// Adds the port of a group's application.
+    /// Adds a group's application channel.
     fn insert(&mut self, group: GroupId, port: Port) {
         self.ports.insert(group, GroupPort { port, status_version: Cell::default(), completions: Vec::new() });
     }
 
-    /// The port of a group's application.
+    /// A group's application channel.
     pub fn get(&self, group: GroupId) -> Option<&Port> {
         self.ports.get(&group).map(|it| &it.port)
     }
@@ -93,15 +93,15 @@ impl GroupPorts {
         }
     }
 
-    /// Closes a group's port, and sends `Completion::Stopped` to its application.
+    /// Closes a group's application channel, and sends `Completion::Stopped` to its application.
     pub fn close(&mut self, group: GroupId, reason: Option<Fatal>) {
         if let Some(port) = self.ports.remove(&group) {
             port.stop(reason);
         }
     }
 
-    /// Closes the ports of all groups, because the node has ended. The first group's application learns that last,
-    /// when the driver's thread ends.
+    /// Closes the application channels of all groups, because the node has ended. The main log's application learns
+    /// that last, when the driver's thread ends.
     pub fn close_all(&mut self, fatal: Option<&Fatal>) {
         // That can take seconds. Meanwhile the node must not look like one that works: its ended groups refuse no build,
         // so the application would record a refused one as ready (rule E21).
@@ -120,9 +120,9 @@ impl GroupPort {
     }
 }
 
-/// Serves a node's ports: passes their calls to the node, and publishes its status in them.
+/// Serves a node's application channels: passes their calls to the node, and publishes its status in them.
 pub struct PortService<'a> {
-    /// The ports.
+    /// The application channels.
     pub ports: &'a mut GroupPorts,
     /// Their node.
     pub node: &'a mut Node,
@@ -139,15 +139,15 @@ impl PortService<'_> {
         if !is_hung {
             self.node.handle_activity(self.ports.first.activity.sample());
         }
-        // `woken_groups` has the groups whose ports need attention. Take this set before the node's main inbox. The
-        // request that opens the port of such a group is then in that inbox, or has been handled already. In the other
-        // order, the group's port could still be unknown, and its calls would be skipped.
+        // `woken_groups` has the groups whose application channels need attention. Take this set before the node's main
+        // inbox. The request that opens the channel of such a group is then in that inbox, or has been handled already.
+        // In the other order, the group's channel could still be unknown, and its calls would be skipped.
         let woken = std::mem::take(&mut *self.ports.first.woken_groups.lock());
         self.take_inbox(FIRST_GROUP, is_hung)?;
         woken.into_iter().try_for_each(|group| self.take_inbox(group, is_hung))
     }
 
-    /// Adds the port of an application that begins to use a group. If the node refuses the group, stops that port
+    /// Adds the channel of an application that begins to use a group. If the node refuses the group, stops that channel
     /// instead.
     fn open_group(&mut self, group: GroupId, port: Port, takes_snapshots: bool) {
         let (cursor, results) = (port.cursor.clone(), port.results.clone());
@@ -224,7 +224,7 @@ impl PortService<'_> {
             self.ports.first.woken_groups.lock().insert(group);
             self.ports.first.inbox.wake_driver();
         }
-        // The first group's status is the node's, which is updated at the end of the round.
+        // The main log's status is the node's, which is updated at the end of the round.
         if group != FIRST_GROUP {
             self.update_group_status(group, port);
         }

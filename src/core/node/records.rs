@@ -1,6 +1,6 @@
-//! Decides when to write the node record, which the data directory stores about this node. It contains the stage of
-//! forming the cluster, and for each peer the last *start* (one run of its process) that this node has accepted and
-//! what the peer's disk holds.
+//! Decides when to write the node record, which the data directory stores about this node. It contains the bootstrap
+//! stage, and for each peer the last *start* (one run of its process) that this node has accepted and what the peer's
+//! disk holds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,15 +46,15 @@ impl Records {
 impl Node {
     /// Makes a stage of forming the cluster durable.
     pub(super) fn store_stage(&mut self, stage: Option<FormationStage>) {
-        // Only one stage is written at a time: a stage names the data directories of the founders (the first members),
-        // and while one such set is being written, no other may be accepted (rule M1). A stage that is dropped here is
-        // not lost: once the write is durable, `Formation::handle_stage_stored` derives the next stage from the peers'
-        // reports.
+        // Only one stage is written at a time: a stage names the data directories of the initial members, and while one
+        // such set is being written, no other may be accepted (rule M1). A stage that is dropped here is not lost: once
+        // the write is durable, `Formation::handle_stage_stored` derives the next stage from the peers' reports.
         let Some(stage) = stage.filter(|_| self.records.stages.is_empty()) else { return };
         let (number, record) = {
             let mut members = self.members.borrow_mut();
             if let (FormationStage::Unformed, Some(founders)) = (&members.record.stage, stage.identities()) {
-                // All founders have stated their versions: to this node, or else to the peer whose stage it adopts.
+                // All initial members have stated their versions: to this node, or else to the peer whose stage it
+                // adopts.
                 let lowest = founders.keys().map(|founder| members.stated_version(*founder)).min();
                 let version = lowest.unwrap_or(0).max(members.formation.reported_founding_version());
                 members.record.founding_version = version;
@@ -203,8 +203,8 @@ impl Node {
         }
     }
 
-    /// Informs the peers what this node's disk holds, also while another node leads. If the disk is rolled back later,
-    /// they detect it.
+    /// Reports to the peers what this node's disk holds, even while another node leads. If the disk is rolled back
+    /// later, they detect it.
     pub(super) fn report_durable(&mut self) {
         let index = self.replica.engine.durable_index();
         if index > std::mem::replace(&mut self.records.reported_durable, index) {

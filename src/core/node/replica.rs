@@ -1,5 +1,5 @@
-//! This node's replica of one Raft group: its engine, its clients, and the progress of its application. The first
-//! group and the others have the same type.
+//! This node's replica of one Raft group: its engine, its clients, and the progress of its application. The main log
+//! and the others have the same type.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -324,7 +324,7 @@ impl Replica {
             Effect::AppliedWithoutResult { token, index, deadline_ns } => {
                 return self.overtaken.push(Overtaken { token, index, deadline_ns });
             }
-            // These effects matter only in the first group (the cluster's own log), where `Node` handles them.
+            // These effects matter only in the main log, where `Node` handles them.
             Effect::Membership | Effect::Groups(_) => return,
             Effect::Ended(CATCH_UP_TOKEN, _) => return,
             Effect::Ended(token, end) => Completion::Ended(token, end),

@@ -1,4 +1,4 @@
-//! Detects a *stalled* application, reports it, and moves leadership away from it (rule H4).
+//! The progress watchdog: detects a *stalled* application, reports it, and moves leadership away from it (rule H4).
 //!
 //! Consensus does not depend on the application, so the node of a stalled one keeps voting and storing. An application
 //! always has work pending, at least the timer of its next heartbeat. It makes progress by a heartbeat, or by beginning

@@ -1,4 +1,4 @@
-//! Times and limits of a node.
+//! The timeouts and limits of a node.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ pub struct Tuning {
     /// Whether the locks of this process are released once it has exited: by other nodes on this machine (rule L3), or
     /// by this node when it restarts.
     pub release_locks_on_exit: bool,
-    /// Whether the node never founds a cluster (rule M5).
+    /// Whether the node never bootstraps a cluster (rule M5).
     pub join_only: bool,
 }
 
@@ -96,7 +96,7 @@ impl Tuning {
         (left..before).contains(&(self.max_unapplied_bytes / 2))
     }
 
-    /// The longest pause between two attempts to dial a peer.
+    /// The longest backoff between two attempts to dial a peer.
     pub fn redial_max(&self) -> Duration {
         (2 * self.election_timeout).clamp(Duration::from_millis(100), Duration::from_secs(2))
     }

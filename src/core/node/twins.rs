@@ -1,9 +1,10 @@
-//! Notices that two members have admitted different *twins*: runs of one member from two copies of its data directory
+//! Detects that two members have admitted different *clones*: runs of one member from two copies of its data directory
 //! (rule M9).
 //!
-//! Each node decides by itself which starts of a peer it admits (`gate`). So a member that was off while a directory was
-//! copied may admit the copy, and the others the original. That member then has two votes, and the logs may part. To
-//! prevent that, a restart would need all members. So the members only compare whom they have admitted, and raise alarm.
+//! Each node decides by itself which starts of a peer it admits (`gate`). So a member that was off while a directory
+//! was copied may admit the copy, and the others the original. That member then has two votes, and the logs may
+//! diverge. To prevent that, a restart would need all members. So the members only compare which starts they have
+//! admitted, and report an error.
 
 use super::peer_record::PeerRecord;
 use super::Node;
@@ -34,8 +35,8 @@ impl Node {
         of_members.map(start).collect()
     }
 
-    /// Compares the starts that this node has admitted with those in its peers' reports, and takes over what the peers
-    /// have found. So a finding outlasts restarts, until its member is removed.
+    /// Compares the starts that this node has admitted with those in its peers' reports, and adopts the peers'
+    /// findings. So a finding outlasts restarts, until its member is removed.
     pub(super) fn survey_twins(&mut self) {
         let (members, membership) = (self.members.borrow(), &self.replica.engine.membership().members);
         let differs = |theirs: &&AdmittedStart| {
@@ -56,7 +57,7 @@ impl Node {
         }
     }
 
-    /// A sentence for each member that has twins, with the cure.
+    /// A sentence for each member that has clones, with the fix.
     pub fn describe_twins(&self) -> impl Iterator<Item = String> + '_ {
         self.twins.iter().copied().map(describe)
     }
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn m9_only_a_start_that_is_known_to_differ_is_a_twin() {
+    fn m9_only_a_start_that_is_known_to_differ_is_a_clone() {
         let ours = PeerRecord { identity: 7, boot: 5, nonce: 50, ..PeerRecord::default() };
         let judge = |identity, boot, nonce| is_twin(&AdmittedStart { node: 3, identity, boot, nonce }, &ours, &[40]);
         assert_eq!([judge(7, 5, 51), judge(7, 4, 41)], [true; 2]);

@@ -30,7 +30,8 @@ impl Node {
         self.groups.survey.builds((member != self.id).then_some(member))
     }
 
-    /// Lets the gate refuse builds that do not fit the cluster's version or schema, and the engine found the log.
+    /// Lets peer admission refuse builds that do not fit the cluster's version or schema, and gives the engine the
+    /// version with which to bootstrap the log.
     pub(super) fn share_versions(&mut self) {
         let (mut members, engine) = (self.members.borrow_mut(), &mut self.replica.engine);
         members.version_in_effect = engine.versions().newest();

@@ -25,7 +25,7 @@ pub enum Work {
     Upgrade(u64),
     /// The query of a client, with the token of its [`Completion::Query`](super::Completion::Query).
     ClientQuery(Token),
-    /// A watched query, with the checksum of its question. Several clients may share it.
+    /// A watched query, with the checksum of its payload. Several clients may share it.
     WatchedQuery(u32),
     /// A query from the node's own process.
     LocalQuery,

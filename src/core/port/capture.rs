@@ -25,10 +25,10 @@ pub trait Capture: Debug + Send + Sync {
     fn open(&self, form: SnapshotForm);
 
     /// Adds a piece: a chunk, or any part of the value if the form is [`SnapshotForm::Bytes`]. Returns false if the
-    /// caller must wait for room before the next piece.
+    /// caller must wait for capacity before the next piece.
     fn write(&self, piece: Piece) -> bool;
 
-    /// Whether the queue has room, or the capture takes no more pieces.
+    /// Whether the queue has capacity, or the capture takes no more pieces.
     fn has_room(&self) -> bool;
 
     /// Wakes `application` once [`Self::has_room`] is true. Returns false if it already is.

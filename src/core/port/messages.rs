@@ -146,7 +146,7 @@ pub enum Request {
         /// The difference, in one sentence; `None` if there is none.
         difference: Option<String>,
     },
-    /// Report to operators that objects are still stored as former releases store them.
+    /// Report to operators that objects are still stored as earlier releases store them.
     ReportUnswitched {
         /// How many logs of this node have such objects.
         logs: u64,
@@ -160,7 +160,7 @@ pub enum Request {
     },
     /// Report to operators how many jobs the application's queues have set aside.
     ReportFailedJobs {
-        /// In the logs of which every node has a copy.
+        /// In the logs of which every node has a replica.
         in_common_logs: u64,
         /// In the other groups that this node leads. The peers add these to their own figures.
         in_led_groups: u64,
@@ -219,8 +219,7 @@ pub enum Request {
     /// From now on, advance this client's cursor whenever the host's application applies entries. Without this request,
     /// the cursor advances only when the host answers a request of this client.
     Follow,
-    /// The application needs an entry at this replicated time (the timestamps that the leader writes into entries). The
-    /// leader appends one when the time has come.
+    /// The application needs an entry at this cluster time. The leader appends one when the time has come.
     Alarm {
         /// In nanoseconds; `u64::MAX` for none.
         at_ns: u64,
@@ -231,9 +230,9 @@ pub enum Request {
     /// Clients only: the application runs without waiting for the first session. From now on the client keeps dialling
     /// even if all nodes refuse it, as it would after a session.
     KeepDialling,
-    /// Clients only: from now on, use other members while the node behind the local socket cannot serve.
+    /// Clients only: from now on, fail over to other members while the node on the local socket cannot serve.
     Roam(std::sync::Arc<super::Roaming>),
-    /// Clients only: the application has read a node's copy directly, up to this index (rule W2).
+    /// Clients only: the application has read a node's replica directly, up to this index (rule W2).
     Seen(u64),
     /// As a [`Request::Query`] of the replicated objects, which is sent only through a local socket (rule W3).
     LocalQuery {
@@ -241,7 +240,7 @@ pub enum Request {
         token: Token,
         /// Whether the host answers without a read barrier.
         is_stale: bool,
-        /// The question.
+        /// The encoded query.
         payload: Vec<u8>,
         /// When it times out, in nanoseconds of boottime; `None` for no timeout.
         deadline_ns: Option<u64>,
@@ -342,7 +341,7 @@ pub enum ReplayRequest {
         /// See [`ReplayRecord::is_in_doubt`].
         is_in_doubt: bool,
     },
-    /// The state for which a bookmark is being taken has this many bytes.
+    /// The state for which a metadata snapshot is being taken has this many bytes.
     DurableSize(u64),
     /// Store one of [`ReplayRecord::memos`].
     Memo {
@@ -460,7 +459,7 @@ pub enum Completion {
         /// The commands in the order of the log, and the index up to which they are complete. If `after` is too low,
         /// the error is the lowest `after` that the log can still answer.
         result: Result<(Vec<AppliedCommand>, u64), u64>,
-        /// Tells the version at each of these commands.
+        /// The version at each of these commands.
         versions: Box<VersionHistory>,
     },
     /// Take a snapshot of the application's state exactly as of now (rules C2, C3). This directly follows the
@@ -510,7 +509,7 @@ pub enum Completion {
         token: Token,
         /// The holders.
         held: Vec<HeldClaim>,
-        /// The current replicated time.
+        /// The current cluster time.
         now_ns: u64,
     },
     /// The answer to [`Listing::Locks`].

@@ -93,7 +93,7 @@ pub struct Status {
     pub snapshot_index: u64,
     /// Length of that snapshot's file.
     pub snapshot_bytes: u64,
-    /// The timestamp that the leader wrote into the last applied entry (replicated time), in nanoseconds.
+    /// The timestamp that the leader wrote into the last applied entry (cluster time), in nanoseconds.
     pub timestamp_ns: u64,
     /// The version of the state machine that is in effect; 0 until that is known.
     pub version: Version,
@@ -161,9 +161,10 @@ pub struct Status {
     pub roaming: Option<std::sync::Arc<Roaming>>,
     /// Nodes only: the number that identifies the cluster; 0 until that has formed.
     pub lineage: u128,
-    /// Nodes only: whether a peer takes this node for a copy or a former member, and has not admitted it since (rule W4).
+    /// Nodes only: whether a peer takes this node for a cloned node or a former member, and has not admitted it since
+    /// (rule W4).
     pub is_refused: bool,
-    /// Since when the first group has had no known leader; `None` while it has one.
+    /// Since when the main log has had no known leader; `None` while it has one.
     pub leader_absence: Option<LeaderAbsence>,
     /// Metrics.
     pub measured: NodeMetrics,
@@ -176,7 +177,7 @@ pub struct PeerStatus {
     pub level: u64,
     /// The newest version of the state machine that its build knows; `None` unless it is connected (rule E18).
     pub known_version: Option<Version>,
-    /// See [`GroupReport::builds`](crate::messages::GroupReport::builds). Only in the status of the first group.
+    /// See [`GroupReport::builds`](crate::messages::GroupReport::builds). Only in the status of the main log.
     pub builds: BTreeMap<String, Build>,
     /// The peer's id.
     pub id: NodeId,

@@ -1,4 +1,4 @@
-//! Writes the files of captures: of snapshots that the application takes.
+//! Writes the files of captures, the snapshots that the application takes.
 //!
 //! The application passes its pieces from any thread, and a thread of the capture writes them to the file
 //! ([`Captures::begin`]). The queue between them is bounded, so that a slow disk or a large state does not fill the
@@ -154,7 +154,7 @@ struct CaptureState {
     pieces: VecDeque<Piece>,
     /// The size of the pieces, including the one that is being written.
     bytes: usize,
-    /// Woken once when the queue has room.
+    /// Woken once when the queue has capacity.
     room_waker: Option<Arc<dyn Wake>>,
     span: Option<tracing::Span>,
 }
@@ -296,14 +296,14 @@ impl CaptureJob {
         }
     }
 
-    /// Drops the queued pieces, and wakes the application if it waits for room.
+    /// Drops the queued pieces, and wakes the application if it waits for capacity.
     fn discard_pieces(&self) {
         let pieces = std::mem::take(&mut self.state.lock().pieces);
         drop(pieces);
         self.wake_waiting(self.state.lock());
     }
 
-    /// Wakes the application if it waits for room, on its event loop or in a blocked thread.
+    /// Wakes the application if it waits for capacity, on its event loop or in a blocked thread.
     fn wake_waiting(&self, mut state: MutexGuard<'_, CaptureState>) {
         let room_waker = state.room_waker.take();
         self.state.notify();
@@ -393,7 +393,7 @@ impl CaptureJob {
         writer.write_chunk(chunk).map_err(|error| describe_error(&error))
     }
 
-    /// Subtracts written bytes from the queue's size, and wakes the application if there is room.
+    /// Subtracts written bytes from the queue's size, and wakes the application if the queue has capacity.
     fn release_bytes(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.bytes -= bytes;

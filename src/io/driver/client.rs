@@ -1,5 +1,5 @@
-//! Runs a [`Client`] on real clocks and sockets. The application talks to it through the same kind of queues ([`Port`])
-//! as to a node.
+//! Runs a [`Client`] on real clocks and sockets. The application talks to it through the same kind of application
+//! channel ([`Port`]) as to a node.
 //!
 //! | file | content |
 //! |---|---|
@@ -86,7 +86,7 @@ struct ClientDriver {
     dialer: ClientDialer,
     /// The current attempt to connect.
     dialling: Option<Pin<Box<dyn Future<Output = Dialled>>>>,
-    /// The moment from which [`ClockReading::uptime`] counts.
+    /// The instant from which [`ClockReading::uptime`] counts.
     started: Instant,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! All nodes of such a cluster share one [`InjectedFaults`]. Each node applies the faults to what it receives
 //! ([`FaultFilter`]). So a partition behaves like a network that drops packets: connections stay open, and no node gets
-//! an error. The sender applies a cut too ([`InjectedFaults::loses_at_sender`]).
+//! an error. The sender applies a partition too ([`InjectedFaults::loses_at_sender`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -98,8 +98,9 @@ impl InjectedFaults {
         self.0.lock().crashing.remove(&node)
     }
 
-    /// Whether `packet` must not be sent, because its direction is cut. A receiver whose thread is slow could otherwise
-    /// read it after the cut has healed. The reports that [`FaultFilter`] only delays are sent all the same.
+    /// Whether `packet` must not be sent, because its direction is partitioned. A receiver whose thread is slow could
+    /// otherwise read it after the partition has healed. The reports that [`FaultFilter`] only delays are sent all the
+    /// same.
     pub(super) fn loses_at_sender(&self, direction: Direction, packet: &Packet) -> bool {
         !matches!(packet, Packet::Formation(_) | Packet::Groups(_)) && self.is_cut(direction)
     }
@@ -179,7 +180,7 @@ impl FaultFilter {
                     delayed.push_front((due, event));
                     break;
                 }
-                // Random loss was decided on arrival. Only a cut is checked again here.
+                // Random loss was decided on arrival. Only a partition is checked again here.
                 let is_cut = self.faults.is_cut((*peer, self.me));
                 match event {
                     NetworkEvent::Formation { .. } | NetworkEvent::Groups { .. } if is_cut => {
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_drops_messages_in_one_direction_only() {
+    fn a_partition_drops_messages_in_one_direction_only() {
         let (faults, now) = (InjectedFaults::default(), Instant::now());
         let (mut one, mut two) = (FaultFilter::new(faults.clone(), 1), FaultFilter::new(faults.clone(), 2));
         faults.cut(2, 1, true);
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_drops_snapshots() {
+    fn a_partition_drops_snapshots() {
         let (faults, now) = (InjectedFaults::default(), Instant::now());
         let mut arrivals = FaultFilter::new(faults.clone(), 1);
         faults.cut(2, 1, true);
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_formation_report_arrives_once_the_cut_is_healed() {
+    fn a_bootstrap_report_arrives_once_the_partition_is_healed() {
         let (faults, now) = (InjectedFaults::default(), Instant::now());
         let mut arrivals = FaultFilter::new(faults.clone(), 1);
         faults.cut(2, 1, true);

@@ -71,9 +71,9 @@ impl From<StorageError> for InspectError {
     }
 }
 
-/// Reports on a data directory. If a running node uses it, the report shows the state at some recent moment. This
-/// function writes nothing and keeps no lock. The report shows the first group (the cluster's own) in full, or the
-/// group `selected` if the directory has a group of that name.
+/// Reports on a data directory. If a running node uses it, the report shows the state at some recent point in time.
+/// This function writes nothing and keeps no lock. The report shows the main log in full, or the group `selected` if
+/// the directory has a group of that name.
 ///
 /// # Errors
 ///

@@ -23,7 +23,8 @@ pub struct MachineTraces {
     pub has_bookmark: bool,
     /// Whether a command for a state machine follows the snapshot, committed or not.
     pub has_commands: bool,
-    /// Whether the snapshot covers such a command, or the log has none of its entries left to tell.
+    /// Whether the snapshot covers such a command, or the log has none of the snapshot's entries left, so that this is
+    /// unknown.
     pub has_earlier_commands: bool,
     /// Whether a state machine's version was upgraded.
     pub has_upgrade: bool,

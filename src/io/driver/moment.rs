@@ -1,8 +1,8 @@
-//! `aioraft backup --base`: writes a backup of an earlier *moment*, from a backup before it and the log that a node has
+//! `aioraft backup --base`: writes a *point-in-time backup*, from an earlier backup and the log that a node has
 //! retained since (rules A2, A3). The nodes are only read.
 //!
-//! Each group is a log of its own, so the groups are brought to the moment one after the other. The first group comes
-//! first, because its state says which others there were.
+//! Each group is a log of its own, so the groups are brought to the target point in time one after the other. The main
+//! log comes first, because its state says which others there were.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -32,7 +32,7 @@ pub struct Order<'a> {
     pub base: &'a Path,
     /// The new one.
     pub file: &'a Path,
-    /// The moment. An index is that of the only wanted group, or else of the first group.
+    /// The target point in time. An index is that of the only wanted group, or else of the main log.
     pub moment: Moment,
     /// Which logs are brought there.
     pub logs: WantedLogs,
@@ -40,17 +40,17 @@ pub struct Order<'a> {
 
 /// The logs of an [`Order`].
 pub enum WantedLogs {
-    /// The first group and all others.
+    /// The main log and all others.
     All,
-    /// Only the first group: the cluster's own log.
+    /// Only the main log.
     First,
-    /// Only the group of this kind and name. The first group stays as it is in the base.
+    /// Only the group of this kind and name. The main log stays as it is in the base.
     Group(String, String),
 }
 
-/// A backup of an earlier moment.
+/// A point-in-time backup.
 pub struct Written {
-    /// What any backup reports. The groups that it lacks have been removed since the moment.
+    /// What any backup reports. The groups that it lacks have been removed since the target.
     pub backup: Downloaded,
     /// The wall time of its last entry, if the log still has that.
     pub wall_ns: Option<u64>,
@@ -59,7 +59,8 @@ pub struct Written {
 /// Writes the backup, which is complete and durable when this returns.
 ///
 /// # Errors
-/// The moment cannot be had, no node answers, or a file cannot be used. An earlier file at the same path is unchanged.
+/// The point in time is out of reach, no node answers, or a file cannot be used. An earlier file at the same path is
+/// unchanged.
 pub fn write(call: &ToolCall, order: &Order<'_>, is_cancelled: &AtomicBool) -> Result<Written, MomentError> {
     backup::check_backup_path(order.file)?;
     let bases = Bases::open(order.base)?;
@@ -104,7 +105,7 @@ impl Bases {
 
 /// The groups of the new backup.
 struct Added {
-    /// The cut of the group that the order is about.
+    /// The cutoff of the group that the order is about.
     cut: Cut,
     table: GroupTable,
     groups: usize,

@@ -1,7 +1,7 @@
 //! The driver: one thread that passes events to a node, and carries out its outputs.
 //!
-//! One iteration of its loop is a *round*. A [`Port`] is not a TCP port: it has the queues and the shared state between
-//! the driver and the application, for one Raft group. The *first group* is the one that every cluster has.
+//! One iteration of its loop is a *round*. An application channel ([`Port`]) has the queues and the shared state
+//! between the driver and the application, for one Raft group.
 
 mod admin;
 mod data_dir;
@@ -194,8 +194,7 @@ struct Driver {
     _work_mark: Option<Arc<dyn Send + Sync>>,
 }
 
-/// The receiving side of the network: the listening socket, the gate that admits connections, and the connections'
-/// events.
+/// The receiving side of the network: the listening socket, peer admission, and the connections' events.
 struct Incoming {
     listening: Option<ListenGuard>,
     events: Events,

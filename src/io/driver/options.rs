@@ -48,7 +48,7 @@ pub struct NodeOptions {
     pub known_version: Version,
     /// Its SQL for each version, from the first on; empty if it has none (rules E19, E23).
     pub sql: Vec<SqlDigest>,
-    /// What this node tells its peers about its application (rule D7).
+    /// What this node reports to its peers about its application (rule D7).
     pub machine_presence: MachinePresence,
     /// See [`NodeSettings::checks_replays`].
     pub checks_replays: bool,

@@ -34,7 +34,7 @@ pub struct PersistReport {
 struct TaskQueue {
     tasks: Vec<WriteTask>,
     stop: Option<PersisterEnd>,
-    /// Whether the thread sleeps. A notification is a system call, also while the thread is busy.
+    /// Whether the thread sleeps. A notification is a system call, even while the thread is busy.
     is_awaited: bool,
 }
 
@@ -179,7 +179,7 @@ fn write_and_maintain(
     })
 }
 
-/// Reports at once that the disk is almost full, also if nothing is being written.
+/// Reports at once that the disk is almost full, even if nothing is being written.
 fn report_shortage(writer: &dyn LogWriter, shared: &PersisterState) {
     let (figures, mut report) = (writer.stats(), shared.report.lock());
     // A purge may have deleted files.
@@ -335,7 +335,7 @@ mod tests {
         WriteTask::Ready(FIRST_GROUP, PersistRequest { number, sync, ..Default::default() })
     }
 
-    /// The highest numbers of a Ready of the first group, and of a node record, that are durable.
+    /// The highest numbers of a Ready of the main log, and of a node record, that are durable.
     fn numbers(report: &PersistReport) -> (Option<u64>, Option<u64>) {
         (report.durable.groups.get(&FIRST_GROUP).map(|readies| readies.through), report.durable.node_record)
     }

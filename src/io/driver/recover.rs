@@ -1,4 +1,4 @@
-//! `aioraft recover`: continues a cluster that has lost its majority for good, from one data directory (rule M3).
+//! `aioraft recover`: recovers a cluster that has permanently lost its majority, from one data directory (rule M3).
 //!
 //! All entries in the log count as committed, and two new ones are appended. The first enters a joint configuration in
 //! which this node is the only voter that stays, and the second leaves it. They are ordinary entries, so every node
@@ -6,8 +6,7 @@
 //! and recoveries. A former member that returns learns from this number that it no longer belongs to the cluster. Their
 //! term is the first of a new [`epoch`]. An entry before them raises the fencing [`tokens`].
 //!
-//! This describes the log of the first group, the cluster's own. All other Raft groups are recovered in the same way,
-//! in the same atomic write.
+//! This describes the main log. All other Raft groups are recovered in the same way, in the same atomic write.
 
 use std::fs;
 use std::io;

@@ -1,9 +1,9 @@
 //! `aioraft restore`: starts a new cluster with the state in a backup (rules M1, M4).
 //!
 //! For each group, the directory gets one snapshot, with the application's state from the backup and a new state of the
-//! engine, and an empty log after it ([`initial_state`]). The new cluster has one founder (initial member), whose data
-//! directory has a new random identity. The founders' identities identify a cluster, so the new cluster refuses nodes
-//! of the former one. It also does not know the sessions of the former cluster's clients.
+//! engine, and an empty log after it ([`initial_state`]). The new cluster has one initial member, whose data directory
+//! has a new random identity. The initial members' identities identify a cluster, so the new cluster refuses nodes of
+//! the original one. It also does not know the sessions of the original cluster's clients.
 
 mod groups;
 mod initial_state;
@@ -53,7 +53,7 @@ pub enum RestoreError {
         /// The error.
         source: MetaError,
     },
-    /// The file is a bookmark from a data directory (rule D5).
+    /// The file is a metadata snapshot from a data directory (rule D5).
     #[error("{} does not contain the state, which its state machine stores: use a file from `aioraft backup`", .0.display())]
     Bookmark(PathBuf),
     /// The directory cannot be written.
@@ -93,7 +93,7 @@ impl RestoreError {
     }
 }
 
-/// The founder of the new cluster.
+/// The initial member of the new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founder {
     /// The node's id.
@@ -109,13 +109,13 @@ pub struct Restored {
     pub index: u64,
     /// The log of the new cluster begins after this index.
     pub begin: u64,
-    /// The members of the former cluster.
+    /// The members of the original cluster.
     pub former: Vec<NodeId>,
-    /// How many Raft groups there are besides the first group (the one that every cluster has).
+    /// How many Raft groups there are besides the main log.
     pub groups: usize,
     /// Kind and name of the groups that the backup lacks. The new cluster does not have them.
     pub groups_without_copy: Vec<(String, String)>,
-    /// Whether the backup is of an earlier moment, so that the node's application has a tail to apply (rule A3).
+    /// Whether this is a point-in-time backup, so that the node's application has a tail to apply (rule A3).
     pub has_tail: bool,
 }
 

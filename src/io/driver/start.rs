@@ -175,7 +175,7 @@ pub fn start(options: &mut NodeOptions) -> Result<Started, StartError> {
 
 /// A node's state from its data directory. No other node can connect yet.
 pub struct Resumed {
-    /// The Raft engine of the first group (the cluster's own), which continues from the log.
+    /// The Raft engine of the main log, which continues from the stored entries.
     pub engine: Engine,
     /// All other groups.
     pub groups: GroupReplicas,
@@ -183,7 +183,7 @@ pub struct Resumed {
     pub writer: Box<dyn LogWriter>,
     /// The snapshots' files.
     pub snapshots: Arc<dyn SnapshotStore>,
-    /// What the node knows about itself and its peers. The driver shares it with the gate, which admits connections.
+    /// What the node knows about itself and its peers. The driver shares it with peer admission.
     pub members: Rc<RefCell<Members>>,
 }
 
@@ -268,8 +268,8 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     Ok(Resumed { engine, groups, writer, snapshots, members: Rc::new(RefCell::new(members)) })
 }
 
-/// Checks the configured members. They only matter until the cluster is formed; then the log contains the members. Once
-/// a node has stored the founders (the cluster's first members), the configured ids must match them.
+/// Checks the configured members. They only matter until the cluster is bootstrapped; then the log contains the
+/// members. Once a node has stored the initial members, the configured ids must match them.
 fn check_members(options: &NodeOptions, stage: &FormationStage) -> Result<(), StartError> {
     let FormationStage::Prepared(identities) = stage else { return Ok(()) };
     if identities.keys().eq(options.members.keys()) {

@@ -1,5 +1,5 @@
 //! Starts the thread of a node or of a client. The thread runs the *driver*, the loop of that node or client. The
-//! application talks to the driver through the queues of a [`Port`].
+//! application talks to the driver through an application channel ([`Port`]).
 
 use std::future::Future;
 use std::panic::{catch_unwind, AssertUnwindSafe};

@@ -1,4 +1,4 @@
-//! Tells a starting node whether the process of an earlier run still works under locks (rule L4).
+//! Lets a starting node detect whether the process of an earlier run still works under locks (rule L4).
 //!
 //! A node that has ended has unlocked its data directory, but its process may still run code that relies on a lock. So
 //! each run also holds a shared lock on a second file, until the last such code has ended, or the process has.

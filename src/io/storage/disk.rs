@@ -36,10 +36,10 @@
 //!    it would sync.
 //! 2. If it writes again after the disk was full, the directory cannot be opened any more. So `disk/files.rs` refuses
 //!    all writes after the first failure.
-//! 3. It silently cuts the log at the first damage. The guard and the sequence number detect that (`disk/guard.rs`).
-//!    One case is missed: damage to data that was synced after the last update of the guard looks like the torn end of
-//!    the log. The guard is updated every 100 ms; on a slow disk, the pause is ten times as long as the last update
-//!    took. A kill loses no data, and neither does power loss if the disk honours fsync.
+//! 3. It silently truncates the log at the first damage. The guard and the sequence number detect that
+//!    (`disk/guard.rs`). One case is missed: damage to data that was synced after the last update of the guard looks
+//!    like the torn end of the log. The guard is updated every 100 ms; on a slow disk, the interval is ten times as
+//!    long as the last update took. A kill loses no data, and neither does power loss if the disk honours fsync.
 //! 4. If a file in the middle is missing, it silently drops all files before it. The files are checked before
 //!    raft-engine opens them, and each group's recovered entries are compared with its bounds.
 //! 5. It accepts entries with a gap, and can then not open the log. `GroupState::apply` refuses them before the write.
@@ -152,8 +152,8 @@ struct LogOptions {
     /// Disk space to reserve for when the disk is full; 0 for a log that does not check the free space.
     reserve_bytes: u64,
     guard_period: Duration,
-    /// The pause between two updates of the guard is at least this many times the duration of the last update, so that
-    /// updates do not keep a slow disk busy.
+    /// The interval between two updates of the guard is at least this many times the duration of the last update, so
+    /// that updates do not keep a slow disk busy.
     guard_pause_factor: u32,
     /// How often the log checks that the data directory still has its files; `None` for never.
     presence_period: Option<Duration>,
@@ -356,7 +356,7 @@ fn check_files(log_dir: &Path, listing: &Listing, guard: Guard) -> Result<(), St
     Ok(())
 }
 
-/// Cuts torn batches off the newest file of each queue. Only that file can hold data that was not synced.
+/// Truncates torn batches from the newest file of each queue. Only that file can hold data that was not synced.
 fn cut_torn_batches(log_dir: &Path, listing: &Listing, files: &LogFiles) -> Result<(), StorageError> {
     for queue in [FileQueue::Append, FileQueue::Rewrite] {
         let Some(&number) = listing.files_of(queue).last() else { continue };

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::storage::StorageError;
 
-/// The pause between two attempts.
+/// The backoff between two attempts.
 pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The advice in each warning about a shortage.

@@ -1,4 +1,4 @@
-//! Accepts connections on the port that `driver/start.rs` has bound, and runs a short task for each handshake.
+//! Accepts connections on the TCP port that `driver/start.rs` has bound, and runs a short task for each handshake.
 
 use std::cell::RefCell;
 use std::mem::discriminant;
@@ -21,7 +21,7 @@ use crate::transport::snapshots::receiver;
 use crate::transport::tls::secure::TlsHandshakeError;
 use crate::transport::{admin, client};
 
-/// Pause after a failed accept. If no file descriptor is left, the next attempt would fail immediately too.
+/// Backoff after a failed accept. If no file descriptor is left, the next attempt would fail immediately too.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 struct PendingHandshake {

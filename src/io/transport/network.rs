@@ -282,7 +282,7 @@ impl Network {
     }
 
     /// Stops listening and dialling, sends Goodbye on all connections, and waits until the peers have closed them. Data
-    /// that arrives meanwhile is ignored. Call [`shutdown`](Self::shutdown) afterwards, also if this is cancelled.
+    /// that arrives meanwhile is ignored. Call [`shutdown`](Self::shutdown) afterwards, even if this is cancelled.
     pub async fn disconnect(&mut self) {
         for listener in [self.listener.take(), self.client_listener.take()].into_iter().flatten() {
             listener.abort();

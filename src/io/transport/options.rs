@@ -35,12 +35,12 @@ pub struct NetworkOptions {
     pub handshake_timeout: Duration,
     /// The timeout of a name lookup, and of connecting to an address.
     pub connect_timeout: Duration,
-    /// The first pause before dialling again.
+    /// The first backoff before dialling again.
     pub redial_min: Duration,
-    /// The longest pause before dialling again.
+    /// The longest backoff before dialling again.
     pub redial_max: Duration,
-    /// When a connection ends that has lasted this long, its peer is dialled again immediately, and the pauses start
-    /// again at the shortest.
+    /// When a connection ends that has lasted this long, its peer is dialled again immediately, and the backoff is
+    /// reset to its minimum.
     pub stable_after: Duration,
     /// This node considers itself unreachable if it has dialled peers successfully, but no peer has dialled it for this
     /// long.

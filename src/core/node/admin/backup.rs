@@ -32,9 +32,9 @@ impl Node {
 
     /// Takes the next step of a backup whose call has succeeded.
     ///
-    /// Replicated time advances only with entries. So if the state waits for a time, as for the end of a `ttl`, an
-    /// entry follows the read: otherwise the time since the last entry would count again after a restore or an export.
-    /// The entry renews no session, which every release can apply.
+    /// Cluster time advances only with entries. So if the state waits for a time, as for the end of a `ttl`, an entry
+    /// follows the read: otherwise the time since the last entry would count again after a restore or an export. The
+    /// entry renews no session, which every release can apply.
     pub(super) fn continue_backup(
         &mut self,
         caller: Caller,

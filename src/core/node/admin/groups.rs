@@ -1,4 +1,4 @@
-//! Operators' requests that concern one Raft group: the cluster's own, which is called the first group, or another.
+//! Operators' requests that concern one Raft group: the main log or any other group.
 
 use super::{refused, Purpose, ToolRequest};
 use crate::engine::command::{Command, CommandKind};
@@ -148,7 +148,7 @@ impl Node {
         }
     }
 
-    /// The group's name in error messages, with a leading space; empty for the first group.
+    /// The group's name in error messages, with a leading space; empty for the main log.
     fn group_label(&self, group: GroupId) -> String {
         match self.replica.engine.groups().get(group) {
             Some(found) if group != FIRST_GROUP => format!(" group {:?} of {:?}", found.name, found.kind),

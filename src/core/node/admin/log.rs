@@ -1,4 +1,4 @@
-//! Sends tools the committed entries of a log, as far back as it retains them. Reading wakes no group that rests.
+//! Sends tools the committed entries of a log, as far back as it retains them. Reading wakes no hibernating group.
 
 use super::{refused, Purpose, ToolRequest};
 use crate::engine::{GroupId, Reader, BOOTSTRAP, FIRST_GROUP};
@@ -34,12 +34,12 @@ impl Node {
     /// Returns the part of a group's log that [`Self::log_page`] can read; `None` if the group was removed.
     ///
     /// # Errors
-    /// This node has no copy of the group.
+    /// This node has no replica of the group.
     pub fn log_range(&self, group: GroupId) -> Result<Option<LogRange>, Problem> {
         let (me, first) = (self.id, &self.replica.engine);
         let is_here = match first.groups().get(group) {
             _ if group == FIRST_GROUP => true,
-            // A copy that has moved away keeps its log, but gets no more entries.
+            // A replica that has moved away keeps its log, but gets no more entries.
             Some(row) => row.has_replica_on(me),
             None if first.has_passed(group) => return Ok(None),
             None => false,

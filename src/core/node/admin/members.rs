@@ -15,8 +15,9 @@ use crate::messages::wire::printable;
 use crate::node::auto_changes::{running_member_named, NAME_KEY};
 use crate::node::{Node, Replica, Routes};
 
-/// A request to join with this key and no address only asks whether that id was removed. Its identity is a founder's,
-/// which tells clusters of one name apart. It needs no majority and no operator's rights, and older releases refuse it.
+/// A request to join with this key and no address only asks whether that id was removed. Its identity is that of an
+/// initial member, which distinguishes clusters of the same name. It needs no majority and no operator's rights, and
+/// older releases refuse it.
 const FORMER_ID_KEY: &str = "former_id";
 /// The answer if so. Older releases look for these words.
 const WAS_REMOVED: &str = "this id is retired";
@@ -102,7 +103,7 @@ impl Node {
         }
         let mut metadata: Metadata = join.metadata.clone();
         metadata.insert(NAME_KEY.into(), join.name.clone());
-        // A late copy of the request must not erase the policy that the node has stated since.
+        // A late duplicate of the request must not erase the policy that the node has stated since.
         let known = self.replica.engine.membership().members.values().filter(|it| it.identity == identity);
         metadata.extend(known.flat_map(|member| policy::part_of(&member.metadata)));
         let address = join.address.clone();

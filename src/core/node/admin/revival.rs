@@ -1,9 +1,9 @@
-//! Continues a group that has lost its majority for good, while the cluster runs (rule G10).
+//! Quorum recovery: restores a group that has permanently lost its majority, while the cluster runs (rule G10).
 //!
 //! 1. The connected members report where their logs of the group end. Only the node with the best log goes on, so all
 //!    other logs can follow it, and two requests cannot make two groups.
-//! 2. The cluster begins to remove the members with the missing copies. These may have committed other entries, so they
-//!    must never get the group back.
+//! 2. The cluster begins to remove the members with the missing replicas. These may have committed other entries, so
+//!    they must never get the group back.
 //! 3. The engine commits its log, and drops those members, without a majority.
 
 use std::cmp::Reverse;
@@ -139,7 +139,7 @@ impl Node {
         Ok(Progress::Done(Revival { node, lost, commit: best.commit, last_index: best.last_index }))
     }
 
-    /// Requests the next entry that the first group needs before a revival. Returns whether it has all.
+    /// Requests the next entry that the main log needs before a quorum recovery. Returns whether it has all of them.
     fn prepare_cluster(&mut self, lost: &[NodeId]) -> bool {
         let (engine, deadline_ns) = (&self.replica.engine, self.internal_deadline_ns());
         let stays = |id: &NodeId| engine.membership().members.get(id).is_some_and(|it| it.leaving_since == 0);

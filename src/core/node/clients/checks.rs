@@ -91,8 +91,9 @@ impl HostedClients {
                     self.calls.remove(&token);
                     context.send(connection, ToClient::Declined { number: header.number });
                 } else {
-                    // Rule S4: an earlier host's copy may still be applied. A *blank*, a command without any effect,
-                    // competes with it for its number. If the blank is skipped, the client gets that copy's result.
+                    // Rule S4: the duplicate that an earlier host has proposed may still be applied. A *blank*, a
+                    // command without any effect, competes with it for its number. If the blank is skipped, the client
+                    // gets that duplicate's result.
                     let nothing = SessionAction::Renew { clients: Vec::new() }.encode();
                     let blank = Command::for_client(header, CommandKind::Client, &nothing);
                     context.replica.engine.handle_proposal(token, blank, u64::MAX);

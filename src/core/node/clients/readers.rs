@@ -1,4 +1,4 @@
-//! Clients that only read: those that rest without a session, and those whose certificate allows nothing else.
+//! Clients that only read: those that hibernate without a session, and those whose certificate allows nothing else.
 
 use std::time::Duration;
 
@@ -10,8 +10,9 @@ use crate::messages::client::answers::encode_claims;
 use crate::node::output::ToClient;
 
 impl HostedClients {
-    /// Serves a resting client, once the application has applied the qualified index `seen`: the client's stale reads
-    /// must not go back. Usually it has, so the loss of a node does not wake all groups that its clients had open.
+    /// Serves a hibernating client, once the application has applied the qualified index `seen`: the client's stale
+    /// reads must not go back. Usually it has, so the loss of a node does not wake all groups that its clients had
+    /// open.
     pub(in crate::node) fn attach(&mut self, context: &mut ClientContext<'_>, connection: u64, seen: u64) {
         self.connected.insert(connection, ConnectedClient::new(context.now.uptime));
         context.replica.sync_applied_index();

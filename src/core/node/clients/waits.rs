@@ -1,4 +1,4 @@
-//! The clients' *waits*: queries that the application answers only once it has news for them.
+//! The clients' *waits*: queries that the application answers only once it has a change to report.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;

@@ -1,5 +1,5 @@
-//! Which of the copies that the table assigns to this node have arrived. A node's readiness includes them, so that an
-//! orchestrator does not stop the next member while groups still depend on it.
+//! Tracks which of the replicas that the table assigns to this node have arrived. A node's readiness includes them, so
+//! that an orchestrator does not stop the next member while groups still depend on it.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use crate::node::Node;
 /// is connected to their members.
 const DEAD_ELECTION_TIMEOUTS: u32 = 3;
 
-/// The result of the last survey.
+/// The result of the last scan.
 #[derive(Default)]
 pub(super) struct Arrival {
     /// See [`Node::copies_index`].
     index: u64,
     is_complete: bool,
-    /// Since when a missing copy has belonged to a dead group.
+    /// Since when a missing replica has belonged to a dead group.
     dead_since: Option<Duration>,
 }
 
 impl Node {
-    /// This node has the copies that the first group has assigned to it through this index, except those of dead groups.
+    /// This node has the replicas that the main log has assigned to it through this index, except those of dead groups.
     pub fn copies_index(&self) -> u64 {
         let (engine, survey) = (&self.replica.engine, &self.groups.survey);
         match engine.groups().is_empty() || survey.arrival.is_complete && !survey.is_outdated() {
@@ -31,7 +31,7 @@ impl Node {
         }
     }
 
-    /// Finds the missing copies. The `dead` groups ascend. Returns when the result changes by itself.
+    /// Finds the missing replicas. The `dead` groups ascend. Returns when the result changes by itself.
     pub(super) fn survey_arrivals(&mut self, dead: &[GroupId]) -> Option<Duration> {
         let (first, now) = (&self.replica.engine, self.now.uptime);
         let mut missing = Vec::new();
@@ -47,7 +47,7 @@ impl Node {
         let grace = self.settings.tuning.election_timeout * DEAD_ELECTION_TIMEOUTS;
         let due_at = arrival.dead_since.map(|since| since + grace).filter(|at| now < *at);
         let oldest = missing.into_iter().find(|group| due_at.is_some() || !is_dead(group));
-        // A node that has joined by name is about to get its vote, and copies with it.
+        // A node that has joined by name is about to get its vote, and replicas with it.
         let own = first.membership().members.get(&self.id);
         let is_joining =
             own.is_none_or(|it| it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none());

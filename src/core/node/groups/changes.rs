@@ -55,7 +55,7 @@ pub(super) fn next_changes(
 }
 
 /// Like [`next_changes`], for a group that is only on some members, its *hosts*. A new host first becomes a learner.
-/// Former hosts lose their votes in the step that promotes the last new host, or in the next step if no host was a
+/// Previous hosts lose their votes in the step that promotes the last new host, or in the next step if no host was a
 /// voter yet. Those that leave `by_itself` become learners, and the others are withdrawn (rule G8).
 pub(super) fn next_moves(
     placement: &Placement,
@@ -103,7 +103,7 @@ pub(super) fn next_moves(
 /// even if no member can replace it. Such a host keeps its vote: two voters tolerate no more failures than two of three,
 /// and could not count on the third when it returns.
 ///
-/// The move then stays unfinished in the table. So this does not apply if another former host waits for its end.
+/// The move then stays unfinished in the table. So this does not apply if another previous host waits for its end.
 pub(super) fn with_irreplaceable_voters(
     placement: &Placement,
     group_conf: &ConfState,
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_host_becomes_a_learner_before_a_former_host_loses_its_vote() {
+    fn a_new_host_becomes_a_learner_before_a_previous_host_loses_its_vote() {
         let (cluster, mut group) = (members(&[1, 2, 3, 4]), members(&[1, 2, 3]));
         let placement = |hosts: &[NodeId], leaving: &[NodeId]| Placement {
             replicas: hosts.len() as u64,

@@ -13,7 +13,7 @@ use crate::port::{Completion, DRIVER_TOKEN};
 /// The token of rebuilds.
 pub(in crate::node) const REBUILD_TOKEN: Token = DRIVER_TOKEN | 1 << 57;
 
-/// The pause between a failure and its rebuild, unless the log must be compacted earlier. It doubles if the new
+/// The backoff between a failure and its rebuild, unless the log must be compacted earlier. It doubles if the new
 /// application fails too, because each rebuild sends the whole state.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
@@ -74,7 +74,7 @@ impl Node {
         engine.set_application_failed(true);
         let recent = local.failure.as_ref().filter(|last| now < last.at + 2 * PAUSE_MAX);
         let pause = recent.map_or(PAUSE_MIN, |last| (2 * last.pause).min(PAUSE_MAX));
-        // A replay that fails its check shows edited code. The operator chooses the way out (rule E2).
+        // A replay that fails its check shows edited code. The operator chooses the fix (rule E2).
         let is_by_check = engine.replay_record().stop.as_ref().is_some_and(|stop| stop.is_check);
         local.failure = Some(Box::new(Failure {
             is_current: true,
@@ -164,7 +164,7 @@ impl Node {
 
 impl super::GroupReplica {
     /// Hands the leadership of a failed replica to a healthy voter. Returns whether there is one: the leader must not
-    /// rest then. It first waits for `pause`, in which followers that have failed too report that.
+    /// hibernate then. It first waits for `pause`, in which followers that have failed too report that.
     pub(super) fn hand_over_if_failed(&mut self, now: Duration, pause: Duration, deadline_ns: u64) -> bool {
         let Some(failure) = self.failure.as_mut().filter(|failure| failure.is_current) else { return false };
         let engine = &mut self.replica.engine;

@@ -31,7 +31,8 @@ pub(super) fn judge(
         let is_empty = |report: Option<&ReplicaHealth>| report.is_some_and(|it| it.empty.binary_search(&id).is_ok());
         let copies = || running.iter().filter(|(node, report)| group.has_replica_on(**node) && !is_empty(**report));
         let reports = || copies().filter_map(|(node, report)| Some((*node, (*report)?)));
-        // Followers that rest do not notice that their leader has lost its majority, so the voters are counted too.
+        // Followers that hibernate do not notice that their leader has lost its majority, so the voters are counted
+        // too.
         let spare = match &group.placement {
             None => spare_voters(voters, runs),
             Some(placement) if placement.leaving.is_empty() => spare_voters(&placement.hosts, runs),
@@ -42,7 +43,7 @@ pub(super) fn judge(
         let spare = spare.or_else(|| grows().then_some(u64::MAX)).filter(|_| !is_missed && copies().next().is_some());
         let failed_on = reports().filter(|(_, report)| report.failed.binary_search(&id).is_ok());
         let failed_on = failed_on.map(|(node, _)| node).collect::<Vec<_>>();
-        // A copy that has failed or hangs votes, but answers no call.
+        // A replica that has failed or hangs votes, but answers no call.
         let hung = reports().filter(|(node, report)| report.hangs && !failed_on.contains(node)).count();
         let states = copies().count() - failed_on.len() - hung;
         let spare_states = states.saturating_sub(1) as u64;
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_hosts_of_a_group_count_also_if_they_report_nothing() {
+    fn only_the_hosts_of_a_group_count_even_if_they_report_nothing() {
         assert_eq!(figures(&table(), &[1, 2, 3], &[], &WELL), [1, 0, 0]);
         assert_eq!(figures(&table(), &[2, 3, 4, 5], &[], &WELL), [0, 0, 0]);
         assert_eq!(figures(&table(), &[3, 4, 5], &[], &WELL), [0, 1, 0]);
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_leaderless_if_all_its_copies_say_so_and_failed_if_one_does() {
+    fn a_group_is_leaderless_if_all_its_replicas_say_so_and_failed_if_one_does() {
         let seeking = ReplicaHealth { leaderless: vec![7], ..WELL.clone() };
         assert_eq!(figures(&table(), &VOTERS, &[1], &seeking), [1, 0, 0]);
         assert_eq!(figures(&table(), &VOTERS, &[1, 2, 3], &seeking), [0, 1, 0]);
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_has_not_arrived_is_neither_a_witness_nor_a_state() {
+    fn a_replica_that_has_not_arrived_neither_vouches_for_a_leader_nor_holds_the_state() {
         let mut table = table();
         table.rebalance(&[2, 3, 4].into(), 9);
         let empty = ReplicaHealth { empty: vec![7], ..WELL.clone() };

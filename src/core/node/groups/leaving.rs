@@ -1,6 +1,6 @@
-//! The last step of a move (rule G8). A former host loses its vote, but stays a learner while its application has
+//! The last step of a move (rule G8). A previous host loses its vote, but stays a learner while its application has
 //! calls or locks in the group: only a member learns their outcomes. New calls go to a session on a host meanwhile
-//! ([`crate::caller::Route`]). Then the former host proposes its own withdrawal.
+//! ([`crate::caller::Route`]). Then the previous host proposes its own withdrawal.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::engine::{Engine, NodeId};
 use crate::mutants::{self, Mutant};
 use crate::node::Replica;
 
-/// How long the leader waits for a former host that holds no lock. Its application or its disk may hang.
+/// How long the leader waits for a previous host that holds no lock. Its application or its disk may hang.
 const CALLS_ELECTION_TIMEOUTS: u32 = 10;
 
-/// Whether the leader of `group` lets the former host `id` withdraw by itself. It does not wait for a node that is
+/// Whether the leader of `group` lets the previous host `id` withdraw by itself. It does not wait for a node that is
 /// absent, nor for one whose removal from the cluster would then wait for the end of a lock.
 pub(super) fn withdraws_by_itself(first: &Engine, group: &Engine, id: NodeId, may_have_calls: bool) -> bool {
     first.membership().members.get(&id).is_some_and(|member| member.leaving_since == 0)
@@ -23,14 +23,14 @@ pub(super) fn withdraws_by_itself(first: &Engine, group: &Engine, id: NodeId, ma
         && !mutants::on(Mutant::WithdrawUnderLocks)
 }
 
-/// Whether a move waits only for the locks of former hosts. The group may rest then: the end of a lock wakes it.
+/// Whether a move waits only for the locks of previous hosts. The group may hibernate then: the end of a lock wakes it.
 pub(super) fn waits_for_locks(placement: &Placement, group: &Engine) -> bool {
     let mut conf = group.conf_state();
     conf.learners.retain(|id| group.coordination().claim_count(*id) == 0);
     placement.has_only_hosts(&conf)
 }
 
-/// The former hosts that have left a group whose move cannot end yet. They get no entries any more, so their copies
+/// The previous hosts that have left a group whose move cannot end yet. They get no entries any more, so their replicas
 /// must end now.
 pub(super) fn departed_hosts(placement: &Placement, group: &Engine) -> Vec<NodeId> {
     let has_left = |id: &NodeId| match group.membership().members.get(id) {
@@ -41,7 +41,7 @@ pub(super) fn departed_hosts(placement: &Placement, group: &Engine) -> Vec<NodeI
 }
 
 impl GroupReplica {
-    /// On the leader, at each tick: whether former hosts still have time to end their calls. That time begins when
+    /// On the leader, at each tick: whether previous hosts still have time to end their calls. That time begins when
     /// one has neither a vote nor a lock.
     pub(super) fn waits_for_calls(
         &mut self,

@@ -24,7 +24,7 @@ impl Node {
         list
     }
 
-    /// At most `most` timers of this node's replicas, beginning with those of the first group.
+    /// At most `most` timers of this node's replicas, beginning with those of the main log.
     pub fn timers(&self, most: usize) -> Vec<(GroupId, ListedTimer)> {
         let others = self.groups.survey.with_locks.iter().filter_map(|id| self.groups.get(*id));
         let timers = std::iter::once(&self.replica).chain(others).flat_map(|replica| {

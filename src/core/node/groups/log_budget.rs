@@ -1,17 +1,18 @@
-//! One budget for the logs of all groups besides the first one (rule P5).
+//! One budget for the logs of all groups other than the main log (rule P5).
 //!
 //! Each group takes snapshots by its own thresholds, which small groups never reach. So when their logs together exceed
-//! the budget, the node *shortens* some: first those that free the most for the size of their snapshot. That concerns
-//! no peer, so a group that rests goes on resting.
+//! the budget, the node *forces the compaction* of some: first those that free the most for the size of their snapshot.
+//! That concerns no peer, so a hibernating group does not wake.
 //!
-//! Only logs that can be shortened now are counted. A copy that cannot take a snapshot would otherwise use up the
-//! budget, and make all others take one for each command. A copy whose application has failed is shortened by a rebuild.
+//! Only logs that can be compacted now are counted. A replica that cannot take a snapshot would otherwise use up the
+//! budget, and make all others take one for each command. A replica whose application has failed is compacted by a
+//! rebuild.
 //!
-//! While the disk has room, a log counts only as far as it is larger than its group's snapshot. Otherwise large states
-//! would be written again and again for a few entries.
+//! While the disk has free space, a log counts only as far as it is larger than its group's snapshot. Otherwise large
+//! states would be written again and again for a few entries.
 //!
-//! Commands can come faster than snapshots are written. Then the longer logs stop growing for a moment ([`LogRoom`]),
-//! but only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
+//! Commands can come faster than snapshots are written. Then the longer logs stop growing briefly ([`LogRoom`]), but
+//! only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,13 +22,13 @@ use crate::engine::{Engine, GroupId, LogRoom};
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Tuning};
 
-/// How many logs are shortened at the same time. Each snapshot needs a thread.
+/// How many logs are compacted at the same time. Each snapshot needs a thread.
 const AT_ONCE: usize = 32;
 
 /// After this time, a snapshot no longer holds up others. Its application may hang.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// If no log was shortened for this many election timeouts, commands no longer wait.
+/// If no log was compacted for this many election timeouts, commands no longer wait.
 const STALLED_ELECTION_TIMEOUTS: u32 = 3;
 
 /// Besides its bytes, a snapshot costs about as much as writing this many.
@@ -44,7 +45,7 @@ pub(super) struct LogSize {
 }
 
 impl LogSize {
-    /// The budget. Its bytes leave room in the log's files for compacted entries, so that a purge copies little. Its
+    /// The budget. Its bytes leave space in the log's files for compacted entries, so that a purge copies little. Its
     /// entries are twice what one group keeps.
     fn budget(tuning: &Tuning) -> Self {
         Self {
@@ -58,23 +59,24 @@ impl LogSize {
     }
 }
 
-/// The logs of a node, and which of them are being shortened.
+/// The logs of a node, and which of them are in forced compaction.
 #[derive(Default)]
 pub(super) struct LogBudget {
     used: LogSize,
-    /// The logs to shorten, the next one last.
+    /// The logs to compact, the next one last.
     waiting: Vec<GroupId>,
     /// Whether these keep no trail, because the disk is almost full.
     is_urgent: bool,
-    /// The logs that are being shortened, each with the end of the [`PATIENCE`].
+    /// The logs that are being compacted, each with the end of its [`PATIENCE`].
     running: BTreeMap<GroupId, Duration>,
-    /// When failed snapshots are tried again. An engine counts that pause in ticks, which it lacks while it rests.
+    /// When failed snapshots are tried again. An engine counts that backoff in ticks, which it lacks while it
+    /// hibernates.
     retries: BTreeMap<GroupId, Duration>,
-    /// Whether a log was shortened in this round.
+    /// Whether a log was compacted in this round.
     has_progressed: bool,
-    /// When a log was last shortened, or none had to be.
+    /// When a log was last compacted, or none had to be.
     progressed_at: Duration,
-    /// The room of the logs that have more than `short_bytes`.
+    /// The free capacity of the logs that have more than `short_bytes`.
     room: LogRoom,
     short_bytes: u64,
     /// The size of the log's files.
@@ -145,7 +147,7 @@ impl GroupReplica {
 }
 
 impl Node {
-    /// Begins to shorten logs, if they exceed the budget.
+    /// Begins the forced compaction of logs, if they exceed the budget.
     pub(in crate::node) fn keep_log_budget(&mut self) {
         if self.groups.replicas.is_empty() || self.closing.has_begun() || mutants::on(Mutant::NoLogBudget) {
             self.groups.logs.room = LogRoom::Free;
@@ -183,7 +185,7 @@ impl Node {
         }
     }
 
-    /// Chooses the logs to shorten. `is_chosen` gets those with the highest gain first.
+    /// Chooses the logs to compact. `is_chosen` gets those with the highest gain first.
     fn choose_logs(&mut self, is_urgent: bool, mut is_chosen: impl FnMut(&GroupReplica) -> bool) {
         let counted = self.groups.replicas.values().filter(|local| local.log_size.bytes > 0);
         let mut logs = counted.map(|local| (local.gain(), local)).collect::<Vec<_>>();
@@ -200,15 +202,15 @@ impl Node {
         (self.groups.logs.file_bytes, self.groups.logs.spare_disk_bytes) = (file_bytes, spare_bytes);
     }
 
-    /// The size of the largest state that the disk has room to postpone a snapshot of.
+    /// The size of the largest state whose snapshot can be postponed, given the free disk space.
     pub(in crate::node) fn spare_disk_bytes(&self) -> u64 {
         self.groups.logs.spare_disk_bytes
     }
 
-    /// The disk is almost full, or the log is much too long. The first group, and those that are too large for a purge
-    /// to copy, take a snapshot and remove all entries before it. Then all others do for which that frees space.
+    /// The disk is almost full, or the log is much too long. The main log, and those that are too large for a purge to
+    /// copy, take a snapshot and remove all entries before it. Then all others do for which that frees space.
     ///
-    /// While the disk has room, a state is left out if it is larger than all files of the log.
+    /// While the disk has free space, a state is left out if it is larger than all files of the log.
     pub fn handle_disk_shortage(&mut self) {
         let LogBudget { file_bytes, spare_disk_bytes, .. } = self.groups.logs;
         let compact = |engine: &mut Engine| {
@@ -227,14 +229,15 @@ impl Node {
         self.choose_logs(true, |local| local.gain() >= 1.0 && !is_large(local));
     }
 
-    /// A group's snapshot has failed. It is tried again after its pause, even if the group rests meanwhile.
+    /// A group's snapshot has failed. It is tried again after its backoff, even if the group hibernates meanwhile.
     pub(in crate::node) fn schedule_snapshot_retry(&mut self, group: GroupId) {
         let Some(replica) = self.groups.get(group) else { return };
         let pause = self.settings.tuning.tick_interval() * replica.engine.snapshot_pause_ticks();
         self.groups.logs.retries.insert(group, self.now.uptime + pause);
     }
 
-    /// Ends the pauses that are over. Polls the logs that are being shortened, which may wait for their applications.
+    /// Ends the backoffs that have expired. Polls the logs that are being compacted, which may wait for their
+    /// applications.
     pub(super) fn tick_log_budget(&mut self) {
         let (groups, now) = (&mut self.groups, self.now.uptime);
         groups.due.extend(groups.logs.running.keys());

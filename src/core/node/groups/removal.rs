@@ -15,7 +15,7 @@ use crate::port::{Completion, Fatal, DRIVER_TOKEN};
 /// The token of the calls that remove sealed groups from the table. Their outcome shows in the table.
 pub(super) const REMOVAL_TOKEN: Token = DRIVER_TOKEN | 1 << 60;
 
-/// How long a follower leaves the last step to the leader, which may be cut off from the first group's majority.
+/// How long a follower leaves the last step to the leader, which may be partitioned from the main log's majority.
 const FOLLOWER_DELAY: Duration = Duration::from_secs(1);
 
 /// The most bytes of a removal, which lists the group's held locks. A group with more waits until some have expired.
@@ -49,7 +49,7 @@ impl Node {
                     Command::of(CommandKind::Group, &action),
                     deadline_ns,
                 );
-                // The first group was polled in this round already, so another round must follow.
+                // The main log was polled in this round already, so another round must follow.
                 self.groups.due.insert(group);
             }
         }

@@ -13,7 +13,7 @@ use crate::storage::{GroupState, LogReader};
 
 /// The settings and the log from which the replicas of groups are created.
 pub struct GroupStore {
-    /// The engine settings of the first group, which every cluster has. Those of other groups are derived from them.
+    /// The engine settings of the main log. Those of other groups are derived from them.
     pub settings: engine::EngineSettings,
     /// The log.
     pub reader: Arc<dyn LogReader>,

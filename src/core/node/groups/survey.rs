@@ -1,6 +1,7 @@
-//! Keeps this node's view of all groups current: it reports on its replicas to its peers, and combines their reports.
+//! Status reports, which keep this node's view of all groups current: it reports on its replicas to its peers, and
+//! combines their reports.
 //!
-//! A *survey* reads all replicas and the whole table, and wakes none. It runs only after a change of a leader, a state,
+//! A *scan* reads all replicas and the whole table, and wakes none. It runs only after a change of a leader, a state,
 //! the members or the connections. So idle groups cause no work and no message, and a status only copies the result.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use crate::messages::{GroupReport, Inquiry, LogEnd, ReplicaHealth};
 use crate::node::history::ClusterHistory;
 use crate::node::{Node, Packet, Routes};
 
-/// The pause after a survey, for each group. It keeps surveys below a hundredth of the time while groups keep changing.
+/// The minimum delay after a scan, per group. It keeps scans below a hundredth of the time while groups keep changing.
 const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
 
 /// How often the rate of commits and the holders of locks are renewed.
@@ -44,7 +45,7 @@ pub(in crate::node) struct Survey {
     pub(super) peers: BTreeMap<NodeId, GroupReport>,
     /// The replicas in which locks are held.
     pub(super) with_locks: BTreeSet<GroupId>,
-    /// The result of the last survey; `None` without groups.
+    /// The result of the last scan; `None` without groups.
     health: Option<GroupHealth>,
     /// When that result is outdated.
     due_at: Option<Duration>,
@@ -57,7 +58,7 @@ pub(in crate::node) struct Survey {
     pub(super) arrival: Arrival,
     /// The entries that replicas have applied on their way here.
     copied_entries: u64,
-    /// When a new copy, on any node, was last known to receive data.
+    /// When a new replica, on any node, was last known to receive data.
     pub copied_at: Duration,
     /// See [`GroupReport::inquiry`].
     inquiry: Option<Inquiry>,
@@ -75,7 +76,7 @@ pub(in crate::node) struct Survey {
     sqlite_release: Option<String>,
     /// The other releases that were logged, by peer.
     logged_releases: BTreeMap<NodeId, String>,
-    /// How far back the members' logs reached at the last survey.
+    /// How far back the members' logs reached at the last scan.
     pub history: ClusterHistory,
 }
 
@@ -255,7 +256,7 @@ impl Survey {
         reached.copied().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Whether something has changed since the last survey.
+    /// Whether something has changed since the last scan.
     pub(super) fn is_outdated(&self) -> bool {
         self.due_at == Some(Duration::ZERO)
     }
@@ -378,7 +379,7 @@ impl Node {
         has_changed
     }
 
-    /// Where this node's log of a group ends, also if its replica has moved away (rule G4).
+    /// Where this node's log of a group ends, even if its replica has moved away (rule G4).
     pub(in crate::node) fn log_end(&self, group: GroupId) -> LogEnd {
         if let Some(local) = self.groups.replicas.get(&group) {
             let log = local.replica.engine.log_end();
@@ -393,7 +394,7 @@ impl Node {
     }
 
     /// Also returns when the next replica will have been without a leader for too long. A new group, or one whose
-    /// leadership is transferred, has none for a moment.
+    /// leadership is transferred, has none for a short time.
     fn survey_replicas(&self, runs: impl Fn(NodeId) -> bool) -> (ReplicaHealth, Option<Duration>) {
         let first = &self.replica.engine;
         let mut health = ReplicaHealth {
@@ -411,7 +412,7 @@ impl Node {
             let Observed { leads, leaderless_since, has_failed, .. } = local.observed;
             health.failed.extend(has_failed.then_some(*group));
             health.empty.extend((!has_failed && !local.replica.engine.is_in_configuration()).then_some(*group));
-            // Learners, and followers that rest, never miss a leader that has stepped down.
+            // Learners, and followers that hibernate, never notice that a leader has stepped down.
             let has_majority = local.replica.engine.reaches_majority();
             match leaderless_since.map(|since| since + self.settings.tuning.election_timeout) {
                 _ if !has_majority => health.leaderless.push(*group),
@@ -468,7 +469,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_report_is_ignored_and_a_new_rate_causes_no_survey() {
+    fn a_late_report_is_ignored_and_a_new_rate_causes_no_scan() {
         let report = |number| GroupReport { number, commits_per_s: number, ..GroupReport::default() };
         let mut survey = Survey::default();
         survey.handle_report(2, report(1), Duration::ZERO);

@@ -1,11 +1,12 @@
-//! Wakes resting groups a few at a time, when a peer or a member comes or goes (rule G3).
+//! Wakes hibernating groups a few at a time, when a peer or a member comes or goes (rule G3).
 //!
 //! Such an event concerns thousands of groups: some need a new leader, and leaders have to inform a peer that has
 //! returned. If all woke at once, their messages would delay each other until their elections time out. So each waits
-//! for its *turn*, which lasts until it rests again. A call does not wait: it wakes its group at once.
+//! for its *turn*, which lasts until it hibernates again. A call does not wait: it wakes its group at once.
 //!
-//! A leader that has to send a new copy waits in a second line, of which fewer have their turn. A copy takes long, and the
-//! ticks of hundreds of groups that wait for theirs would leave no time for sending them.
+//! A leader that has to send the state to a new replica waits in a second queue, which has fewer turns at a time. Such
+//! a transfer takes long, and the ticks of hundreds of groups that wait for theirs would leave no time for sending
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::node::{Node, Replica, Routes};
 /// How many groups have their turn at once. A turn takes a few ticks.
 pub const TURNS_AT_ONCE: usize = 128;
 
-/// This many times fewer groups send a new copy at once.
+/// This many times fewer groups send the state to a new replica at once.
 const COPIES_DIVISOR: usize = 12;
 
 /// The groups that wait for their turn, or have it.
@@ -43,7 +44,7 @@ impl Turns {
         self.later.insert((at, group));
     }
 
-    /// The group rests again, or was removed.
+    /// The group hibernates again, or was removed.
     pub fn end(&mut self, group: GroupId) {
         self.running.remove(&group);
     }
@@ -68,8 +69,8 @@ impl Turns {
 }
 
 impl Node {
-    /// Calls `f` for the replicas of all groups, which the next round polls. One that rests wakes only if it has work
-    /// then.
+    /// Calls `f` for the replicas of all groups, which the next round polls. One that hibernates wakes only if it has
+    /// work then.
     pub(in crate::node) fn inform_each(&mut self, mut f: impl FnMut(&mut Replica)) {
         f(&mut self.replica);
         self.groups.inform_each(f);
@@ -93,8 +94,8 @@ impl Node {
         self.groups.turns.lost_at.insert(peer, self.now.uptime + self.settings.tuning.election_timeout);
     }
 
-    /// Ends the turns that have lasted too long, and tells the groups of lost peers. Replicas that rest have no ticks to
-    /// notice those by.
+    /// Ends the turns that have lasted too long, and notifies the groups of lost peers. Hibernating replicas get no
+    /// ticks, so they cannot detect the loss themselves.
     pub(super) fn tick_turns(&mut self, routes: &dyn Routes) {
         let (now, turns) = (self.now.uptime, &mut self.groups.turns);
         turns.tick(now);
@@ -106,7 +107,7 @@ impl Node {
         self.tick_copies(routes);
     }
 
-    /// Ends the turns of the groups that have sent their copies, and begins the next.
+    /// Ends the turns of the groups that have sent the state to their new replicas, and begins the next.
     fn tick_copies(&mut self, routes: &dyn Routes) {
         let mut copies = std::mem::take(&mut self.groups.copy_turns);
         copies.tick(self.now.uptime);
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn g3_a_turn_ends_when_its_group_rests_or_its_time_is_over() {
+    fn g3_a_turn_ends_when_its_group_hibernates_or_its_time_is_over() {
         let (mut turns, second) = (Turns::default(), Duration::from_secs(1));
         turns.running.extend([(1, second), (2, 2 * second)]);
         turns.request_at(second, 9);

@@ -1,6 +1,6 @@
 //! What a node does for its groups by itself, at each tick: it adapts their members, spreads their leaders over the
 //! nodes, and records unreachable voters in the table of groups. That table lists the groups and their hosts (the
-//! members that should have a replica). It is part of the state of the first group, the cluster's own.
+//! members that should have a replica). It is part of the state of the main log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +22,8 @@ use crate::port::DRIVER_TOKEN;
 const TABLE_CHANGE_TOKEN: Token = DRIVER_TOKEN | 1 << 61;
 
 impl Node {
-    /// The first group's leader removes members in two steps (rule G2): the members leave all other groups, and then
-    /// the cluster. This function requests the next step. Returns false if there is none.
+    /// The main log's leader removes members in two steps (rule G2): the members leave all other groups, and then the
+    /// cluster. This function requests the next step. Returns false if there is none.
     pub(in crate::node) fn tick_departures(&mut self) -> bool {
         let engine = &mut self.replica.engine;
         if engine.leader().0 != Some(self.id) {
@@ -117,7 +117,7 @@ impl Node {
                 }
             };
             // The move of a replica to another member is complete only once its last change is durable here. If a power
-            // loss undid that change, this replica would need the votes of former hosts again.
+            // loss undid that change, this replica would need the votes of previous hosts again.
             let is_final = changes.is_empty() && engine.has_durable_members();
             let is_settled = |placement: &&Placement| {
                 is_final && !placement.leaving.is_empty() && placement.has_only_hosts(&group_conf)
@@ -145,7 +145,8 @@ impl Node {
                 local.next_transfer_at = local.next_transfer_at.min(now + 3 * self.settings.tuning.election_timeout);
             }
             let target = less_busy.or_else(|| preferred_leader(*group, &leaders));
-            // A group must not rest while one of its replicas has to move, unless the move waits for a host to connect.
+            // A group must not hibernate while one of its replicas has to move, unless the move waits for a host to
+            // connect.
             let is_moving = |plan: &Placement| match plan.has_only_hosts(&group_conf) {
                 true => !plan.leaving.is_empty(),
                 false => plan.hosts.iter().all(|id| is_connected(*id)) && !waits_for_locks(plan, engine),
@@ -229,7 +230,7 @@ impl Node {
         chosen
     }
 
-    /// The first group's leader records in the table which voters have been unreachable for so long that their replicas
+    /// The main log's leader records in the table which voters have been unreachable for so long that their replicas
     /// have to move, and which have returned.
     fn tick_absence(&mut self, routes: &dyn Routes) {
         let (engine, now, unreached) = (&self.replica.engine, self.now.uptime, &mut self.groups.disconnected_since);
@@ -237,7 +238,7 @@ impl Node {
         if engine.leader().0 != Some(self.id) || !table.has_placements() {
             return unreached.clear();
         }
-        // An absence counts only from when this node leads: before that, this node itself may have been cut off.
+        // An absence counts only from when this node leads: before that, this node itself may have been partitioned.
         let voters = engine.conf_state().voters;
         let is_reachable = |id: NodeId| (id == self.id || routes.is_connected(id)) && !engine.hangs(id);
         unreached.retain(|id, _| voters.contains(id) && !is_reachable(*id));

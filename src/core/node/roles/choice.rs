@@ -45,7 +45,7 @@ pub struct View<'a> {
     pub health: BTreeMap<NodeId, Health>,
     /// How long a voter may be away before it is replaced.
     pub replace_after: Duration,
-    /// How many nodes have founded the cluster.
+    /// How many nodes have bootstrapped the cluster.
     pub founders: usize,
 }
 
@@ -53,7 +53,8 @@ impl View<'_> {
     /// The next step towards [`Self::chosen_voters`].
     pub fn step_for_voters(&self) -> Option<Step> {
         let mut chosen = self.chosen_voters();
-        // Rule V1: a voter that leaves waits for a learner that is catching up. Its groups would lose a copy otherwise.
+        // Rule V1: a voter that leaves waits for a learner that is catching up. Its groups would lose a replica
+        // otherwise.
         let is_coming = |(id, member): (NodeId, &Member)| {
             let may_vote = member.departure().is_none() && member.wanted_voters().is_some_and(|it| it > chosen.len());
             may_vote && !self.voters.contains(&id) && self.health.get(&id) == Some(&Health::Behind)
@@ -206,8 +207,8 @@ impl View<'_> {
             }
     }
 
-    /// Whether a later member runs under this one's name, so that its disk is lost. A founder may be lost before its
-    /// name is in the log, and is then recognised by its address.
+    /// Whether a later member runs under this one's name, so that its disk is lost. An initial member may be lost
+    /// before its name is in the log, and is then recognised by its address.
     fn is_superseded(&self, id: NodeId, member: &Member) -> bool {
         let is_same = |later: &Member| match member.metadata.get(NAME_KEY) {
             None => !member.address.is_empty() && member.address == later.address,

@@ -15,7 +15,7 @@ const STALL_ELECTION_TIMEOUTS: u32 = 20;
 /// The least such time. Peers report their progress once a second.
 const STALL_MIN: Duration = Duration::from_secs(3);
 
-/// The pause between two checks, each of which reads all replicas.
+/// The delay between two checks, each of which reads all replicas.
 const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
 
 #[derive(Default)]
@@ -116,7 +116,7 @@ impl Node {
         self.roles.departure() == Some(Departure::Leaves)
     }
 
-    /// Records what is `left`. Returns whether that has stayed the same for long, while no copy has received data.
+    /// Records what is `left`. Returns whether that has stayed the same for long, while no replica has received data.
     pub(super) fn has_stalled(&mut self, left: Remainder) -> bool {
         let (last, now) = (&mut self.roles.hand_over.left, self.now.uptime);
         // An election in between is no progress.

@@ -1,7 +1,7 @@
-//! Seeds close last (rule V4).
+//! Makes seed nodes close last (rule V4).
 //!
 //! A closing seed cannot know whether the whole cluster is being stopped. If it is, the votes must end up with the
-//! seeds, because the disks of the other members may end with them. So a seed *lingers*: it puts off the announcement
+//! seeds, because the disks of the other members may end with them. So a seed *lingers*: it postpones the announcement
 //! of its departure, and until then keeps its vote, and takes those of members that close.
 
 use std::time::Duration;

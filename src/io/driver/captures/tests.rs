@@ -1,3 +1,5 @@
+//! Tests of the threads that write snapshot files.
+
 use std::sync::mpsc::{channel, Receiver, Sender};
 use std::time::Duration;
 

@@ -40,7 +40,7 @@ pub struct SharedConnection {
     /// The channels that have a frame to send. They take turns, so that a busy one delays no other for long.
     turns: VecDeque<ChannelId>,
     unread_bytes: usize,
-    /// Grows while data is on its way that holds up what follows it. The silence of a channel means nothing then.
+    /// Grows while data is in flight that holds up what follows it. The silence of a channel means nothing then.
     pub congestion: u64,
     /// Once a group has used the connection: its idle clients send no heartbeats, so the connection checks the node.
     pings: Option<Pings>,

@@ -49,7 +49,7 @@ impl Pool {
     }
 }
 
-/// Opens a channel to the node at `address`. Unless `trusts_address`, finds out anew which node that is.
+/// Opens a channel to the node at `address`. Unless `trusts_address`, finds out again which node that is.
 pub async fn open_channel(dialer: ClientDialer, address: Address, is_of_group: bool, trusts_address: bool) -> Dialled {
     let connection = match POOL.with_borrow(|pool| pool.find(|at, _| trusts_address && *at == address)) {
         Some(known) => known,

@@ -233,7 +233,7 @@ fn a_new_host_gets_everything_again_in_order_and_nothing_is_applied_twice() {
 }
 
 #[test]
-fn r1_a_client_stops_at_once_at_hosts_before_the_former_release() {
+fn r1_a_client_stops_at_once_at_hosts_before_the_previous_release() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         cluster.is_too_old.set(true);
@@ -380,7 +380,7 @@ fn a_closing_host_redirects_its_clients_before_it_ends() {
 }
 
 #[test]
-fn a_client_leaves_a_host_without_a_leader_also_if_it_was_given_one_address() {
+fn a_client_leaves_a_host_without_a_leader_even_if_it_was_given_one_address() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
@@ -469,8 +469,8 @@ fn sent_commands_of_an_expired_session_have_an_unknown_outcome_and_the_client_co
             _ => None,
         };
         assert_eq!(app.until("the lost claim", lapsed).await, ClaimAnswer::NotHeld);
-        // The request for a lock is proposed again. That is safe: any claim that the first copy made has ended with the
-        // old session.
+        // The request for a lock is proposed again. That is safe: any claim that the first proposal made has ended with
+        // the old session.
         let done = |it: &Completion| match it {
             Completion::Ended(3, CallEnd::Answered { answer, .. }) => Some(answer.clone()),
             _ => None,

@@ -1,6 +1,6 @@
-//! The part of the report on a data directory that concerns all Raft groups except the first group, the cluster's own.
-//! Their names come from a table in the first group's replicated state. If the directory is too damaged to rebuild that
-//! state, the names come from the first group's snapshot and log.
+//! The part of the report on a data directory that concerns all Raft groups except the main log. Their names come from
+//! a table in the main log's replicated state. If the directory is too damaged to rebuild that state, the names come
+//! from the main log's snapshot and entries.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ pub type GroupName = (String, String);
 pub(super) type SnapshotsByGroup = BTreeMap<GroupId, (SnapshotName, Meta)>;
 
 impl Report {
-    /// Reads all groups besides the first one. `table` is the first group's table of them. If a group has the name
-    /// `selected`, the report then shows that group instead of the first one.
+    /// Reads all groups other than the main log. `table` is the main log's table of them. If a group has the name
+    /// `selected`, the report then shows that group instead of the main log.
     pub(super) fn read_other_groups(
         &mut self,
         log: &mut LogContents,
@@ -79,8 +79,8 @@ impl Report {
     }
 }
 
-/// Returns a group's name from the entry that created the group (rule G1); `None` if the first group's log does not
-/// have that entry any more, or if it cannot be read.
+/// Returns a group's name from the entry that created the group (rule G1); `None` if the main log does not have
+/// that entry any more, or if it cannot be read.
 fn name_from_log(log: &LogContents, group: GroupId) -> Option<GroupName> {
     let index = epoch::plain(group);
     let has_entry = |first: &GroupState| first.term(index).is_some_and(|term| epoch::qualify(index, term) == group);

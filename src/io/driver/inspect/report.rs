@@ -13,8 +13,7 @@ use crate::node::identity::NodeRecord;
 use crate::storage::disk::GuardView;
 use crate::storage::snapshot::FileView;
 
-/// What a data directory contains. One Raft group is shown in full: the first group (the log of `Node` itself), unless
-/// the caller names another.
+/// What a data directory contains. One Raft group is shown in full: the main log, unless the caller names another.
 #[derive(Default)]
 pub struct Report {
     /// The directory.
@@ -25,9 +24,9 @@ pub struct Report {
     pub format: Option<u64>,
     /// What the directory stores about its node; `None` if no node has been started there yet, or if it cannot be read.
     pub node: Option<NodeRecord>,
-    /// The group that is shown in full; `None` for the first one.
+    /// The group that is shown in full; `None` for the main log.
     pub group: Option<GroupId>,
-    /// All groups besides the first one.
+    /// All groups other than the main log.
     pub groups: Vec<GroupReport>,
     /// The durable term, vote and commit index.
     pub hard_state: Option<HardState>,
@@ -35,16 +34,16 @@ pub struct Report {
     pub log: Option<LogReport>,
     /// The index, the voters and the learners of the snapshot to which the log refers.
     pub snapshot_members: Option<(u64, ConfState)>,
-    /// If the first group's snapshot is a bookmark: the index up to which the state machine must have its state.
+    /// If the main log's snapshot is a metadata snapshot: the index up to which the state machine must have its state.
     pub bookmark: Option<u64>,
     /// The replicated state at the last entry that this directory knows to be committed; `None` before the cluster is
     /// formed, or if a node could not continue from the log.
     pub replicated: Option<ReplicatedState>,
     /// The snapshot files of [`Self::group`]; those of all groups if that is `None`.
     pub snapshots: Vec<FileView>,
-    /// What the node remembers for the next replay of each group, the first one included.
+    /// What the node remembers for the next replay of each group, the main log included.
     pub replays: BTreeMap<GroupId, ReplayRecord>,
-    /// The command at which the first group's state machine has stopped or stalled, if the exact entry is known.
+    /// The command at which the main log's state machine has stopped or stalled, if the exact entry is known.
     pub suspect_command: Option<Command>,
     /// The guard file, which records how much of the log was synced (rule D3).
     pub guard: Option<GuardReport>,
@@ -52,12 +51,12 @@ pub struct Report {
     pub damage: Vec<String>,
 }
 
-/// The summary of a group other than the first one.
+/// The summary of a group other than the main log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
     /// The group's id, which is the index of the entry that created the group.
     pub id: GroupId,
-    /// Its kind and name; `None` if the first group, which stores them, is too damaged.
+    /// Its kind and name; `None` if the main log, which stores them, is too damaged.
     pub name: Option<GroupName>,
     /// Whether the node only keeps the group's log, because its replica has moved to another member (rule G4).
     pub is_former: bool,
@@ -98,8 +97,7 @@ pub struct EntryCounts {
     pub no_op: u64,
     /// Changes of the members.
     pub membership: u64,
-    /// Commands about locks, timers, clients' sessions, groups and the replicated time (the leader's timestamps in the
-    /// log).
+    /// Commands about locks, timers, clients' sessions, groups and cluster time.
     pub coordination: u64,
     /// Entries of a kind that this build does not know.
     pub unknown: u64,

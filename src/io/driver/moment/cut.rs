@@ -1,8 +1,8 @@
-//! Brings one group from its state in a backup, the *base*, to a later moment (rule A2).
+//! Brings one group from its state in a backup, the *base*, to a later point in time, the *target* (rule A2).
 //!
-//! The log is read twice. The first pass finds the *cut*, which is the last entry of the moment, and lets an engine apply
-//! the entries up to it. That gives the replicated state, with which a snapshot begins. The second pass writes the
-//! [tail]. So no more than a few megabytes of entries are in memory, however long the tail is.
+//! The log is read twice. The first pass finds the *cutoff*, which is the last entry that belongs to the target, and
+//! lets an engine apply the entries up to it. That gives the replicated state, with which a snapshot begins. The second
+//! pass writes the [tail]. So no more than a few megabytes of entries are in memory, however long the tail is.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ const STEP_BYTES: usize = 16 << 20;
 /// The id of that engine's node. No member has it, so the engine takes no command for one of its own (rule S2).
 const NO_MEMBER: NodeId = NodeId::MAX;
 
-/// Where a log is cut.
+/// The point in time up to which a log is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
     /// Before the first entry with a later wall time, in nanoseconds since 1970. Wall times can go back when the leader
@@ -50,7 +50,7 @@ pub struct Reach {
     pub has_retention: bool,
 }
 
-/// Why there is no backup of the moment.
+/// Why there is no backup for the point in time.
 #[derive(Debug, thiserror::Error)]
 pub enum MomentError {
     /// A request to a node failed.
@@ -59,7 +59,8 @@ pub enum MomentError {
     /// The base cannot be read, or the new file cannot be written.
     #[error(transparent)]
     File(#[from] BackupError),
-    /// The log does not lead from the base to the moment, for this reason. It has the times that can be had.
+    /// The log does not lead from the base to the target, for this reason. It includes the range of times that are
+    /// available.
     #[error("{0}")]
     OutOfReach(String, Reach),
     /// No log would help, for this reason.
@@ -113,7 +114,7 @@ pub struct Base {
     start: Cut,
     /// The identities of the cluster's members at the time of the backup, as far as they were known.
     identities: Vec<Identity>,
-    /// Whether it can only be from before the moment, also if the log no longer tells its time.
+    /// Whether it can only be from before the target, even if the log no longer has its timestamp.
     is_known_to_be_earlier: bool,
 }
 
@@ -129,10 +130,10 @@ pub struct Cut {
 }
 
 impl Base {
-    /// The base of the first group, which has this snapshot in the backup.
+    /// The base of the main log, which has this snapshot in the backup.
     ///
     /// # Errors
-    /// The snapshot is of no use for that.
+    /// The snapshot cannot serve as a base.
     pub fn of_backup(snapshot: Arc<dyn SnapshotFile>) -> Result<Self, MomentError> {
         let start = Cut::of_snapshot(snapshot.head())?;
         let identities = start.state.membership.members.values().map(|member| member.identity);
@@ -157,7 +158,7 @@ impl Base {
         Ok(Self { snapshot: None, start, identities: self.identities.clone(), is_known_to_be_earlier: false })
     }
 
-    /// For a group whose backup has been found to be from before the moment, by the log of the first group.
+    /// For a group whose backup has been found to be from before the target, by the entries of the main log.
     pub(super) fn known_to_be_earlier(self) -> Self {
         Self { is_known_to_be_earlier: true, ..self }
     }
@@ -170,7 +171,7 @@ impl Base {
         &self.start.state
     }
 
-    /// Applies the log up to the moment.
+    /// Applies the log up to the target.
     ///
     /// # Errors
     /// The log does not lead from here to that moment, or cannot be read.
@@ -181,7 +182,7 @@ impl Base {
         let index = self.start.state.index;
         let mut cut = Cut { wall_ns: log.first_time((log.range.start + 1..=index).rev())?, ..self.start.clone() };
         let has_reached_moment = cut.advance(log, moment)? || {
-            // Only the leader knows whether the moment has further entries.
+            // Only the leader knows whether there are further entries before the target.
             log.catch_up()?;
             cut.advance(log, moment)?
         };
@@ -227,7 +228,8 @@ impl Base {
             .then(|| format!("the base backup belongs to another log: its entry {index} differs from this cluster's")))
     }
 
-    /// Returns why the state at `cut` is not that of the moment. Unless the log `has_reached_moment`, it has ended there.
+    /// Returns why the state at `cut` is not that of the target. Unless the log `has_reached_moment`, it has ended
+    /// there.
     fn why_not_of_moment(
         &self,
         cut: &Cut,
@@ -301,13 +303,13 @@ impl Cut {
         })
     }
 
-    /// The head of the snapshot at this cut.
+    /// The head of the snapshot at this cutoff.
     pub fn head(&self) -> Head {
         let (group, index, term) = (self.group, self.state.index, self.term);
         Head { group, index, term, form: SnapshotForm::WithTail, meta: self.state.encode() }
     }
 
-    /// Applies the entries of the log's range that belong to the moment. Returns whether it is known to have no others.
+    /// Applies the entries of the log's range that belong to the target. Returns whether it is known to have no others.
     fn advance(&mut self, log: &mut GroupLog<'_>, moment: Moment) -> Result<bool, MomentError> {
         let (last_index, last_ns) = match moment {
             Moment::Index(index) => (epoch::plain(index), u64::MAX),

@@ -10,15 +10,15 @@ use crate::messages::admin::{Answer, GroupFile, Problem, ProblemKind, Response};
 use crate::node::admin::{Caller, ToTool};
 use crate::storage::snapshot::SnapshotFile;
 
-/// How many snapshots stay open for each connection, besides that of the first group (the cluster's own log). The
-/// oldest is closed first. A tool requests only a few snapshots in advance, and requests no more while it downloads a
-/// large one. So the file that it is reading is never closed.
+/// How many snapshots stay open for each connection, besides that of the main log. The oldest is closed first. A tool
+/// requests only a few snapshots in advance, and requests no more while it downloads a large one. So the file that it
+/// is reading is never closed.
 const GROUP_FILES_MAX: usize = 16;
 
 /// The snapshots that tools read as backups.
 #[derive(Debug, Default)]
 pub(super) struct BackupFiles {
-    /// The first group's snapshot that each connection reads. An open file stays readable after it is removed.
+    /// The main log's snapshot that each connection reads. An open file stays readable after it is removed.
     files: BTreeMap<u64, Arc<dyn SnapshotFile>>,
     /// The last snapshots of other groups for each connection, oldest first.
     group_files: BTreeMap<u64, VecDeque<Arc<dyn SnapshotFile>>>,

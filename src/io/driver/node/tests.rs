@@ -170,7 +170,7 @@ impl Rig {
         rig
     }
 
-    /// Creates a group, once this node leads the first group (the cluster's own).
+    /// Creates a group, once this node leads the main log.
     async fn create_group(&mut self, name: &str) -> GroupId {
         self.until("leads", |rig| rig.driver.node.first().engine.status().applied == 2).await;
         let create = TableAction::Create { kind: "rooms".into(), name: name.into(), replicas: 0 };
@@ -378,9 +378,9 @@ fn a_read_only_client_cannot_close_the_session_of_another_client() {
 }
 
 /// A restarted node proposes a renewal of its locks by itself, which frees those that it held before. The group must
-/// rest (stop its ticks and heartbeats) afterwards, even if it has no application that applies this entry.
+/// hibernate (stop its ticks and heartbeats) afterwards, even if it has no application that applies this entry.
 #[test]
-fn g3_a_group_without_an_application_rests_after_the_node_has_renewed_its_locks() {
+fn g3_a_group_without_an_application_hibernates_after_the_node_has_renewed_its_locks() {
     run(async {
         let mut rig = Rig::new(1);
         let group = rig.create_group("lobby").await;
@@ -392,7 +392,7 @@ fn g3_a_group_without_an_application_rests_after_the_node_has_renewed_its_locks(
 }
 
 #[test]
-fn g3_a_group_rests_before_a_deadline_and_wakes_for_it() {
+fn g3_a_group_hibernates_before_a_deadline_and_wakes_for_it() {
     run(async {
         let mut rig = Rig::new(1);
         let group = rig.create_group("lobby").await;
@@ -410,9 +410,9 @@ fn g3_a_group_rests_before_a_deadline_and_wakes_for_it() {
     });
 }
 
-/// A replica may rest while its last write is under way, and then gets no tick that would update its status.
+/// A replica may hibernate while its last write is in flight, and then gets no tick that would update its status.
 #[test]
-fn g3_the_status_of_a_group_at_rest_is_updated_with_each_event() {
+fn g3_the_status_of_a_hibernating_group_is_updated_with_each_event() {
     run(async {
         let mut rig = Rig::new(1);
         let group = rig.create_group("lobby").await;

@@ -1,4 +1,4 @@
-//! Restores the Raft groups of a backup, except the first group (the one that every cluster has).
+//! Restores the Raft groups of a backup, except the main log.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -30,9 +30,9 @@ pub(super) fn table(
     let (mut table, mut without_copy) = (GroupTable::default(), Vec::new());
     for (id, group) in former.iter() {
         if saved.remove(&id) {
-            // The restored node becomes the group's only founder. A new replica starts with the founders as its voters.
-            // If the former founders stayed, a new node that reuses one of their ids would wrongly count itself as a
-            // voter. Members that join later get replicas as usual.
+            // The restored node becomes the group's only initial member. A new replica starts with the initial members
+            // as its voters. If the original cluster's initial members stayed, a new node that reuses one of their ids
+            // would wrongly count itself as a voter. Members that join later get replicas as usual.
             let replicas = group.placement.as_ref().map_or(0, |placement| placement.replicas);
             let group = Group {
                 is_being_removed: group.is_being_removed,
@@ -49,7 +49,7 @@ pub(super) fn table(
     }
 }
 
-/// Writes the snapshots of all groups besides the first one. Several threads do this, because each waits for the disk
+/// Writes the snapshots of all groups other than the main log. Several threads do this, because each waits for the disk
 /// most of the time, and there can be thousands of groups.
 pub(super) fn write(
     params: &RestoreParams<'_>,

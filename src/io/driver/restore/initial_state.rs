@@ -1,9 +1,9 @@
 //! Where the log of a restored group begins, and with which state of the engine (rule M4).
 //!
 //! Entries after the backup are lost. But programs and durable state machines may have stored their indexes, terms and
-//! fencing tokens, to compare them with later ones. So the log starts at an index and a term that the former cluster
-//! cannot have reached ([`start_position`]), and so do its fencing [`tokens`]. This also holds if one backup is restored
-//! twice.
+//! fencing tokens, to compare them with later ones. So the log starts at an index and a term that the original cluster
+//! cannot have reached ([`start_position`]), and so do its fencing [`tokens`]. This also holds if one backup is
+//! restored twice.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,16 +23,16 @@ use crate::storage::snapshot::backup::BackupError;
 use crate::storage::snapshot::{self, Head, SnapshotFile, SnapshotForm, SnapshotStore};
 use crate::storage::GroupWrite;
 
-/// How often the former cluster may have been recovered (`aioraft recover`) after the backup.
+/// How often the original cluster may have been recovered (`aioraft recover`) after the backup.
 const LOST_RECOVERIES: u64 = 4;
-/// Indexes and terms must stay below this, because qualified indexes have no room for more.
+/// Indexes and terms must stay below this, because qualified indexes have no more bits for them.
 const INDEX_AND_TERM_MAX: u64 = 1 << 48;
 
 /// The parameters of a restore that are the same for all groups.
 pub(super) struct RestoreParams<'a> {
     /// The backup.
     pub file: &'a Path,
-    /// The founder of the new cluster.
+    /// The initial member of the new cluster.
     pub id: NodeId,
     /// The identity of its data directory.
     pub identity: Identity,
@@ -40,16 +40,16 @@ pub(super) struct RestoreParams<'a> {
     pub wall_ns: u64,
     /// The epoch in which all groups continue. It is also their number of recoveries.
     pub epoch: u64,
-    /// A fencing token that the former cluster cannot have reached.
+    /// A fencing token that the original cluster cannot have reached.
     pub token: u64,
 }
 
 /// A restored group, with the members and the table of groups that it had in the backup.
 pub(super) struct RestoredGroup {
     pub new: NewGroup,
-    /// The former members.
+    /// The members of the original cluster.
     pub former: Membership,
-    /// The former table of groups. Only the first group, which every cluster has, stores one.
+    /// The original table of groups. Only the main log stores one.
     pub groups: GroupTable,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct NewGroup {
 }
 
 impl<'a> RestoreParams<'a> {
-    /// The parameters for a backup whose first group has the snapshot `first`.
+    /// The parameters for a backup whose main log has the snapshot `first`.
     pub fn new(file: &'a Path, first: &dyn SnapshotFile, id: NodeId, identity: Identity, wall_ns: u64) -> Self {
         // `plan_group` reports a state that cannot be decoded.
         let meta = Meta::decode(&first.head().meta).unwrap_or_default();
@@ -135,7 +135,7 @@ pub(super) fn start_position(index: u64, term: u64, wall_ns: u64) -> Result<Opti
     Ok((begin < INDEX_AND_TERM_MAX && term < INDEX_AND_TERM_MAX).then_some((begin, term)))
 }
 
-/// Returns the engine's state for a cluster of only this node, without the sessions and locks of the former one.
+/// Returns the engine's state for a cluster of only this node, without the sessions and locks of the original one.
 pub(super) fn initial_meta(meta: Meta, id: NodeId, identity: Identity, index: u64, recoveries: u64) -> Meta {
     let position = meta.position(index);
     let Meta { timestamp_ns, mut coordination, keys, gate_level, versions, .. } = meta;

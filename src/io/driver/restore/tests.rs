@@ -1,3 +1,5 @@
+//! Tests of `aioraft restore`, which starts a new cluster from a backup.
+
 use std::collections::BTreeMap;
 
 use raft::eraftpb::ConfState;
@@ -108,7 +110,7 @@ fn write(
 }
 
 #[test]
-fn m4_a_restored_cluster_begins_above_the_indexes_terms_and_tokens_of_the_former_one() {
+fn m4_a_restored_cluster_begins_above_the_indexes_terms_and_tokens_of_the_original_one() {
     let home = tempfile::tempdir().unwrap();
     let (file, meta) = (backup(home.path(), &meta()), meta());
     let opened = backup::open(&file).unwrap();
@@ -147,7 +149,7 @@ fn m4_a_backup_of_a_restored_cluster_can_be_restored_twice_as_well() {
 }
 
 #[test]
-fn m4_restored_groups_begin_above_their_former_indexes_with_the_founder_as_only_member() {
+fn m4_restored_groups_begin_above_their_original_indexes_with_only_the_initial_member() {
     let home = tempfile::tempdir().unwrap();
     let missing = MissingGroups { removed: vec![9], without_copy: Vec::new() };
     let file = backup_with(home.path(), &meta_with_groups(), &[7, 8], missing);
@@ -167,7 +169,8 @@ fn m4_restored_groups_begin_above_their_former_indexes_with_the_founder_as_only_
     };
     let table = read(FIRST_GROUP).1.groups;
     assert_eq!(table.iter().map(|(id, _)| id).collect::<Vec<_>>(), [7, 8]);
-    // Nodes that join later can have the ids of a group's former founders, so those ids must be gone from the table.
+    // Nodes that join later can have the ids of a group's initial members in the original cluster, so those ids must be
+    // gone from the table.
     assert!(table.iter().all(|(_, group)| group.founders == [5] && group.has_replica_on(5)));
     let placement = table.get(8).unwrap().placement.clone().unwrap();
     assert_eq!((placement.replicas, placement.hosts, placement.leaving), (2, vec![5], vec![]));
@@ -221,7 +224,7 @@ fn a_directory_that_another_process_has_begun_to_use_is_refused() {
 }
 
 #[test]
-fn l1_locks_of_the_former_cluster_are_free_and_ticks_are_remembered() {
+fn l1_locks_of_the_original_cluster_are_free_and_ticks_are_remembered() {
     let mut before = meta();
     let tick = CoordinationAction::Tick { claim: 1, at_ns: 60, is_replicated: false, is_done: true, keep_ns: 0 };
     let mut command = Command::new(b"");

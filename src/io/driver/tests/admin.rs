@@ -68,7 +68,7 @@ fn any_node_reports_its_status_and_the_members() {
 }
 
 #[test]
-fn an_unformed_node_lists_the_missing_founders() {
+fn an_unformed_node_lists_the_missing_initial_members() {
     let (mut sockets, members) = sockets(3);
     let mut host = TestNode::start(options(1, &members, Listen::Socket(sockets.remove(0)), None));
     host.until("listens", |host| host.listening);

@@ -202,8 +202,8 @@ pub(super) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<File, Storag
     Ok(file)
 }
 
-/// How many times, and with what pause, a node tries to lock its directory. One attempt is not enough: another
-/// process that calls [`is_locked`] holds the lock for some microseconds, which must not keep a node from starting.
+/// How many times, and with what delay, a node tries to lock its directory. One attempt is not enough: another process
+/// that calls [`is_locked`] holds the lock for some microseconds, which must not keep a node from starting.
 const LOCK_ATTEMPTS: u32 = 20;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 

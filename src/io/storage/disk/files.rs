@@ -10,7 +10,7 @@
 //! - **A log can be opened read-only** ([`LogFiles::read_only`]). raft-engine then works in a temporary directory with
 //!   empty files of the same names, and reads the log's own files instead. All its changes stay deferred.
 //! - **The tail guard is updated before a file is deleted.** The guard records durably that the file may be missing. It
-//!   also records how much of raft-engine's rewrite queue must exist: former releases have copied live data to the
+//!   also records how much of raft-engine's rewrite queue must exist: earlier releases have copied live data to the
 //!   files of that queue.
 
 use std::cell::Cell;

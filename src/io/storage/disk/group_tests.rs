@@ -48,7 +48,7 @@ fn defect_12_groups_that_share_batches_read_only_their_own_entries() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = open_small(dir.path());
     for index in 1..=20 {
-        // The first group has some blocks to itself.
+        // The main log has some blocks to itself.
         let shared = if index % 3 == 0 { 2 } else { 1 };
         write(&mut writer, (1..shared).map(|group| entry_of(group, index)));
         write(&mut writer, (shared..GROUPS.end).map(|group| entry_of(group, index)));

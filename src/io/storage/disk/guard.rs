@@ -1,7 +1,7 @@
 //! The tail guard (rule D3): a small file that records how much of the log was durable.
 //!
-//! raft-engine, the library that stores the log, cuts its last file at the first damage, even if the data after it was
-//! acknowledged, and silently ignores missing files. With the guard, opening a log detects such a loss. The guard's
+//! raft-engine, the library that stores the log, truncates its last file at the first damage, even if the data after it
+//! was acknowledged, and silently ignores missing files. With the guard, opening a log detects such a loss. The guard's
 //! file has two slots, which are written in turn. Each has a checksum and a generation, and they are a page apart, so
 //! that a torn write damages only one of them.
 //!

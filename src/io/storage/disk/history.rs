@@ -25,7 +25,7 @@ pub enum RetentionSetting {
     Given(Retention),
     /// End the history now.
     Off,
-    /// Nothing: the retention that the directory remembers goes on, within this much memory.
+    /// Not set: the retention that the directory remembers stays in effect, within this much memory.
     Missing {
         /// See [`Retention::memory_bytes`].
         memory_bytes: u64,
@@ -44,17 +44,17 @@ pub(super) struct HistoryRecord {
     #[prost(uint64, tag = "3")]
     ends_at_ns: u64,
     /// The logs of the groups have all entries from this time on; 0 if they have lost none. Their oldest entries would
-    /// not tell: a quiet group has none for days, and lacks nothing.
+    /// not show that: a quiet group has none for days, and lacks nothing.
     #[prost(uint64, tag = "4")]
     pub groups_since_ns: u64,
-    /// The same for the node's own log, that of the first group.
+    /// The same for the main log.
     #[prost(uint64, tag = "5")]
     pub first_since_ns: u64,
     /// The boot number of the last run that has kept this record. A higher one in the node's record shows that 0.2.0 or
     /// `aioraft recover` has written to the logs since.
     #[prost(uint64, tag = "6")]
     boot: u64,
-    /// The log's epoch when that run began. No backup of a moment leads from one epoch into the next (rule N1).
+    /// The log's epoch when that run began. No point-in-time backup leads from one epoch into the next (rule N1).
     #[prost(uint64, tag = "7")]
     epoch: u64,
 }

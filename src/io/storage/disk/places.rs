@@ -1,8 +1,8 @@
-//! Where each entry is in the log's files. raft-engine knows that too, but does not tell.
+//! The offset of each entry in the log's files. raft-engine knows that too, but does not expose it.
 //!
 //! The entries of a batch share one block with one checksum, and raft-engine reads the whole block for any of them. If
 //! 400 groups share it, it is read 400 times (defect 12). So entries get a checksum of their own here, in memory, and
-//! are read one by one. Blocks that the first group has to itself are left to raft-engine, which caches one block.
+//! are read one by one. Blocks that the main log has to itself are left to raft-engine, which caches one block.
 //!
 //! The places come from the bytes of the batches: when they are written, and when the log is opened.
 
@@ -140,8 +140,8 @@ impl Places {
         Ok(())
     }
 
-    /// Keeps the entries that raft-engine has recovered. If a crash has interrupted a rewrite by a former release, the
-    /// places of a group may be incomplete. Its entries are then left to raft-engine, and count as the oldest.
+    /// Keeps the entries that raft-engine has recovered. If a crash has interrupted a rewrite by an earlier release,
+    /// the places of a group may be incomplete. Its entries are then left to raft-engine, and count as the oldest.
     pub fn fit_to(&mut self, groups: &BTreeMap<GroupId, GroupState>) {
         self.0.retain(|group, _| groups.contains_key(group));
         for (group, state) in groups {

@@ -2,8 +2,8 @@
 //!
 //! A log cannot continue on a full disk, and cannot be opened there either, because opening writes to it. So the log's
 //! size is limited to a share of the volume, and a file reserves some space. If a write fails because the disk is full,
-//! the file is removed and the write is repeated. The freed space suffices to take a snapshot and then delete old
-//! log files, now or when the node next starts.
+//! the file is removed and the write is retried. The freed space suffices to take a snapshot and then delete old log
+//! files, now or when the node next starts.
 
 use std::fs::{self, File};
 use std::io;

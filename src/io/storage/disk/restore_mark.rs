@@ -1,4 +1,4 @@
-//! The file that says that `aioraft restore` has begun in a directory (rule M7).
+//! The marker file that records that `aioraft restore` has begun in a directory (rule M7).
 //!
 //! It is durable before any other file exists. Without the node's record, which is the restore's last write, it means
 //! that the restore is unfinished. The binding removes it when the restored node first serves.

@@ -49,7 +49,7 @@ pub(super) fn forget_unless_stored(state: &mut GroupState, stored: Option<(u64, 
     }
 }
 
-/// What a log retains, and how much room there is for it.
+/// What a log retains, and how much space there is for it.
 pub(super) struct Retained<'a> {
     /// As [`LogUsage::closed`](super::purge::LogUsage::closed).
     pub closed: &'a [(FileKey, u64)],

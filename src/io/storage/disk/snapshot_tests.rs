@@ -31,8 +31,8 @@ fn read_all(reader: &DiskReader, state: &GroupState) -> Vec<(u64, u64)> {
     entries.iter().map(|entry| (entry.index, entry.term)).collect()
 }
 
-/// Writes `last` after a log of twenty entries, and simulates a torn write: it cuts that write off at every third byte.
-/// Each time, the reopened log must be as before the write or as after it.
+/// Writes `last` after a log of twenty entries, and simulates a torn write: it truncates that write at every third
+/// byte. Each time, the reopened log must be as before the write or as after it.
 fn assert_atomic(last: &WriteBatch) -> [GroupState; 2] {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, _reader, _) = open_small(dir.path());
@@ -102,9 +102,9 @@ fn d1_a_compaction_keeps_later_entries_and_records_its_snapshot_atomically() {
     assert_eq!(snapshot_name(&after).unwrap(), Some(name));
 }
 
-/// A purge frees old files. Former releases have copied their live entries to a rewrite file.
-/// An installation removes entries by a raft-engine command, which can be in another file than the entries. The entries
-/// must not reappear when a purge deletes the file with that command.
+/// A purge frees old files. Earlier releases have copied their live entries to a rewrite file. An installation removes
+/// entries by a raft-engine command, which can be in another file than the entries. The entries must not reappear when
+/// a purge deletes the file with that command.
 #[test]
 fn d1_entries_that_an_installation_removed_never_reappear() {
     let hard_state = |commit| Some(HardState { term: 9, vote: 2, commit });

@@ -445,7 +445,7 @@ fn defect_3_a_flipped_bit_is_never_a_silent_loss() {
 
 /// Power loss while a batch is written: its beginning and its end are on the disk, a page between them is not.
 #[test]
-fn defect_11_a_batch_torn_in_its_middle_is_cut_off_if_unacknowledged() {
+fn defect_11_a_batch_torn_in_its_middle_is_truncated_if_unacknowledged() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, _reader, _) = open_small(dir.path());
     write_small(&mut writer, 1..6);
@@ -469,7 +469,7 @@ fn defect_11_a_batch_torn_in_its_middle_is_cut_off_if_unacknowledged() {
         let (mut writer, reader, found) = open_small(copy.path());
         assert_eq!(last_index_of(&found, 1), 5);
         assert_eq!(reader.entries(1, 1, 6, u64::MAX).unwrap().len(), 5);
-        // The log continues where it was cut.
+        // The log continues where it was truncated.
         writer.write(batch([entries(1, 6..8, 2, 40)])).unwrap();
         drop((writer, reader));
         let (_writer, reader, found) = open_small(copy.path());
@@ -764,7 +764,7 @@ fn defect_7_a_log_that_is_compacted_stays_small() {
 
 /// An idle group is never compacted. Its old entries must not prevent the deletion of log files.
 #[test]
-fn defect_7_a_resting_group_does_not_prevent_purges() {
+fn defect_7_a_hibernating_group_does_not_prevent_purges() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = open_small(dir.path());
     writer.write(batch([entries(2, 1..41, 1, 40)])).unwrap();
@@ -877,7 +877,7 @@ fn defect_8_one_thread_reads_two_logs_of_the_same_shape() {
 }
 
 #[test]
-fn defect_8_a_thread_reads_no_cached_block_after_the_log_was_cut() {
+fn defect_8_a_thread_reads_no_cached_block_after_the_log_was_truncated() {
     let (dir, _) = crashed_log(3, 1);
     let copy = crash_copy(dir.path());
     let path = newest_log_file(copy.path());

@@ -2,9 +2,9 @@
 //!
 //! raft-engine checks the end of each batch when it opens a log, but the entries in the batch only when they are read.
 //! Before an fsync has returned, pages reach the disk in any order, so power loss can leave the end of a batch without
-//! its entries. Such a batch was never acknowledged, but would keep the node from starting. So the file is cut in front
-//! of it before raft-engine opens the log. As after every cut, the tail guard (a file that records how much of the log
-//! was durable) then shows whether durable data was lost (rule D3).
+//! its entries. Such a batch was never acknowledged, but would keep the node from starting. So the file is truncated in
+//! front of it before raft-engine opens the log. As after every truncation, the tail guard (a file that records how
+//! much of the log was durable) then shows whether durable data was lost (rule D3).
 //!
 //! The file has a header, and then the batches. A batch has its length and compression (7 + 1 bytes) and the offset of
 //! its items (8 bytes), both big-endian; then the entries with their CRC-32, if there are any; then the items

@@ -23,7 +23,7 @@ use crate::storage::file_error;
 use crate::storage::{GroupState, LogReader, StorageError};
 use crate::system::files::private_dir_builder;
 
-/// The content of a data directory at one moment.
+/// The content of a data directory at one point in time.
 pub struct DirectoryView {
     /// Whether a node has it open.
     pub is_locked: bool,
@@ -87,7 +87,7 @@ impl Fingerprint {
     }
 }
 
-/// Reads a data directory. If a running node has it open, the view shows a recent moment, but is valid only if
+/// Reads a data directory. If a running node has it open, the view shows a recent state, but is valid only if
 /// [`DirectoryView::is_still_valid`] returns true after the view was used. Otherwise files were created or deleted
 /// meanwhile.
 ///

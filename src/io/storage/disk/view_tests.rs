@@ -74,7 +74,7 @@ fn purged_log(dir: &Path) -> (DiskWriter, DiskReader) {
 fn a_view_shows_what_a_node_would_find_and_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (writer, reader) = purged_log(dir.path());
-    // The directory as a killed node leaves it. Its log has preallocated space at the end, which raft-engine cuts off
+    // The directory as a killed node leaves it. Its log has preallocated space at the end, which raft-engine truncates
     // when it opens the log.
     let killed = crash_copy(dir.path());
     let view = view_matching_open(killed.path());

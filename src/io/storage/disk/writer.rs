@@ -188,7 +188,7 @@ impl DiskWriter {
                 "the data directory {} now has format {format}: older releases of aioraft refuse to open it",
                 dir.display()
             );
-            // Only a format that the former release lacks ends the way back from a rolling upgrade.
+            // Only a format that the previous release lacks prevents the rollback of a rolling upgrade.
             match format > level::OLDEST_PEER {
                 true => tracing::warn!(format, "{text}"),
                 false => tracing::info!(format, "{text}"),

@@ -1,8 +1,8 @@
 //! Backups: snapshot files outside of a data directory, in one file under a path that the user has chosen.
 //!
-//! A backup begins with the snapshot file of the first group, the cluster's own log. That file is followed by the other
-//! groups' files, and by a list of all files with the cluster's name ([`contents`]). The backup's head has its own
-//! format version, `BACKUP_VERSION`.
+//! A backup begins with the snapshot file of the main log. That file is followed by the other groups' files, and by a
+//! list of all files with the cluster's name ([`contents`]). The backup's head has its own format version,
+//! `BACKUP_VERSION`.
 //!
 //! | file | what it is |
 //! |---|---|

@@ -24,7 +24,7 @@
 //! | 10 | .. | payload. In the end piece: the number of pieces before it, of chunks, and of the chunks' bytes (8 bytes each) |
 //!
 //! Each checksum is in front of the data that it covers. A CRC-32 over data followed by their own CRC-32 does not
-//! depend on the data. So with the checksums behind the data, the CRC-32 of the whole file could not tell two files'
+//! depend on the data. So with the checksums after the data, the CRC-32 of the whole file could not tell two files'
 //! contents apart.
 
 use std::borrow::Cow;

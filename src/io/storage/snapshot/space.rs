@@ -44,7 +44,7 @@ impl Allowance {
         Self { shared: shared.clone(), own_group, bytes: 0 }
     }
 
-    /// Allows the file to grow by `bytes`, if the log then still has room.
+    /// Allows the file to grow by `bytes`, if the log then still has free space.
     pub fn grow(&mut self, bytes: u64) -> io::Result<()> {
         let free = self.shared.folder.free_bytes();
         let mut space = self.shared.space.lock();
@@ -80,7 +80,7 @@ impl TrialWriter {
     /// than it had.
     pub fn if_too_large(shared: &Arc<StoreState>, head: &Head, path: &Path) -> Option<Self> {
         let least_bytes = *shared.space.lock().too_large.get(&head.group)?;
-        // A bookmark is small, and says nothing about the size of the state.
+        // A metadata snapshot is small, and says nothing about the size of the state.
         if Bookmark::is_in(&head.meta) {
             return None;
         }

@@ -81,7 +81,7 @@ impl SnapshotStore for FolderStore {
         let names = names.iter().copied().collect::<BTreeSet<_>>();
         let highest_index = names.iter().map(|name| (name.group, name.index)).collect::<BTreeMap<GroupId, u64>>();
         let is_newer = |name: &SnapshotName| highest_index.get(&name.group).is_none_or(|highest| name.index > *highest);
-        // A bookmark, an export or a repair may have the index of the file in use.
+        // A metadata snapshot, an export or a repair may have the index of the file in use.
         let is_older =
             |name: &SnapshotName| highest_index.get(&name.group).is_some_and(|highest| name.index < *highest);
         pinned.finished.retain(|name| !is_older(name) && !names.contains(name));

@@ -342,7 +342,7 @@ impl Channel<'_> {
 }
 
 impl DeadlineSocket<'_> {
-    /// Repeats a read or write until it ends, the deadline has passed, or the call is cancelled.
+    /// Retries a read or write until it ends, the deadline has passed, or the call is cancelled.
     fn retry_until_deadline<T>(&mut self, mut attempt: impl FnMut(&mut TcpStream) -> io::Result<T>) -> io::Result<T> {
         loop {
             if self.is_cancelled.load(Ordering::Relaxed) {

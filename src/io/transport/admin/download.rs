@@ -33,16 +33,16 @@ pub enum Scope {
     All,
     /// All groups, in the possibly stale state that a node has. Groups that no node can send are left out.
     Stale,
-    /// Only the first group: the Raft group of which every node has a replica, and whose state lists all other groups.
+    /// Only the main log, whose state lists all other groups.
     FirstGroup,
-    /// The first group, and the group of this kind and name, with everything that was committed before the request.
+    /// The main log, and the group of this kind and name, with everything that was committed before the request.
     Group(String, String),
 }
 
 /// A backup that was downloaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Downloaded {
-    /// The index of the first group's last entry in it.
+    /// The index of the main log's last entry in it.
     pub index: u64,
     /// The file.
     pub written: BackupSummary,

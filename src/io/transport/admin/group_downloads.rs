@@ -1,6 +1,6 @@
-//! Downloads the snapshots of a cluster's further Raft groups into a backup. The tool (`aioraft backup`) already has
-//! the snapshot of the *first group*, the cluster's own log, which lists the others. It asks the node that has sent
-//! that snapshot, and then the other members for the groups that this node could not send.
+//! Downloads the snapshots of a cluster's other Raft groups into a backup. The tool (`aioraft backup`) already has the
+//! snapshot of the main log, which lists the others. It asks the node that has sent that snapshot, and then the other
+//! members for the groups that this node could not send.
 //!
 //! There can be thousands of groups, and most are small. So several requests are in flight, and each answer already
 //! contains the beginning of the group's snapshot file. Each file is written before the next answer is read.
@@ -32,7 +32,7 @@ pub(super) struct GroupDownloads<'a> {
 }
 
 impl<'a> GroupDownloads<'a> {
-    /// Prepares to download the groups in `table`, which comes from the first group's snapshot.
+    /// Prepares to download the groups in `table`, which comes from the main log's snapshot.
     pub fn new(call: &'a ToolCall, table: &'a GroupTable, scope: Scope) -> Self {
         let only = match &scope {
             Scope::Group(kind, name) => table.find(kind, name),

@@ -10,7 +10,7 @@ use crate::engine::{command, GroupId};
 use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog, PAGE_ENTRIES_MAX};
 use crate::messages::admin::{AdminOperation, Answer, Problem, ProblemKind};
 
-/// The pause before a node is asked again for entries that it has yet to apply.
+/// The backoff before a node is asked again for entries that it has yet to apply.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 
 /// A node that answers requests about its logs. The simulator has its own, without a network.
@@ -18,7 +18,7 @@ pub trait LogSource {
     /// Returns `None` if the group was removed.
     ///
     /// # Errors
-    /// The node has no copy of the group, or does not answer.
+    /// The node has no replica of the group, or does not answer.
     fn find(&mut self, request: FindLog) -> Result<Option<LogRange>, CallError>;
 
     /// # Errors
@@ -29,7 +29,7 @@ pub trait LogSource {
     fn patience(&self) -> Duration;
 }
 
-/// A node, behind a connection that is opened when it is needed.
+/// A node, reached over a connection that is opened when it is needed.
 pub struct RemoteLogs<'a> {
     call: &'a ToolCall,
     is_cancelled: &'a AtomicBool,
@@ -118,7 +118,7 @@ impl<'a> GroupLog<'a> {
         Ok(source.find(FindLog { group, asks_leader: false })?.map(|range| Self { source, group, range }))
     }
 
-    /// Extends [`Self::range`] to all that the group has committed so far. The node may lag, or be cut off.
+    /// Extends [`Self::range`] to all that the group has committed so far. The node may lag, or be partitioned.
     ///
     /// # Errors
     /// There is no leader, or the group was removed meanwhile.

@@ -131,7 +131,7 @@ pub(in crate::transport) fn admit(
 }
 
 impl Tools {
-    /// Makes room for another tool. If there are too many, this disconnects the oldest one without a pending request.
+    /// Frees a slot for another tool. If there are too many, this disconnects the oldest one without a pending request.
     /// Returns `false` if every tool has a pending request.
     fn make_room(&self, peers: &Peers) -> bool {
         let mut connected = self.connected.borrow_mut();

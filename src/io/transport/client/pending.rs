@@ -8,7 +8,7 @@ use crate::messages::wire::WireError;
 
 /// A channel is full while its unanswered stale queries have this many bytes. A client may send a command of an object
 /// in such a query first, before the node knows whether it has memory for it. Other queries do not count: they wait for
-/// a leader, and would hold up the renewals behind them.
+/// a leader, and would hold up the renewals queued after them.
 const QUERY_BYTES_MAX: usize = 4 << 20;
 
 /// Further waits count as other calls do. The node refuses them.

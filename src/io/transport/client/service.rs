@@ -65,7 +65,7 @@ struct ServedClient {
     process: Option<LocalProcess>,
     duplex: RefCell<Duplex>,
     /// An upper bound for the unsent bytes that belong to long answers of reads. These do not count against the limit
-    /// of the backlog: a client that was cut off would repeat its reads at each node. Further ones fail instead.
+    /// of the backlog: a client that was disconnected would retry its reads at each node. Further ones fail instead.
     unsent_read_bytes: Cell<usize>,
     /// Notified when the stream has not taken all answers of a round.
     has_backlog: Notify,

@@ -19,7 +19,7 @@ mod system;
 pub(super) use system::connect;
 pub use system::{ClientSocket, SocketError};
 
-/// Pause after a failed accept. If no file descriptor is left, the next attempt would fail immediately too.
+/// Backoff after a failed accept. If no file descriptor is left, the next attempt would fail immediately too.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Accepts clients for as long as the task lives.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::messages::handshake::{ProcessMark, EXIT_WAIT};
 
-/// The first pause between two checks whether a process has exited. Each further pause is twice as long.
+/// The first backoff between two checks whether a process has exited. Each further backoff is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The mark of this process, with its open file. Other processes can verify the mark until this value is dropped.

@@ -5,8 +5,8 @@ use crate::messages::wire::{Header, WireError, HEADER_LEN};
 /// How much memory an empty buffer of a client's connection keeps. A node may have thousands of them.
 pub(in crate::transport) const CLIENT_CAPACITY_MAX: usize = 1 << 20;
 
-/// The same for a peer's connection. It has room for an append of the default size, a little over 1 MiB: a buffer that
-/// is freed and grown again for each would cost hundreds of page faults.
+/// The same for a peer's connection. It has capacity for an append of the default size, a little over 1 MiB: a buffer
+/// that is freed and grown again for each would cost hundreds of page faults.
 pub(in crate::transport) const PEER_CAPACITY_MAX: usize = 4 << 20;
 
 /// Received data, and where the first unhandled frame begins.
@@ -22,8 +22,8 @@ impl ReadBuffer {
         Self { bytes: Vec::new(), start: 0, kept_capacity_max }
     }
 
-    /// Makes room for a read of about `read_bytes` bytes. The buffer grows with the data that has arrived, not with the
-    /// length that a frame's header announces.
+    /// Reserves capacity for a read of about `read_bytes` bytes. The buffer grows with the data that has arrived, not
+    /// with the length that a frame's header announces.
     pub fn make_room(&mut self, read_bytes: usize) {
         if self.start >= self.bytes.len() {
             self.bytes.clear();

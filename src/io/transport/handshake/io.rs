@@ -181,8 +181,8 @@ async fn accept_on_stream(
     };
     let ours = || Hello { role, ..gate.hello(from) };
     let check = async {
-        // The gate, which decides whether a peer may connect, also stores data about the peer. It must not do so for a
-        // dialer that merely claims to be a node, so the certificate is checked first.
+        // Peer admission, which decides whether a peer may connect, also stores data about the peer. It must not do so
+        // for a dialer that merely claims to be a node, so the certificate is checked first.
         let rights = check_certificate(stream, &offer.hello, peers)?;
         let version = match role.is_non_node() {
             true => check_non_node(&ours(), &offer, is_local, gate)?,
@@ -276,7 +276,7 @@ async fn check_node(ours: &Hello, theirs: &HandshakeOffer, peers: &Peers) -> Res
     while !gate.has_recorded(&theirs.hello) {
         peers.record_durable.notified().await;
     }
-    // Checked again, because the peer may have restarted and connected anew meanwhile.
+    // Checked again, because the peer may have restarted and connected again meanwhile.
     gate.admit(&theirs.hello)?;
     Ok(version)
 }

@@ -25,13 +25,13 @@ use crate::transport::tls::stream::MaybeTlsStream;
 /// at all.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_secs(1);
 
-/// How often to redial directly after a connection has ended, and the pause between these attempts. A refused
+/// How often to redial directly after a connection has ended, and the delay between these attempts. A refused
 /// connection shows that the peer's process has ended. One attempt may not show it: the system closes a process's
 /// sockets one after another, so the listener may still accept a connection.
 const RECONNECT_ATTEMPTS: u32 = 3;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(5);
 
-/// Keeps a connection to `peer` for as long as the task lives. A notification on `dial_now` ends the pause before the
+/// Keeps a connection to `peer` for as long as the task lives. A notification on `dial_now` ends the backoff before the
 /// next attempt.
 pub(in crate::transport) async fn run(peers: Rc<Peers>, peer: NodeId, dial_now: Rc<Notify>) {
     let mut backoff = Backoff::new(peers.options.redial_min, peers.options.redial_max, jitter_seed());

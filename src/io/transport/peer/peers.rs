@@ -1,8 +1,8 @@
 //! The peers, their connections and addresses: the state that [`Network`](crate::transport::Network) and its tasks
 //! share.
 //!
-//! A *start* of a peer is one run of its process; each has a higher boot number than the last. The *gate* (`Gate`)
-//! decides which connections are accepted. A *dialer* is the task that dials one peer.
+//! A *start* of a peer is one run of its process; each has a higher boot number than the last. *Peer admission*
+//! (`Gate`) decides which connections are accepted. A *dialer* is the task that dials one peer.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,7 @@ use crate::transport::tls::stream::MaybeTlsStream;
 /// A batch of this size is sent at once. Smaller ones wait until the driver's round (one pass of its loop) ends.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The shared state of one node's network. No cell stays borrowed across an await or a call of the gate.
+/// The shared state of one node's network. No cell stays borrowed across an await or a call into peer admission.
 pub(in crate::transport) struct Peers {
     pub me: NodeId,
     pub gate: Rc<dyn Gate>,
@@ -206,7 +206,7 @@ impl Peers {
         let mut replaced = Vec::new();
         if let Some(peer) = self.peers.borrow().get(&id) {
             if peer.connections().any(|other| other.hello.boot > boot) {
-                // This is an earlier start of the peer. It passed the gate before the later one connected.
+                // This is an earlier start of the peer. It passed peer admission before the later one connected.
                 return false;
             }
             // The processes at the other end of these connections have ended.

@@ -21,8 +21,8 @@ use crate::messages::wire::{
 use crate::storage::snapshot::SnapshotName;
 
 /// Asks the receiver of a snapshot to dial the sender ([`crate::transport::snapshots`]). It is sent as the body of a
-/// Formation frame, a kind that otherwise carries data about forming the cluster. It is a Protobuf message with only
-/// the field 15, which older builds ignore.
+/// Formation frame, a kind that otherwise carries data about the cluster's bootstrap. It is a Protobuf message with
+/// only the field 15, which older builds ignore.
 pub const DIAL_REQUEST: &[u8] = &[15 << 3, 1];
 
 /// The largest body of a SnapshotBegin frame.

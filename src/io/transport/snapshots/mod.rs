@@ -1,8 +1,8 @@
 //! Transfers of snapshots, each on a connection of its own.
 //!
 //! The sender dials with [`Role::Snapshot`](crate::messages::Role::Snapshot) in its Hello, the first frame of the
-//! handshake. The gate, which decides who may connect, checks this connection like any other. The connection carries
-//! only the snapshot. Then these frames of [`crate::transport::snapshots::frames`] follow:
+//! handshake. Peer admission checks this connection like any other. The connection carries only the snapshot. Then
+//! these frames of [`crate::transport::snapshots::frames`] follow:
 //!
 //! | from | frame | what it means |
 //! |---|---|---|
@@ -57,9 +57,8 @@ use crate::transport::tls::stream::MaybeTlsStream;
 /// receiver's silence timeout does not expire between two of them.
 const PIECES_PER_S_MIN: u64 = 16;
 
-/// How many snapshots are sent to one peer at a time, not counting that of the first group (the cluster's own log). A
-/// receiver accepts a few connections from each peer, and closes the oldest if there are more
-/// ([`NetworkOptions::inbound_per_peer_max`]).
+/// How many snapshots are sent to one peer at a time, not counting that of the main log. A receiver accepts a few
+/// connections from each peer, and closes the oldest if there are more ([`NetworkOptions::inbound_per_peer_max`]).
 const TRANSFERS_PER_PEER: usize = 2;
 
 /// A connection for a snapshot, with its protocol version.

@@ -118,7 +118,7 @@ impl Sender {
                 Ok(()) => return Ok(()),
                 Err(Failure::Permanent(reason)) => return Err(reason),
                 Err(Failure::NotStored(reason)) => {
-                    // Pauses first, because the engine sends the snapshot again as soon as it knows the outcome.
+                    // Backs off first, because the engine sends the snapshot again as soon as it knows the outcome.
                     sleep(self.peers.options.redial_max).await;
                     return Err(reason);
                 }
@@ -302,7 +302,7 @@ impl AnswerReader<'_> {
             let refusal = decode_refusal(&self.body)?;
             let reason = format!("node {to} refused it: {refusal}");
             return Err(match refusal.code {
-                // Data that was damaged on its way may arrive intact next time.
+                // Data that was damaged in transit may arrive intact next time.
                 RefusalCode::Malformed => Failure::Retryable(reason),
                 RefusalCode::Snapshot => Failure::NotStored(reason),
                 _ => Failure::Permanent(reason),

@@ -256,7 +256,7 @@ fn at_the_limit_an_idle_tool_is_disconnected_or_else_the_new_one_is_refused() {
         let mut second = RawConnection::tool(&node).await;
         second.write(&request(1)).await;
         let (of_second, _) = node.next_tool_request().await;
-        // The first tool has no pending request, so it is disconnected to make room.
+        // The first tool has no pending request, so it is disconnected to free a slot.
         let mut third = RawConnection::tool(&node).await;
         third.write(&request(2)).await;
         let (of_third, _) = node.next_tool_request().await;
@@ -327,7 +327,7 @@ async fn join_thread<T: Send + 'static>(thread: thread::JoinHandle<T>) -> T {
 }
 
 #[test]
-fn r1_a_node_does_not_ask_to_join_a_cluster_before_the_former_release() {
+fn r1_a_node_does_not_ask_to_join_a_cluster_before_the_previous_release() {
     run(async {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let join = AdminOperation::Join(Default::default());
@@ -384,7 +384,7 @@ fn the_client_distinguishes_unsent_from_possibly_done_requests() {
         let refused = join_thread(ask(closed, AdminOperation::Status(()), DEADLINE)).await;
         assert!(matches!(&refused, Err(CallError::Unreachable(text)) if text.contains("refused")), "{refused:?}");
 
-        // The connection ends while the request is under way.
+        // The connection ends while the request is in flight.
         let caller = ask(node.address(), AdminOperation::Snapshot(()), DEADLINE);
         node.next_tool_request().await;
         node.stop().await;

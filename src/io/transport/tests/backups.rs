@@ -100,7 +100,7 @@ async fn download_until(
 }
 
 #[test]
-fn a_group_that_the_node_has_no_copy_of_comes_from_another_member() {
+fn a_group_that_the_node_has_no_replica_of_comes_from_another_member() {
     run(async {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("backup");

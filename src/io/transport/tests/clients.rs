@@ -210,7 +210,7 @@ fn long_answers_arrive_without_a_pause_although_more_follow() {
 }
 
 #[test]
-fn a_client_that_does_not_read_or_is_silent_is_cut_off() {
+fn a_client_that_does_not_read_or_is_silent_is_disconnected() {
     run(async {
         let options = NetworkOptions { client_backlog_bytes_max: 1 << 20, ..NetworkOptions::default() };
         let mut node = NodeConfig { options, ..NodeConfig::new(1) }.node();

@@ -483,7 +483,7 @@ fn a_peer_that_is_started_again_is_found_again() {
 }
 
 #[test]
-fn an_inbound_connection_ends_the_dialers_pause() {
+fn an_inbound_connection_ends_the_dialers_backoff() {
     run(async {
         // Without the inbound connection, the second attempt would come after the deadline.
         let mut slow = NodeConfig::new(1);
@@ -726,7 +726,7 @@ fn a_peer_that_breaks_the_protocol_is_dropped_while_others_go_on() {
 }
 
 #[test]
-fn the_oldest_unfinished_handshake_makes_room_for_the_next() {
+fn the_oldest_unfinished_handshake_is_dropped_for_the_next() {
     run(async {
         let mut start = NodeConfig::new(1);
         start.options.handshakes_max = 3;
@@ -1101,7 +1101,7 @@ fn nothing_outlives_a_shutdown_and_what_was_sent_before_arrives() {
         one.stop().await;
         assert_eq!(two.raft(1, 1).await[0].index, 2);
         two.down(1).await;
-        // The last task has ended, and with it the gate that all tasks share. The address is free.
+        // The last task has ended, and with it the peer admission that all tasks share. The address is free.
         assert!(gate.upgrade().is_none());
         assert!(events.is_empty());
         TcpListener::bind(at).unwrap();

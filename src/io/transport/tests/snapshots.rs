@@ -407,7 +407,7 @@ fn a_receiver_that_cannot_accept_a_snapshot_refuses_it_with_the_reason() {
 /// The engine sends a snapshot again as soon as its transfer has failed. So the transport delays the report of the
 /// failure. Otherwise a receiver with a full disk would be sent the snapshot many times a second.
 #[test]
-fn a_snapshot_that_cannot_be_stored_is_sent_again_after_a_pause_only() {
+fn a_snapshot_that_cannot_be_stored_is_sent_again_only_after_a_backoff() {
     run(async {
         let mut one = fast_config(1);
         one.options.redial_max = Duration::from_millis(400);

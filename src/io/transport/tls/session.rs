@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_that_was_changed_on_the_way_is_an_error() {
+    fn a_byte_that_was_changed_in_transit_is_an_error() {
         let (mut one, mut two) = pair();
         let mut buffer = b"a frame".to_vec();
         one.encrypt(&mut buffer).unwrap();

@@ -40,7 +40,7 @@ pub struct Cluster {
     pub epoch: Cell<u64>,
     /// The peers that each host lists in its status.
     pub peers: RefCell<Vec<ListedPeer>>,
-    /// Whether the hosts run a release before the former one.
+    /// Whether the hosts run a release before the previous one.
     pub is_too_old: Cell<bool>,
 }
 
@@ -120,7 +120,7 @@ pub enum HostFault {
     Hangs,
     /// It answers no queries, because its application hangs. No entry waits for the application.
     HangsWhileIdle,
-    /// It ignores proposals, because it is cut off from the leader.
+    /// It ignores proposals, because it is partitioned from the leader.
     LacksLeader,
 }
 

@@ -109,7 +109,8 @@ impl DiskWriter {
         let counts = counts.filter(|(_, count)| *count > 0).collect::<Vec<_>>();
         let oldest = counts.iter().filter_map(|(group, _)| Some(files.places().read().extent(*group)?.0)).min();
         let Some(oldest) = oldest else { return (closed.len(), None) };
-        // Retained entries yield long before the disk counts as almost full, and leave room for the next snapshots.
+        // Retained entries are dropped long before the disk counts as almost full, and leave space for the next
+        // snapshots.
         let snapshots = self.groups.values().filter_map(|state| snapshot_name(state).ok().flatten());
         let wanted_bytes =
             snapshots.fold(2 * self.options.purge_threshold_bytes, |sum, name| sum.saturating_add(name.bytes));

@@ -16,12 +16,12 @@ const FOOTER_LEN: usize = 12;
 /// The maximum length of the message. With as many groups as a cluster can have, it needs less than a tenth of this.
 const MESSAGE_BYTES_MAX: u64 = 8 << 20;
 
-/// Groups that have no snapshot in the backup, although the first group (the log of `Node` itself) lists them.
+/// Groups that have no snapshot in the backup, although the main log lists them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MissingGroups {
     /// Groups that were removed while the backup was made.
     pub removed: Vec<GroupId>,
-    /// Groups of which no node could send a snapshot. In a backup of only the first group: all other groups.
+    /// Groups of which no node could send a snapshot. In a backup of only the main log: all other groups.
     pub without_copy: Vec<GroupId>,
 }
 

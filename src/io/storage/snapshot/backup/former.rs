@@ -1,5 +1,4 @@
-//! What only the data of former releases needs in this crate. They wrote a plain snapshot file as the backup of a
-//! cluster without groups.
+//! Opens the backups of earlier releases. Those wrote a plain snapshot file as the backup of a cluster without groups.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use super::{BackupError, MissingGroups};
 use crate::storage::snapshot::folder::Blob;
 use crate::storage::snapshot::SnapshotForm;
 
-/// Opens a snapshot file of the first group as a backup, and checks all of it.
+/// Opens a snapshot file of the main log as a backup, and checks all of it.
 pub(super) fn open_plain(path: &Path, file: Arc<dyn Blob>) -> Result<Backup, BackupError> {
     let first = open_section(path, Section { file, start: 0, bytes: u64::MAX, original_head: Vec::new() })?;
     let has_tail = first.head().form == SnapshotForm::WithTail;

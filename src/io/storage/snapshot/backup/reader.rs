@@ -19,9 +19,9 @@ use crate::storage::StorageError;
 /// An open backup, whose snapshot files were all checked.
 #[derive(Debug)]
 pub struct Backup {
-    /// The snapshot of the first group: the Raft group of which every node has a replica.
+    /// The snapshot of the main log.
     pub first: Arc<dyn SnapshotFile>,
-    /// The groups that the backup lists as missing. Empty if the backup is just the first group's snapshot file.
+    /// The groups that the backup lists as missing. Empty if the backup is just the main log's snapshot file.
     pub missing: MissingGroups,
     /// Whether any of its snapshots has a [tail](crate::storage::tail).
     pub has_tail: bool,

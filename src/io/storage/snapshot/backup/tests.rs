@@ -1,3 +1,5 @@
+//! Tests of writing and opening backups.
+
 use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Writes a backup: one file with the snapshot of the first group (the cluster's own log), followed by the snapshots of
-//! the other Raft groups, if there are any.
+//! Writes a backup: one file with the snapshot of the main log, followed by the snapshots of the other Raft groups, if
+//! there are any.
 
 use std::fs::{self, File};
 use std::io;
@@ -61,8 +61,8 @@ impl BackupWriter {
         name.clone_into(&mut self.cluster);
     }
 
-    /// Begins the next snapshot file. The first group's file must come before the others. If the previous
-    /// [`FileWriter`] was dropped before it had finished, the new file overwrites its bytes.
+    /// Begins the next snapshot file. The main log's file must come before the others. If the previous [`FileWriter`]
+    /// was dropped before it had finished, the new file overwrites its bytes.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -97,8 +97,8 @@ impl BackupWriter {
         self.bytes = self.bytes.saturating_add(name.bytes);
     }
 
-    /// Completes the backup. It is durable and at its path when this returns. Without other groups and without
-    /// the cluster's name, the backup is identical to the first group's snapshot file.
+    /// Completes the backup. It is durable and at its path when this returns. Without other groups and without the
+    /// cluster's name, the backup is identical to the main log's snapshot file.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -106,7 +106,7 @@ impl BackupWriter {
         let io_error = |operation, error| file_error::snapshot_io(self.place.temporary_path(), operation, error);
         let mut written =
             BackupSummary { bytes: self.bytes, checksum: self.files.first().map_or(0, |name| name.checksum) };
-        // Cuts off the bytes of a snapshot file that was not finished.
+        // Truncates the bytes of a snapshot file that was not finished.
         self.part.truncate(self.bytes).map_err(|error| io_error("shorten", error))?;
         if self.files.len() > 1 || !missing.is_empty() || !self.cluster.is_empty() {
             written = self.write_contents(missing).map_err(|error| io_error("write", error))?;

@@ -74,7 +74,7 @@ fn a_flipped_bit_anywhere_is_noticed() {
 }
 
 #[test]
-fn a_file_cut_or_extended_anywhere_is_noticed() {
+fn a_file_truncated_or_extended_anywhere_is_noticed() {
     let (name, bytes, written) = sample();
     for length in 0..bytes.len() {
         assert_detected(&name, &bytes[..length], &written);

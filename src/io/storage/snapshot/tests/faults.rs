@@ -250,7 +250,7 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_not_begun() {
     assert_eq!(store.receive(sent.name()).unwrap().offset(), 0);
     receive_half();
 
-    // The peer now sends a newer snapshot: the partial file of the older one is removed to make room.
+    // The peer now sends a newer snapshot: the partial file of the older one is removed to free space.
     let newer = write(&sender, &head(10, SnapshotForm::Chunks), &chunks(&LENGTHS));
     assert_eq!(newer.name().bytes, sent.name().bytes);
     try_receive(&store, newer.name(), &bytes_of(&newer)).unwrap();
@@ -258,7 +258,7 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_not_begun() {
 }
 
 #[test]
-fn a_snapshot_that_does_not_fit_leaves_room_for_the_log_and_is_written_only_once() {
+fn a_snapshot_that_does_not_fit_leaves_space_for_the_log_and_is_written_only_once() {
     const DISK_BYTES: u64 = 4 << 20;
     let folder = FaultyFolder::default();
     folder.set_disk_size(DISK_BYTES);
@@ -292,7 +292,7 @@ fn a_snapshot_that_does_not_fit_leaves_room_for_the_log_and_is_written_only_once
 }
 
 #[test]
-fn snapshots_that_arrive_together_leave_room_for_the_log() {
+fn snapshots_that_arrive_together_leave_space_for_the_log() {
     let sender = FolderStore::new(MemoryFolder::default());
     let of_group = |group| write(&sender, &Head { group, ..head(9, SnapshotForm::Chunks) }, &chunks(&[64 << 10; 32]));
     let sent = [1, 2, 3].map(of_group).map(|file| (*file.name(), bytes_of(&file)));

@@ -32,7 +32,7 @@ use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken}
 
 const BUFFER_BYTES: u32 = 64 << 10;
 
-/// A client's pause while the node accepts another client.
+/// A client's backoff while the node accepts another client.
 const BUSY_DELAY: Duration = Duration::from_millis(5);
 
 /// Why a node cannot serve clients on a pipe.
@@ -149,7 +149,7 @@ fn if_own<P: AsRawHandle>(pipe: P) -> io::Result<P> {
 
 /// The id of this process's user, such as "S-1-5-21-1-2-3-1000".
 fn own_user() -> io::Result<String> {
-    // The buffer is aligned for a TOKEN_USER, and has room for the longest id (68 bytes) after it.
+    // The buffer is aligned for a TOKEN_USER, and has space for the longest id (68 bytes) after it.
     let (mut token, mut buffer, mut bytes) = (null_mut(), [0_u64; 16], 0);
     // SAFETY: the token has no other owner. The buffer has the given size, and is read only after it was filled.
     unsafe {
