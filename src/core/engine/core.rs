@@ -1,5 +1,6 @@
 //! [`Engine`]: the state of one node in one Raft group.
 
+mod barriers;
 mod claims;
 mod committed;
 mod elections;
@@ -28,6 +29,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod timekeeping;
+mod transfer_calls;
 mod upgrade_attempts;
 mod upgrade_snapshots;
 mod upgrades;
