@@ -10,13 +10,13 @@ import asyncio
 import sys
 
 import aioraft
-from aioraft._core import Core
+from aioraft._core import DriverHandle
 from bench_node import TermMachine
 from load import run_loads, send
 
 
 async def main() -> None:
-    core = Core(
+    core = DriverHandle(
         loop=asyncio.get_running_loop(),
         node_id=1,
         members={1: "127.0.0.1:0"},

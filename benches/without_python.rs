@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use aioraft_core::engine::command::Command;
 use aioraft_core::node::{AdminFrom, Tuning};
-use aioraft_core::port::{CallEnd, Completion, Port, Proposal, Wake};
+use aioraft_core::port::{AppChannel, CallEnd, Completion, Proposal, Wake};
 use aioraft_io::driver::{self, Listen, NodeOptions};
 use protocol::{Arguments, Load};
 use tokio::sync::{mpsc, oneshot, Notify};
@@ -43,7 +43,7 @@ async fn run(Arguments { id, members, data_dir }: Arguments) {
         client_socket: None,
         durable_applied: None,
         has_durable_state: false,
-        takes_bookmarks: false,
+        takes_metadata_snapshots: false,
         known_version: 1,
         sql: Vec::new(),
         machine_presence: Default::default(),
@@ -55,14 +55,14 @@ async fn run(Arguments { id, members, data_dir }: Arguments) {
         faults: None,
     };
     let spawned = driver::spawn(options, Box::new(Waker(wake.clone()))).expect("a thread");
-    let application = Arc::new(Application { port: spawned.port, waiting: Mutex::default() });
-    let draining = tokio::spawn(drain(application.clone(), wake));
+    let application = Arc::new(Application { app_channel: spawned.app_channel, waiting: Mutex::default() });
+    let dispatching = tokio::spawn(dispatch(application.clone(), wake));
     let (sender, mut commands) = mpsc::unbounded_channel();
     std::thread::spawn(move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
     while let Some(command) = commands.recv().await {
         run_load(&application, Load::begin(&command)).await;
     }
-    draining.abort();
+    dispatching.abort();
 }
 
 /// The defaults of Python's `Config`.
@@ -103,9 +103,9 @@ impl Wake for Waker {
     }
 }
 
-/// The pending proposals, and the queues to and from the node (`port`). With Python, `src/python/bridge` has this role.
+/// The pending proposals, and the queues to and from the node (`app_channel`). With Python, `src/python/bridge` has this role.
 struct Application {
-    port: Port,
+    app_channel: AppChannel,
     /// For each client task, the channel that ends its pending proposal. The index is also the proposal's token.
     waiting: Mutex<Vec<Option<oneshot::Sender<()>>>>,
 }
@@ -114,19 +114,19 @@ impl Application {
     async fn propose(&self, client: usize, command: Command) {
         let (done, wait) = oneshot::channel();
         lock(&self.waiting)[client] = Some(done);
-        self.port.inbox.propose(Proposal { token: client as u64, command, deadline_ns: None });
+        self.app_channel.inbox.propose(Proposal { token: client as u64, command, deadline_ns: None });
         wait.await.expect("the node stopped");
     }
 }
 
-async fn drain(application: Arc<Application>, wake: Arc<Notify>) {
-    let port = &application.port;
+async fn dispatch(application: Arc<Application>, wake: Arc<Notify>) {
+    let app_channel = &application.app_channel;
     let mut completions = VecDeque::new();
     let mut leader = None;
     loop {
         wake.notified().await;
-        port.completions.acknowledge_wake();
-        port.completions.take(&mut completions);
+        app_channel.completions.acknowledge_wake();
+        app_channel.completions.take(&mut completions);
         for completion in completions.drain(..) {
             match completion {
                 Completion::Apply { entries, through, bytes } => {
@@ -136,9 +136,9 @@ async fn drain(application: Arc<Application>, wake: Arc<Notify>) {
                             let _ = done.send(());
                         }
                     }
-                    port.cursor.set_applied(through);
-                    port.completions.mark_applied(bytes);
-                    port.inbox.wake_driver();
+                    app_channel.cursor.set_applied(through);
+                    app_channel.completions.mark_applied(bytes);
+                    app_channel.inbox.wake_driver();
                 }
                 Completion::Leadership(leadership) => {
                     if leader.is_none() && leadership.leader.is_some() {

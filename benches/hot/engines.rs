@@ -9,7 +9,7 @@ use std::sync::Arc;
 use aioraft_core::engine::command::Command;
 use aioraft_core::engine::{
     ApplicationStep, Effect, Engine, EngineSettings, GroupId, InitialState, NodeId, Now, SnapshotPolicy, BOOTSTRAP,
-    FIRST_GROUP,
+    MAIN_LOG,
 };
 use aioraft_io::storage::{GroupState, LogReader, StorageError};
 use raft::eraftpb::{Entry, Message};
@@ -139,7 +139,7 @@ fn engine(id: NodeId, voters: &[NodeId]) -> Engine {
     let mut state = GroupState { truncated: BOOTSTRAP, last_index: BOOTSTRAP.0, ..Default::default() };
     (state.hard_state.term, state.hard_state.commit) = (BOOTSTRAP.1, BOOTSTRAP.0);
     let initial_state = InitialState {
-        group: FIRST_GROUP,
+        group: MAIN_LOG,
         start: Default::default(),
         state,
         snapshot: None,

@@ -1,7 +1,7 @@
 //! Frames between nodes: encodes and decodes a leader's append message.
 
 use aioraft_core::engine::command::Command;
-use aioraft_core::engine::FIRST_GROUP;
+use aioraft_core::engine::MAIN_LOG;
 use aioraft_core::messages::wire::{decode_raft, Header, OutgoingMessage, HEADER_LEN, PROTOCOL_VERSION};
 use aioraft_io::transport::peer::batch::FrameBatch;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -34,7 +34,7 @@ impl Frames {
     /// Encodes the message into a reused buffer, as a connection does.
     pub fn encode(&mut self) -> usize {
         self.batch.clear();
-        self.batch.raft(FIRST_GROUP, &self.message).expect("a message that fits into a frame");
+        self.batch.raft(MAIN_LOG, &self.message).expect("a message that fits into a frame");
         self.batch.close().len()
     }
 

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::Write;
 
 use aioraft_core::engine::command::Command;
-use aioraft_core::engine::{BOOTSTRAP, FIRST_GROUP};
+use aioraft_core::engine::{BOOTSTRAP, MAIN_LOG};
 use aioraft_io::storage::{disk, GroupWrite, OpenLog, WriteBatch};
 use raft::eraftpb::Entry;
 use tempfile::TempDir;
@@ -29,7 +29,7 @@ impl Log {
     pub fn new() -> Self {
         let folder = folder();
         let mut opened = disk::open(folder.path()).expect("a new log");
-        let write = GroupWrite { group: FIRST_GROUP, truncated: Some(BOOTSTRAP), ..Default::default() };
+        let write = GroupWrite { group: MAIN_LOG, truncated: Some(BOOTSTRAP), ..Default::default() };
         opened
             .writer
             .write(WriteBatch { groups: vec![write], sync: true, ..Default::default() })
@@ -48,7 +48,7 @@ impl Log {
         let entry = |index| Entry { index, term: BOOTSTRAP.1, data: data.clone(), ..Default::default() };
         let truncated = (self.appends % COMPACTION_INTERVAL == 0).then_some((first - 1, BOOTSTRAP.1));
         let entries = (first..=self.last).map(entry).collect();
-        let write = GroupWrite { group: FIRST_GROUP, truncated, entries, ..Default::default() };
+        let write = GroupWrite { group: MAIN_LOG, truncated, entries, ..Default::default() };
         let batch = WriteBatch { groups: vec![write], sync: true, ..Default::default() };
         self.opened.writer.write(batch).expect("the disk writes");
     }

@@ -21,7 +21,7 @@ pub struct Queues {
     completions: Completions,
     taken: InboxBatch,
     out: Vec<Completion>,
-    drained: VecDeque<Completion>,
+    received: VecDeque<Completion>,
     index: u64,
 }
 
@@ -33,7 +33,7 @@ impl Queues {
             completions: Completions::new(Box::new(NoWake)),
             taken: InboxBatch::default(),
             out: Vec::new(),
-            drained: VecDeque::new(),
+            received: VecDeque::new(),
             index: 0,
         }
     }
@@ -53,14 +53,14 @@ impl Queues {
         let bytes = entries.iter().map(|entry| entry.command.as_bytes().len()).sum();
         self.out.push(Completion::Apply { entries, through: self.index, bytes });
         self.completions.push(&mut self.out);
-        self.drain()
+        self.dispatch()
     }
 
-    fn drain(&mut self) -> u64 {
+    fn dispatch(&mut self) -> u64 {
         let mut payload_bytes = 0;
         self.completions.acknowledge_wake();
-        self.completions.take(&mut self.drained);
-        for completion in self.drained.drain(..) {
+        self.completions.take(&mut self.received);
+        for completion in self.received.drain(..) {
             let Completion::Apply { entries, bytes, .. } = completion else { continue };
             payload_bytes += entries.iter().map(|entry| entry.command.payload().len() as u64).sum::<u64>();
             self.completions.mark_applied(bytes);

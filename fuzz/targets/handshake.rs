@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use aioraft_core::engine::formation::FormationReport;
+use aioraft_core::engine::formation::BootstrapReport;
 use aioraft_core::messages::handshake::{
     check_non_node_hello, check_peer_hello, decode_offer, decode_refusal, encode_offer, encode_refusal,
 };
@@ -21,8 +21,8 @@ fuzz_target!(|bytes: &[u8]| {
     let _ = offer.common_version();
     let _ = check_peer_hello(&offer.hello, &offer.hello);
     let _ = check_non_node_hello(1, &offer.hello);
-    if let Some(report) = FormationReport::decode(&offer.hello.formation) {
-        assert_eq!(FormationReport::decode(&report.encode()), Some(report));
+    if let Some(report) = BootstrapReport::decode(&offer.hello.bootstrap) {
+        assert_eq!(BootstrapReport::decode(&report.encode()), Some(report));
     }
     if let Ok(frame) = encode_offer(FrameKind::Hello, &offer) {
         assert_eq!(decode_offer(FrameKind::Hello, &frame[HEADER_LEN..]).unwrap(), offer);

@@ -10,7 +10,7 @@ use aioraft_core::engine::membership::{encode_changes, Change, Member};
 use aioraft_core::engine::snapshot::Meta;
 use aioraft_core::engine::{
     ApplicationStep, Effect, Engine, EngineSettings, InitialState, Now, Reader, Rejection, SnapshotPolicy, BOOTSTRAP,
-    FIRST_GROUP,
+    MAIN_LOG,
 };
 use aioraft_io::storage::snapshot::SnapshotName;
 use aioraft_io::storage::{memory, GroupState, GroupWrite, WriteBatch};
@@ -167,7 +167,7 @@ fuzz_target!(|steps: Vec<Step>| {
     state.hard_state.term = BOOTSTRAP.1;
     state.hard_state.commit = BOOTSTRAP.0;
     let mut disk = memory::open();
-    let group = FIRST_GROUP;
+    let group = MAIN_LOG;
     let first = GroupWrite {
         group,
         truncated: Some(BOOTSTRAP),
@@ -177,7 +177,7 @@ fuzz_target!(|steps: Vec<Step>| {
     disk.writer.write(WriteBatch { groups: vec![first], node_records: vec![], sync: true }).unwrap();
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let opening = InitialState {
-        group: FIRST_GROUP,
+        group: MAIN_LOG,
         start: Default::default(),
         state,
         snapshot: None,
@@ -215,7 +215,7 @@ fuzz_target!(|steps: Vec<Step>| {
             Step::Persisted => {
                 if let Some(persist) = unsynced.pop_front() {
                     let (number, sync, name) = (persist.number, persist.sync, persist.snapshot);
-                    let write = persist.into_write(FIRST_GROUP);
+                    let write = persist.into_write(MAIN_LOG);
                     disk.writer.write(WriteBatch { groups: vec![write], node_records: vec![], sync }).unwrap();
                     engine.handle_persisted(number);
                     if let Some(name) = name {

@@ -23,10 +23,10 @@ impl Backoff {
     }
 
     /// Returns the next delay: between half and all of the current length, but at least `min`. Then doubles the length.
-    pub fn next_pause(&mut self) -> Duration {
-        let pause = self.next;
-        self.next = (pause * 2).min(self.max);
-        pause.mul_f64(0.5 + self.rng.f64() / 2.0).max(self.min)
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = self.next;
+        self.next = (delay * 2).min(self.max);
+        delay.mul_f64(0.5 + self.rng.f64() / 2.0).max(self.min)
     }
 }
 
@@ -40,10 +40,10 @@ mod tests {
         let mut backoff = Backoff::new(min, max, 1);
         for expected in [50, 100, 200, 400, 800, 1600, 2000, 2000] {
             let expected = Duration::from_millis(expected);
-            let found = backoff.next_pause();
+            let found = backoff.next_delay();
             assert!(found >= min && found >= expected / 2 && found <= expected, "{found:?} for {expected:?}");
         }
         backoff.reset();
-        assert_eq!(backoff.next_pause(), min);
+        assert_eq!(backoff.next_delay(), min);
     }
 }

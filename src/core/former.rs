@@ -23,12 +23,12 @@ const VERSION_OF_LOCKS: u32 = 3;
 /// Adds the members.
 const VERSION_OF_MEMBERS: u32 = 2;
 /// The first format: it stores no members, so they are the cluster's initial members.
-pub(crate) const VERSION_OF_FOUNDERS: u32 = 1;
+pub(crate) const VERSION_OF_INITIAL_MEMBERS: u32 = 1;
 
 /// The oldest format that holds the whole state, so that earlier releases can read it; `None` if it needs the newest.
 pub(crate) fn oldest_state_format(state: &ReplicatedState) -> Option<u32> {
     Some(match state {
-        _ if state.membership.members.is_empty() => VERSION_OF_FOUNDERS,
+        _ if state.membership.members.is_empty() => VERSION_OF_INITIAL_MEMBERS,
         _ if state.groups.level() >= level::EPOCHS || state.dated_offset > 0 => return None,
         _ if state.groups.has_placements() => VERSION_OF_PLACEMENTS,
         _ if !state.groups.is_empty() => VERSION_OF_GROUPS,

@@ -7,7 +7,7 @@ pub type NodeId = u64;
 pub type GroupId = u64;
 
 /// The group of which every node has a replica. Its state contains the cluster's members and the clients' sessions.
-pub const FIRST_GROUP: GroupId = 1;
+pub const MAIN_LOG: GroupId = 1;
 
 /// A pseudo group id for Durable frames. In such a frame, a node reports to its peers up to which index its disk holds
 /// a group's committed entries. With this id, the frame carries instead the number of the last durable write to the log
@@ -15,7 +15,7 @@ pub const FIRST_GROUP: GroupId = 1;
 pub const WHOLE_LOG: GroupId = 0;
 
 /// Marks a Durable frame that carries no index, but the load of the groups that its sender leads. Nodes use it to
-/// balance the leaders. Older releases ignore it, as they ignore all Durable frames that are not about [`FIRST_GROUP`].
+/// balance the leaders. Older releases ignore it, as they ignore all Durable frames that are not about [`MAIN_LOG`].
 /// No group has this id.
 pub const LED_GROUPS: GroupId = GroupId::MAX;
 

@@ -70,7 +70,7 @@ pub enum Mutant {
     AdmitWipedDisk,
     /// A node is admitted without a check of its boot number, so it may run on an old copy of its data directory (rule
     /// S2).
-    AdmitOldCopy,
+    AdmitOldDirectory,
     /// Claims on locks do not expire when the node that made them is silent (rule L1).
     ClaimsNeverLapse,
     /// After a node's process has exited, the leader also ends the claims of the node's later starts (rule L3).
@@ -84,9 +84,9 @@ pub enum Mutant {
     /// A read barrier uses this node's own commit index, without a ReadIndex round (rule C6).
     BarrierWithoutReadIndex,
     /// A read barrier joins a ReadIndex round that began before the call (rule C6).
-    JoinRoundUnderWay,
+    JoinRoundInFlight,
     /// All ReadIndex rounds have the same context, so raft-rs merges them (rule C6).
-    RepeatContext,
+    ReuseContext,
     /// A read barrier does not wait until the application has applied its index (rule C6).
     BarrierIgnoresCursor,
     /// A follower's read is answered before the leader has committed an entry of its term (rule C6).
@@ -97,9 +97,9 @@ pub enum Mutant {
     /// A leader and a learner confirm a read, as if they were two of three voters (rule C6).
     ReadCountsLearner,
     /// A new leader ignores the timestamps of entries that it has not applied yet: cluster time can go back.
-    StampFromApplied,
+    TimestampFromApplied,
     /// A new leader continues from the last timestamp in its log, however old that is: deadlines are late (rule T1).
-    StampFromLastEntry,
+    TimestampFromLastEntry,
     /// A follower adds the time before a message's arrival to the leader's time in it: deadlines are early (rule T1).
     CountTimeTwice,
     /// When the application reads entries from the log again, it also gets the duplicate commands that were skipped
@@ -142,9 +142,9 @@ pub enum Mutant {
     /// A durable state machine gets entries again that it already contains (rule D2).
     IgnoreDurable,
     /// A follower or a backup gets a metadata snapshot, which lacks the application's state (rule D5).
-    SendBookmark,
+    SendMetadataSnapshot,
     /// A starting application restores a metadata snapshot, if the last entries before that were not for it (rule D5).
-    RestoreBookmark,
+    RestoreMetadataSnapshot,
     /// A snapshot contains the sessions at the time when it is taken, not those at its index (rule C2).
     SessionsLaterThanCapture,
     /// A read request without a context is passed to raft-rs.
@@ -164,7 +164,7 @@ pub enum Mutant {
     /// A joint configuration is never left.
     NeverLeaveJoint,
     /// A duplicate of a membership change takes effect again.
-    RepeatChange,
+    ReapplyChange,
     /// A member's data directory can be replaced by another one (rule M1).
     BindAnyIdentity,
     /// Entries after an installed snapshot are kept, though the log does not hold the snapshot's last entry (rule D1).
@@ -184,9 +184,9 @@ pub enum Mutant {
     /// A closing seed hands its vote over without waiting for the other members (rule V4).
     SeedsCloseAtOnce,
     /// Initial members form a cluster although a member of one has reached them (rule M5).
-    FoundBesideCluster,
+    BootstrapBesideCluster,
     /// Initial members form a cluster before a living one has had the time to reach them (rule M5).
-    FoundWithoutListening,
+    BootstrapWithoutListening,
     /// A leader stays although a voter has a higher priority.
     IgnorePriority,
     /// A disconnected member is removed before `forget_after` has passed.
@@ -196,14 +196,14 @@ pub enum Mutant {
     /// Skipped time counts against the leases of live holders (rule L1).
     SkipTimeWithoutRenewal,
     /// A leader's timestamps do not follow skipped time, so nothing expires until they have caught up.
-    StampsIgnoreSkip,
+    TimestampsIgnoreSkip,
     /// A recovery from a lost quorum does not increase `incarnation`, the count by which former members detect that
     /// they must stop (rule M3).
     RecoverKeepsIncarnation,
     /// A recovery drops entries that are in the log but not known to be committed.
     RecoverDropsTail,
     /// A client's command is applied once for each node that proposes it.
-    ApplySecondCopies,
+    ApplyDuplicates,
     /// The sessions of clients are lost when a snapshot is restored (rule C2).
     SnapshotWithoutClients,
     /// The session of a silent client never expires.
@@ -217,11 +217,11 @@ pub enum Mutant {
     /// (rule S4).
     ClientTrustsLastRefusal,
     /// A node declines a command that fails its check, though a previous host may have proposed it (rule S4).
-    DeclineRepeatedCommands,
+    DeclineRetriedCommands,
     /// A client that closes reports the commands that it has sent as "not committed" (rule S4).
     ClientCloseMeansNotCommitted,
     /// After its session has expired, a client sends its commands again in the next one (rule S1).
-    ClientRepeatsInNextSession,
+    ClientRetriesInNextSession,
     /// A client continues its session in a recovered cluster (rule N1).
     ClientIgnoresRecovery,
     /// All commands with the same idempotency key are applied, not only the first.
@@ -250,7 +250,7 @@ pub enum Mutant {
     /// A node sends snapshots only to receivers that it can dial, so a receiver behind NAT never gets one.
     NeverAskToDialBack,
     /// A command that the leader refuses for good is proposed again and again.
-    RepeatRefused,
+    RetryRefused,
     /// Two calls that create the same group create two.
     CreateGroupTwice,
     /// A member gets several replicas of one group, and each is counted.
@@ -259,11 +259,11 @@ pub enum Mutant {
     /// belong to.
     MixUpGroups,
     /// A node that starts again forgets the logs of all groups but the main log.
-    GroupsStartAnew,
+    GroupsForgetLogs,
     /// The leader removes a member from the cluster while other groups still count its vote.
     RemoveFromClusterFirst,
     /// A replica of an idle group, which gets no ticks (rule G3), still gets none after an event should have woken it.
-    RestThroughEvents,
+    HibernateThroughEvents,
     /// A group is removed from the table without a seal in its own log (rule G6).
     RemoveWithoutSeal,
     /// A new group begins its log at the same index as a removed one did (rule G7).
@@ -274,7 +274,7 @@ pub enum Mutant {
     /// A node frees the locks of its earlier run, although work under them goes on (rule L4).
     FreeEarlierLocks,
     /// A replica of a group that has moved away and back numbers its claims from 1 again (rule N1).
-    NumberClaimsAnew,
+    RestartClaimNumbers,
     /// A former host leaves its group although it holds locks there (rule G8).
     WithdrawUnderLocks,
     /// A replica whose application has failed never gets the state of a healthy one (rule G9).
@@ -284,17 +284,17 @@ pub enum Mutant {
     /// A backup has what its node has applied, which may lack commands that were acknowledged before the request.
     BackupWithoutReadIndex,
     /// Followers send every overdue command again, and the leader appends the duplicates: a slow cluster gets slower.
-    RepeatOverdue,
+    ResendOverdue,
     /// A node sends each command at once, however many are in flight: under overload, all miss their deadlines.
     IgnoreSendBudget,
     /// The leader of an idle group keeps sending heartbeats (rule G3).
-    NeverRest,
+    NeverHibernate,
     /// A group does not hibernate while one of its members is down (rule G3).
-    RestOnlyWithAll,
+    HibernateOnlyWithAll,
     /// Each group's log is compacted only by its own thresholds, however long all of them are together (rule P5).
     NoLogBudget,
     /// The logs of all groups but the main log are never compacted.
-    CompactOnlyFirstGroup,
+    CompactOnlyMainLog,
     /// A leader whose disk hangs goes on leading (rule H1).
     HungLeaderStays,
     /// A leader whose application is stalled goes on leading (rule H4).
@@ -302,7 +302,7 @@ pub enum Mutant {
     /// A node whose application hangs gives work to a peer as soon as that one resumes (rule H4).
     YieldToFirstResumed,
     /// A leader resends its probe, with the entries, at each heartbeat response (rule P7).
-    RepeatProbes,
+    ResendProbes,
     /// The election timeout runs while votes are being written (rule H2).
     ImpatientElections,
     /// Every connected voter counts towards the failures that the cluster tolerates (rule H3).
@@ -312,9 +312,9 @@ pub enum Mutant {
     /// The tail of a backup also has the commands that replicas have skipped (rule A2).
     TailWithSkipped,
     /// Two voters that cannot reach each other both count towards the failures that the cluster tolerates (rule H3).
-    OverlookCutLinks,
+    OverlookPartialPartitions,
     /// Members do not compare which starts of their peers they have admitted (rule M9).
-    OverlookTwins,
+    OverlookClones,
 }
 
 #[cfg(feature = "mutants")]
@@ -340,21 +340,21 @@ impl Mutant {
         Self::UnformedTakesPart,
         Self::FormInOneStep,
         Self::AdmitWipedDisk,
-        Self::AdmitOldCopy,
+        Self::AdmitOldDirectory,
         Self::ClaimsNeverLapse,
         Self::ReleaseForAnyStart,
         Self::HoldTogether,
         Self::SnapshotWithoutClaims,
         Self::ApplyBeforeCommit,
         Self::BarrierWithoutReadIndex,
-        Self::JoinRoundUnderWay,
-        Self::RepeatContext,
+        Self::JoinRoundInFlight,
+        Self::ReuseContext,
         Self::BarrierIgnoresCursor,
         Self::ReadBeforeOwnTerm,
         Self::ReadIgnoresOutgoingVoters,
         Self::ReadCountsLearner,
-        Self::StampFromApplied,
-        Self::StampFromLastEntry,
+        Self::TimestampFromApplied,
+        Self::TimestampFromLastEntry,
         Self::CountTimeTwice,
         Self::ForgetSkipped,
         Self::LoseWaiters,
@@ -374,8 +374,8 @@ impl Mutant {
         Self::LoseVoteAtInstall,
         Self::RestoreTooEarly,
         Self::IgnoreDurable,
-        Self::SendBookmark,
-        Self::RestoreBookmark,
+        Self::SendMetadataSnapshot,
+        Self::RestoreMetadataSnapshot,
         Self::SessionsLaterThanCapture,
         Self::AdmitEmptyRead,
         Self::IgnoreAbortedTransfer,
@@ -385,7 +385,7 @@ impl Mutant {
         Self::DropJointField,
         Self::ApplyStrangersCommands,
         Self::NeverLeaveJoint,
-        Self::RepeatChange,
+        Self::ReapplyChange,
         Self::BindAnyIdentity,
         Self::KeepStaleSuffix,
         Self::DisplaceAnybody,
@@ -395,24 +395,24 @@ impl Mutant {
         Self::IgnoreZones,
         Self::VotesNeverReturn,
         Self::SeedsCloseAtOnce,
-        Self::FoundBesideCluster,
-        Self::FoundWithoutListening,
+        Self::BootstrapBesideCluster,
+        Self::BootstrapWithoutListening,
         Self::IgnorePriority,
         Self::ForgetAtOnce,
         Self::SkipTimeForPeers,
         Self::SkipTimeWithoutRenewal,
-        Self::StampsIgnoreSkip,
+        Self::TimestampsIgnoreSkip,
         Self::RecoverKeepsIncarnation,
         Self::RecoverDropsTail,
-        Self::ApplySecondCopies,
+        Self::ApplyDuplicates,
         Self::SnapshotWithoutClients,
         Self::ClientsNeverLapse,
         Self::ApplyForEndedClients,
         Self::ClientForgetsLostHost,
         Self::ClientTrustsLastRefusal,
-        Self::DeclineRepeatedCommands,
+        Self::DeclineRetriedCommands,
         Self::ClientCloseMeansNotCommitted,
-        Self::ClientRepeatsInNextSession,
+        Self::ClientRetriesInNextSession,
         Self::ClientIgnoresRecovery,
         Self::ForgetKeys,
         Self::FenceCheckedEarly,
@@ -426,7 +426,7 @@ impl Mutant {
         Self::LoseClaimAnswers,
         Self::ForgetLostLeader,
         Self::NeverAskToDialBack,
-        Self::RepeatRefused,
+        Self::RetryRefused,
         Self::SleepThroughHeartbeats,
         Self::CloseWithoutAnswers,
         Self::OvertakenOutlivesDeadline,
@@ -436,36 +436,36 @@ impl Mutant {
         Self::CreateGroupTwice,
         Self::PlaceTwiceOnOneHost,
         Self::MixUpGroups,
-        Self::GroupsStartAnew,
+        Self::GroupsForgetLogs,
         Self::RemoveFromClusterFirst,
-        Self::RestThroughEvents,
+        Self::HibernateThroughEvents,
         Self::RemoveWithoutSeal,
         Self::GroupsReuseIndexes,
         Self::RecoverReusesGroupIds,
         Self::FreeEarlierLocks,
-        Self::NumberClaimsAnew,
+        Self::RestartClaimNumbers,
         Self::WithdrawUnderLocks,
         Self::NeverRebuild,
         Self::SnapshotBeforeCheck,
         Self::RepairGoesBack,
         Self::ReleaseTooEarly,
         Self::BackupWithoutReadIndex,
-        Self::RepeatOverdue,
+        Self::ResendOverdue,
         Self::IgnoreSendBudget,
-        Self::NeverRest,
-        Self::RestOnlyWithAll,
+        Self::NeverHibernate,
+        Self::HibernateOnlyWithAll,
         Self::NoLogBudget,
-        Self::CompactOnlyFirstGroup,
+        Self::CompactOnlyMainLog,
         Self::HungLeaderStays,
         Self::StalledLeaderStays,
         Self::YieldToFirstResumed,
-        Self::RepeatProbes,
+        Self::ResendProbes,
         Self::ImpatientElections,
         Self::CountEveryConnection,
         Self::RetainWithoutSkipped,
         Self::TailWithSkipped,
-        Self::OverlookCutLinks,
-        Self::OverlookTwins,
+        Self::OverlookPartialPartitions,
+        Self::OverlookClones,
     ];
 }
 

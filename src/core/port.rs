@@ -30,7 +30,7 @@ pub use self::messages::{
 };
 use self::results::Results;
 pub use self::status::{
-    ClientCommandMetrics, LeaderAbsence, LeaderWatch, NodeMetrics, PeerStatus, PeerTraffic, Progress, Roaming,
+    ClientCommandMetrics, FailoverTargets, LeaderAbsence, LeaderWatch, NodeMetrics, PeerStatus, PeerTraffic, Progress,
     SnapshotCounts, Status,
 };
 pub use crate::engine::coordination::{ClaimAnswer, ClaimId, CoordinationAction, HeldClaim, ListedTimer};
@@ -137,7 +137,7 @@ pub struct Completions {
     unapplied_bytes: AtomicUsize,
     /// The sum of `unapplied_bytes` over all groups but the main log. All queues of a node share this counter.
     unapplied_bytes_of_groups: Arc<AtomicUsize>,
-    is_of_first_group: bool,
+    is_of_main_log: bool,
     /// Whether the driver holds entries back until the application has applied all earlier ones.
     has_withheld: AtomicBool,
     application: Box<dyn Wake>,
@@ -151,7 +151,7 @@ impl Completions {
             is_woken: AtomicBool::new(false),
             unapplied_bytes: AtomicUsize::new(0),
             unapplied_bytes_of_groups: Arc::default(),
-            is_of_first_group: true,
+            is_of_main_log: true,
             has_withheld: AtomicBool::new(false),
             application,
         }
@@ -161,7 +161,7 @@ impl Completions {
     fn of_group(&self, application: Box<dyn Wake>) -> Self {
         let mut queue = Self::new(application);
         queue.unapplied_bytes_of_groups = self.unapplied_bytes_of_groups.clone();
-        queue.is_of_first_group = false;
+        queue.is_of_main_log = false;
         queue
     }
 
@@ -174,7 +174,7 @@ impl Completions {
         for completion in batch.iter() {
             if let Completion::Apply { bytes, .. } = completion {
                 self.unapplied_bytes.fetch_add(*bytes, Ordering::Relaxed);
-                if !self.is_of_first_group {
+                if !self.is_of_main_log {
                     self.unapplied_bytes_of_groups.fetch_add(*bytes, Ordering::Relaxed);
                 }
             }
@@ -224,15 +224,14 @@ impl Completions {
     pub fn take(&self, into: &mut VecDeque<Completion>) {
         debug_assert!(into.is_empty());
         let reused = std::mem::take(into);
-        *into =
-            std::mem::replace(&mut *self.queue.lock(), if self.is_of_first_group { reused } else { VecDeque::new() });
+        *into = std::mem::replace(&mut *self.queue.lock(), if self.is_of_main_log { reused } else { VecDeque::new() });
     }
 
     /// Called by the application after it has applied `bytes` of a [`Completion::Apply`]. Returns the bytes that are
     /// not applied yet. When these fall to half of `max_unapplied_bytes`, the application must call
     /// [`Inbox::wake_driver`].
     pub fn mark_applied(&self, bytes: usize) -> usize {
-        if !self.is_of_first_group {
+        if !self.is_of_main_log {
             self.unapplied_bytes_of_groups.fetch_sub(bytes, Ordering::Relaxed);
         }
         self.unapplied_bytes.fetch_sub(bytes, Ordering::SeqCst) - bytes
@@ -319,7 +318,7 @@ impl Cursor {
 
 /// The queues and the shared state between the driver of a node or client and its application.
 #[derive(Clone)]
-pub struct Port {
+pub struct AppChannel {
     /// The queue to the driver.
     pub inbox: Arc<Inbox>,
     /// The queue to the application.
@@ -339,7 +338,7 @@ pub struct Port {
     pub work_mark: Arc<OnceLock<Weak<dyn Send + Sync>>>,
 }
 
-impl Port {
+impl AppChannel {
     /// The application channel of a node or client whose application has applied the log up to `applied`.
     pub fn new(applied: u64, status: Status, driver: Box<dyn Wake>, application: Box<dyn Wake>) -> Self {
         Self {
@@ -370,9 +369,9 @@ impl Port {
     }
 }
 
-impl std::fmt::Debug for Port {
+impl std::fmt::Debug for AppChannel {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Port").field("cursor", &self.cursor).finish_non_exhaustive()
+        formatter.debug_struct("AppChannel").field("cursor", &self.cursor).finish_non_exhaustive()
     }
 }
 
@@ -391,9 +390,9 @@ impl Wake for GroupWaker {
 }
 
 /// The longest time that a closing leader may take to transfer its leadership, in nanoseconds; `None` if there is no
-/// time. It is half of `drain`, the time limit for closing: the rest is for calls that wait for the next leader.
-pub fn transfer_timeout_ns(drain: Duration) -> Option<u64> {
-    let half_ns = u64::try_from((drain / 2).as_nanos()).unwrap_or(u64::MAX);
+/// time. It is half of `close_timeout`, the time limit for closing: the rest is for calls that wait for the next leader.
+pub fn transfer_timeout_ns(close_timeout: Duration) -> Option<u64> {
+    let half_ns = u64::try_from((close_timeout / 2).as_nanos()).unwrap_or(u64::MAX);
     (half_ns > 0).then_some(half_ns)
 }
 

@@ -12,9 +12,9 @@ use super::operator::FIRST_TOKEN as FIRST_CHANGE_TOKEN;
 use super::state::ApplicationState;
 use super::trace::{hash_of, hash_pair};
 use super::world::{ScheduledEvent, World};
-use crate::caller::CopyChange;
-use crate::engine::bookmark::Bookmark;
-use crate::engine::{AppliedCommand, CallEnd, Failure, GroupId, SnapshotMarker, Token, BOOTSTRAP, FIRST_GROUP};
+use crate::caller::ReplicaChange;
+use crate::engine::bookmark::MetadataSnapshot;
+use crate::engine::{AppliedCommand, CallEnd, Failure, GroupId, SnapshotMarker, Token, BOOTSTRAP, MAIN_LOG};
 use crate::port::{self, Completion, ReplayRequest, Request};
 use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotName, SnapshotStore};
 use crate::storage::StorageError;
@@ -62,7 +62,7 @@ impl World {
     }
 
     /// When the node has ended, the application handles everything that the node has sent to it.
-    pub(super) fn drain_completions(&mut self, machine: MachineId, process: &mut Process) {
+    pub(super) fn dispatch_completions(&mut self, machine: MachineId, process: &mut Process) {
         while let Some(delivered) = process.application.completions.pop_front() {
             if process.application.is_poisoned {
                 break;
@@ -73,7 +73,7 @@ impl World {
 
     fn handle_delivered(&mut self, machine: MachineId, process: &mut Process, delivered: ToApplication) {
         match delivered {
-            ToApplication::Completion(FIRST_GROUP, completion) => self.handle_completion(machine, process, completion),
+            ToApplication::Completion(MAIN_LOG, completion) => self.handle_completion(machine, process, completion),
             ToApplication::Completion(group, completion) => {
                 self.handle_group_completion(machine, process, group, completion)
             }
@@ -86,8 +86,8 @@ impl World {
             completion if self.end_table_call(&completion) => {}
             Completion::GroupAdded { group, kind, name, is_here, is_leaving } => {
                 match process.groups.routes.record(group, &kind, &name, is_here, is_leaving) {
-                    Some(CopyChange::Open) => self.open_group_application(machine, process, group, &name),
-                    Some(CopyChange::Close) => {
+                    Some(ReplicaChange::Open) => self.open_group_application(machine, process, group, &name),
+                    Some(ReplicaChange::Close) => {
                         self.report_move(machine, process, group);
                         self.close_group_application(machine, process, group)
                     }
@@ -149,10 +149,10 @@ impl World {
                 self.end_change(token, &change_outcome_of(failure));
             }
             Completion::Ended(token, CallEnd::Answered { answer, .. }) => {
-                self.handle_lock_answer(machine, process, FIRST_GROUP, token, &answer)
+                self.handle_lock_answer(machine, process, MAIN_LOG, token, &answer)
             }
             Completion::Ended(token, CallEnd::Failed(ref failure))
-                if self.handle_lock_failure(machine, process, FIRST_GROUP, token, failure) => {}
+                if self.handle_lock_failure(machine, process, MAIN_LOG, token, failure) => {}
             Completion::Ended(token, CallEnd::Changed { .. }) if process.node.exclusion().is_some() => {
                 self.end_change(token, &ChangeOutcome::SelfRemoved);
             }
@@ -241,18 +241,15 @@ impl World {
             None => (process.application.applied, process.application.state.to_bytes()),
         };
         // An application that has applied nothing has the state at which its group's log begins (rule G7).
-        let origin = process.node.first().engine.groups().get(group).map_or(0, |row| row.start.log_id().0);
+        let origin = process.node.main_log().engine.groups().get(group).map_or(0, |row| row.start.log_id().0);
         assert_eq!(applied.max(origin), index, "a snapshot was requested at the wrong index");
-        assert!(
-            group != FIRST_GROUP || process.application.unchecked.is_none(),
-            "a snapshot was taken before the check"
-        );
+        assert!(group != MAIN_LOG || process.application.unchecked.is_none(), "a snapshot was taken before the check");
         let mut meta = [meta.encode(), results.encode_for_snapshot()].concat();
-        if Bookmark::is_in(&meta) {
+        if MetadataSnapshot::is_in(&meta) {
             let storage = &mut self.machines[machine].storage;
             storage.synced_state.clone_from(&storage.saved_state);
             let (index, term) = storage.synced_state.as_ref().map_or((0, 0), |synced| synced.through);
-            meta.extend(Bookmark { index, term }.encode_for_snapshot());
+            meta.extend(MetadataSnapshot { index, term }.encode_for_snapshot());
             state.clear();
         }
         let head = Head { group, index, term, form: SnapshotForm::Bytes, meta };
@@ -288,7 +285,7 @@ impl World {
     /// Replaces the application's state with the state in a snapshot.
     fn restore(&mut self, machine: MachineId, process: &mut Process, file: Arc<dyn SnapshotFile>) {
         let name @ SnapshotName { index, term, .. } = *file.name();
-        assert!(!Bookmark::is_in(&file.head().meta), "a bookmark has no state to restore");
+        assert!(!MetadataSnapshot::is_in(&file.head().meta), "a bookmark has no state to restore");
         process.queues.results.restore(&file.head().meta);
         let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
         process.application.state = ApplicationState::from_bytes(&bytes).expect("an application wrote it");
@@ -340,7 +337,7 @@ impl World {
                 self.prepare_replay(pid);
             }
             if self.plan.tuning.retention.is_some() {
-                self.back_up_moment(pid);
+                self.back_up_point_in_time(pid);
             }
             self.wake_soon(pid.machine);
             self.schedule(self.now + pause, ScheduledEvent::Read(pid));

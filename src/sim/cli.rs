@@ -259,7 +259,7 @@ impl RunFigures {
         self.joined_by_name += other.joined_by_name;
         self.released += other.released;
         self.backups += other.backups;
-        self.moments += other.moments;
+        self.point_in_time_backups += other.point_in_time_backups;
         self.recovered += other.recovered;
         self.lost_in_recovery += other.lost_in_recovery;
         self.refused += other.refused;
@@ -269,10 +269,10 @@ impl RunFigures {
         self.compacted += other.compacted;
         self.lost += other.lost;
         self.late += other.late;
-        self.repeated += other.repeated;
+        self.duplicated += other.duplicated;
         self.remote_calls += other.remote_calls;
         self.remote_calls_of_groups += other.remote_calls_of_groups;
-        self.rests += other.rests;
+        self.hibernations += other.hibernations;
         self.attached += other.attached;
         self.resent_commands += other.resent_commands;
         self.expired += other.expired;
@@ -288,7 +288,7 @@ impl std::fmt::Display for RunFigures {
         let Self {
             lost,
             late,
-            repeated,
+            duplicated,
             leader_ends_detected,
             transferred,
             snapshots,
@@ -298,9 +298,9 @@ impl std::fmt::Display for RunFigures {
             ..
         } = self;
         let Self { remote_calls, remote_calls_of_groups, resent_commands, expired, applied_in_groups, .. } = self;
-        let Self { rests, attached, .. } = self;
+        let Self { hibernations, attached, .. } = self;
         let Self { histories, undecided, changes, joined, joined_by_name, recovered, lost_in_recovery, .. } = self;
-        let Self { released, backups, moments, .. } = self;
+        let Self { released, backups, point_in_time_backups, .. } = self;
         let hours = (runs * END) as f64 / SECOND as f64 / 3600.0;
         write!(
             f,
@@ -309,11 +309,11 @@ impl std::fmt::Display for RunFigures {
              ({transferred} handed over, {leader_ends_detected} times a follower detected its leader's exit), \
              {changes} changes of the members \
              ({joined} joined, {joined_by_name} by name), {recovered} recovered ({lost_in_recovery} entries lost), \
-             {released} locks released by force, {backups} backups, {moments} of earlier moments, \
-             {refused} connections refused, {lost} packets lost, {late} late, {repeated} repeated, \
+             {released} locks released by force, {backups} backups, {point_in_time_backups} of earlier moments, \
+             {refused} connections refused, {lost} packets lost, {late} late, {duplicated} repeated, \
              {snapshots} snapshots ({installed} installed, {restored} restored, {compacted} reads of compacted \
              entries), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by \
-             groups, {resent_commands} commands sent again, {expired} sessions expired, {rests} closed as unused, \
+             groups, {resent_commands} commands sent again, {expired} sessions expired, {hibernations} closed as unused, \
              {attached} hosts asked without one), \
              {histories} histories judged ({undecided} undecided)"
         )

@@ -14,7 +14,7 @@ use super::machine::Process;
 use super::network::{MachineId, Packet};
 use super::plan::{pick, scheduled, Crash, Fault, IdlePeriod, Plan, Target, LAST_CALLS, LEADER_ELECTED_BY};
 use super::world::{ScheduledEvent, World};
-use crate::engine::FIRST_GROUP;
+use crate::engine::MAIN_LOG;
 use crate::storage::WriteBatch;
 
 /// How many commands the disks or the links of a loaded run can carry in a second. It is low, so that such a run takes
@@ -151,7 +151,7 @@ impl World {
     /// The logs of all groups that a process applies, unless their last snapshot has failed so recently that the
     /// next attempt may not have ended.
     pub(super) fn final_logs(&self, process: &Process) -> Vec<FinalLog> {
-        let groups = process.groups.applications.keys().copied().chain([FIRST_GROUP]);
+        let groups = process.groups.applications.keys().copied().chain([MAIN_LOG]);
         let tick = self.plan.tuning.tick_interval().as_millis() as Time * MS;
         let is_retried = |(failures, at): &(u32, Time)| at + (40 << failures.min(&5)) * tick + 3 * SECOND < self.now;
         let groups = groups.filter(|group| process.application.failed_snapshots.get(group).is_none_or(is_retried));
@@ -159,7 +159,7 @@ impl World {
             let (group, status) = (replica.group, replica.engine.status());
             // The last entries may not be on the disk yet.
             let read = |index| process.persister.reader.entries(group, index, index + 1, u64::MAX).ok()?.pop();
-            let applied = if group == FIRST_GROUP { process.application.applied } else { status.applied };
+            let applied = if group == MAIN_LOG { process.application.applied } else { status.applied };
             let bytes_from = |first| (first..=applied).map_while(read).map(|entry| entry.data.len() as u64).sum();
             FinalLog {
                 machine: process.pid.machine,

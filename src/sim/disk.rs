@@ -282,17 +282,17 @@ mod tests {
     use raft::eraftpb::Entry;
 
     use super::*;
-    use crate::engine::FIRST_GROUP;
+    use crate::engine::MAIN_LOG;
     use crate::storage::GroupWrite;
 
     fn batch(index: u64, sync: bool) -> WriteBatch {
         let entries = vec![Entry { index, term: 1, ..Default::default() }];
-        let write = GroupWrite { group: FIRST_GROUP, entries: entries.into(), ..Default::default() };
+        let write = GroupWrite { group: MAIN_LOG, entries: entries.into(), ..Default::default() };
         WriteBatch { groups: vec![write], node_records: vec![], sync }
     }
 
     fn last_index(disk: &BatchDisk) -> u64 {
-        disk.open(None).unwrap().groups.get(&FIRST_GROUP).map_or(0, |state| state.last_index)
+        disk.open(None).unwrap().groups.get(&MAIN_LOG).map_or(0, |state| state.last_index)
     }
 
     #[test]
@@ -341,8 +341,8 @@ mod tests {
             disk.crash(writer.as_mut(), Some(batch(6, true)), true, &mut Rng::with_seed(seed));
             drop(writer);
             let opened = disk.open(None).unwrap();
-            let last = opened.groups[&FIRST_GROUP].last_index;
-            let read = opened.reader.entries(FIRST_GROUP, 1, last + 1, u64::MAX).unwrap();
+            let last = opened.groups[&MAIN_LOG].last_index;
+            let read = opened.reader.entries(MAIN_LOG, 1, last + 1, u64::MAX).unwrap();
             assert_eq!(read.len() as u64, last, "seed {seed}");
             left.insert(last);
         }
@@ -368,9 +368,9 @@ mod tests {
             // The first start repairs the log, and the second one finds it repaired.
             for _ in 0..2 {
                 let mut opened = disk.open(None).unwrap();
-                let last = opened.groups[&FIRST_GROUP].last_index;
+                let last = opened.groups[&MAIN_LOG].last_index;
                 assert!((synced..=synced + 3).contains(&last), "seed {seed}: {last} after {synced}");
-                let read = opened.reader.entries(FIRST_GROUP, 1, last + 1, u64::MAX).unwrap();
+                let read = opened.reader.entries(MAIN_LOG, 1, last + 1, u64::MAX).unwrap();
                 assert_eq!(read.len() as u64, last, "seed {seed}");
                 opened.writer.write(large(last + 1)).unwrap();
                 let Disk::Files(on_files) = &disk else { unreachable!() };
@@ -413,7 +413,7 @@ mod tests {
         let copy = disk.copy();
         drop(writer);
         disk.replace(copy);
-        assert_eq!(disk.open(None).unwrap().groups[&FIRST_GROUP].last_index, 2);
+        assert_eq!(disk.open(None).unwrap().groups[&MAIN_LOG].last_index, 2);
         disk.replace(DiskCopy::Empty);
         assert!(disk.open(None).unwrap().groups.is_empty());
     }

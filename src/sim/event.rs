@@ -120,7 +120,7 @@ pub enum MachineEvent<'a> {
     /// The node has a replica of this Raft group. Not reported for the main log.
     GroupAdded { group: GroupId, name: &'a str },
     /// The node's replica of a group has moved away, perhaps while work under a lock in it went on.
-    CopyMoved { group: GroupId, holds_lock: bool },
+    ReplicaMoved { group: GroupId, holds_lock: bool },
     /// A client asks for the removal of a group.
     GroupRemoval { group: GroupId },
     /// A client asks for the removal of the group that has this name when the request is applied.
@@ -144,7 +144,7 @@ pub enum MachineEvent<'a> {
     /// A hash of the application's state after all entries up to `applied`.
     ApplicationDigest { applied: u64, digest: u64 },
     /// A point-in-time backup as of entry `index` has given these two hashes.
-    Moment { index: u64, engine: u64, application: u64 },
+    PointInTimeBackup { index: u64, engine: u64, application: u64 },
     /// `commits()` returned these entries: all after `after`, up to `through`.
     Commits { after: u64, through: u64, entries: &'a [AppliedCommand] },
     /// How much the engine keeps in memory, and how many calls are pending.
@@ -152,7 +152,7 @@ pub enum MachineEvent<'a> {
     /// A leader's record of its followers in this term. Its own log ends at `last`.
     FollowerProgress { term: u64, last: u64, peers: &'a [crate::engine::FollowerIndexes] },
     /// The node has stored the identities of its cluster's initial members.
-    Founders(&'a crate::engine::formation::Identities),
+    InitialMembers(&'a crate::engine::formation::Identities),
     /// The process or its application was paused, and continues now.
     Resumed,
     /// The node works in an idle run that has settled (`costs::SETTLED`).
@@ -279,7 +279,7 @@ pub struct FinalClusterState {
     /// Healthy machines, each with a healthy and connected member that its status does not count, and the reason.
     pub shown_impaired: Vec<(MachineId, NodeId, Impairment)>,
     /// The machines whose status reports cloned nodes.
-    pub showing_twins: Vec<MachineId>,
+    pub showing_clones: Vec<MachineId>,
     /// The logs on the healthy machines, unless they are never compacted by size.
     pub logs: Vec<FinalLog>,
 }

@@ -96,9 +96,9 @@ pub struct ProcessGroups {
 
 impl ProcessGroups {
     /// Whether a caller that opens this group now gets this node's replica.
-    pub fn is_routed_to_copy(&self, group: GroupId) -> bool {
+    pub fn is_routed_to_replica(&self, group: GroupId) -> bool {
         let route = self.routes.name_of(group).and_then(|(kind, name)| self.routes.route(kind, name));
-        route == Some((group, Route::Copy))
+        route == Some((group, Route::Replica))
     }
 }
 
@@ -176,9 +176,9 @@ impl World {
         let deadline_ns = Some(self.machines[machine].clock.now(self.now).boottime_ns + timeout);
         let Some(mut process) = self.machines[machine].process.take() else { return };
         let route = process.groups.routes.route(KIND, &name);
-        let to_host = route.filter(|(_, route)| *route != Route::Copy && self.plan.has_node_sessions && !removes);
+        let to_host = route.filter(|(_, route)| *route != Route::Replica && self.plan.has_node_sessions && !removes);
         let known = route.map(|(group, _)| group).filter(|group| process.groups.applications.contains_key(group));
-        let may_fail = self.plan.fails_copies && machine == 0 && self.now < LAST_FAILURE;
+        let may_fail = self.plan.fails_replicas && machine == 0 && self.now < LAST_FAILURE;
         match (known, to_host) {
             (Some(group), _) if may_fail && self.callers.group_clients.rng.u32(0..20) == 0 => {
                 self.fail_group_application(machine, &mut process, group)
@@ -187,7 +187,7 @@ impl World {
                 let number = self.begin_group_call(machine, route.0);
                 self.propose_in_session(&process, route, number, timeout);
             }
-            (Some(group), None) if !removes && !process.groups.is_routed_to_copy(group) => {}
+            (Some(group), None) if !removes && !process.groups.is_routed_to_replica(group) => {}
             (Some(group), None) if !removes => {
                 let token = self.begin_group_call(machine, group);
                 self.callers.group_clients.pending.insert(token, machine);
@@ -251,7 +251,7 @@ impl World {
         if node.open_group(group, cursor.clone(), results.clone(), takes_snapshots, &routes).is_ok() {
             // After a removal by force, the next group of this name may grant the same locks.
             let lineage = if name == FORCED_NAME { group } else { hash_of(name.as_bytes()) >> 8 };
-            let locks = ApplicationLocks::of_copy(process.groups.routes.claims_for_copy(group), lineage);
+            let locks = ApplicationLocks::of_replica(process.groups.routes.claims_for_replica(group), lineage);
             let application = GroupApplication {
                 cursor,
                 applied: Vec::new(),
@@ -268,7 +268,7 @@ impl World {
     /// The application of the main log learns that a group was removed, or has no replica here.
     pub(super) fn close_group_application(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
         if let Some(application) = process.groups.applications.remove(&group) {
-            self.end_locks_of_copy(machine, process, &application.locks);
+            self.end_locks_of_replica(machine, process, &application.locks);
         }
     }
 
@@ -290,7 +290,7 @@ impl World {
     /// A replica has moved away. Reports whether the application relied on a lock in it.
     pub(super) fn report_move(&mut self, machine: MachineId, process: &Process, group: GroupId) {
         let holds_lock = process.groups.applications.get(&group).is_some_and(|it| it.locks.holds_any());
-        self.report(machine, &MachineEvent::CopyMoved { group, holds_lock });
+        self.report(machine, &MachineEvent::ReplicaMoved { group, holds_lock });
     }
 
     /// Ends a call that creates or removes a group. Returns whether the completion belongs to such a call.

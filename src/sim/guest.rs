@@ -80,8 +80,8 @@ fn fault_name(fault: Fault) -> &'static str {
         Fault::Wipe { .. }
         | Fault::RollBack { .. }
         | Fault::Clone { .. }
-        | Fault::Twin { .. }
-        | Fault::TwinEnds { .. } => "lost disk",
+        | Fault::StartClone { .. }
+        | Fault::StopClone { .. } => "lost disk",
         Fault::Forge { .. } | Fault::WrongMembers { .. } => "wrong peer",
         Fault::Change { .. }
         | Fault::Move { .. }

@@ -57,7 +57,7 @@ impl Plan {
     }
 
     /// Makes this a run in which two machines cannot reach each other, and the operator asks a third.
-    pub(super) fn draw_cut_link(&mut self, rng: &mut Rng) {
+    pub(super) fn draw_partial_partition(&mut self, rng: &mut Rng) {
         self.draw_steady_load(rng);
         let asked = rng.usize(0..self.nodes);
         let [from, to] = [1, 2].map(|offset| (asked + offset) % self.nodes);
@@ -67,7 +67,7 @@ impl Plan {
     }
 
     /// Makes this a run with partial failures.
-    pub(super) fn draw_half_working_machines(&mut self, rng: &mut Rng) {
+    pub(super) fn draw_partial_failures(&mut self, rng: &mut Rng) {
         self.draw_steady_load(rng);
         let machine = rng.usize(0..self.nodes);
         let (leader, lasts) = (Target::LeaderOr(machine), HEALED_AT - FAULTS_BEGIN);
@@ -167,8 +167,8 @@ impl World {
         let tolerated = working.saturating_sub(self.plan.nodes / 2 + 1);
         let leader = self.resolve(Target::LeaderOr(asked));
         let mut sound = (0..self.plan.nodes).filter(|machine| self.is_sound(*machine)).collect::<Vec<_>>();
-        let has_cut_link = |machine| (0..self.plan.nodes).any(|other| self.network.is_cut(machine, other));
-        sound.sort_by_key(|machine| (has_cut_link(*machine), *machine != leader));
+        let has_blocked_link = |machine| (0..self.plan.nodes).any(|other| self.network.has_partition(machine, other));
+        sound.sort_by_key(|machine| (has_blocked_link(*machine), *machine != leader));
         sound.into_iter().take(tolerated).for_each(|machine| self.kill(machine, FOR_GOOD));
     }
 
@@ -185,7 +185,7 @@ impl World {
     pub(super) fn impairments_shown_on(&self, machine: MachineId) -> Vec<(NodeId, Impairment)> {
         let Some(process) = &self.machines[machine].process else { return Vec::new() };
         let (node, routes) = (&process.node, process.network.routes());
-        let members = node.first().engine.membership().members.keys();
+        let members = node.main_log().engine.membership().members.keys();
         members.filter_map(|id| Some((*id, node.impairment_of(*id, &routes)?))).collect()
     }
 }

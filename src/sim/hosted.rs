@@ -1,4 +1,4 @@
-//! Runs the nodes and clients of real applications, which talk to them through [`Port`]s as to a driver.
+//! Runs the nodes and clients of real applications, which talk to them through [`AppChannel`]s as to a driver.
 //!
 //! The caller owns the loop: it lets its applications run, causes faults, and calls [`Host::run_until`] in between.
 //! Its *processes* are only numbers here. A machine has any number of them, one disk, and one node at a time.
@@ -38,7 +38,7 @@ use crate::engine::Now;
 use crate::machine::{Machine, PORT};
 use crate::network::{MachineId, ProcessId};
 use crate::plan::Plan;
-use crate::port::{Port, Status, Wake};
+use crate::port::{AppChannel, Status, Wake};
 use crate::world::{RunFigures, ScheduledEvent, World};
 
 /// A process of the caller.
@@ -156,14 +156,19 @@ impl World {
         self.hosting.as_mut().expect("the applications are real ones")
     }
 
-    fn new_port(
+    fn new_app_channel(
         &mut self,
         applied: u64,
         status: Status,
         (called, number): (fn(usize) -> HostedEvent, usize),
         application: Box<dyn Wake>,
-    ) -> Port {
-        Port::new(applied, status, Box::new(DriverWaker(self.hosting().mailbox.clone(), called, number)), application)
+    ) -> AppChannel {
+        AppChannel::new(
+            applied,
+            status,
+            Box::new(DriverWaker(self.hosting().mailbox.clone(), called, number)),
+            application,
+        )
     }
 
     fn schedule_hosted(&mut self, at: Time, event: HostedEvent) {

@@ -118,8 +118,8 @@ impl World {
             Fault::Wipe { target, down } => self.replace_disk(target, StorageImage::default(), down),
             Fault::RollBack { target, copied, down } => self.roll_back(number, target, copied, down),
             Fault::Clone { target, copied, lasts } => self.run_clone(number, target, copied, lasts),
-            Fault::Twin { machine, copied } => self.start_twin(machine, copied),
-            Fault::TwinEnds { machine } => self.end_twin(machine),
+            Fault::StartClone { machine, copied } => self.start_clone(machine, copied),
+            Fault::StopClone { machine } => self.stop_clone(machine),
             Fault::Forge { from, to, forgery } => self.forge(from, to, forgery),
             Fault::WrongMembers { target, fewer, down } => self.start_with_wrong_members(number, target, fewer, down),
             Fault::Change { at, ask, timeout, twice } => self.request_change(at, ask, timeout, twice),
@@ -255,7 +255,7 @@ impl World {
         let formed = |machine: &Machine| machine.process.as_ref().is_some_and(|process| process.is_formed());
         // If the members have changed, the cluster is formed.
         let has_changed = self.newest_members().membership.version > BOOTSTRAP.0;
-        self.formation.may_never_form |= !has_changed && !self.machines[..self.plan.nodes].iter().all(formed);
+        self.bootstrap.may_never_form |= !has_changed && !self.machines[..self.plan.nodes].iter().all(formed);
         self.kill(machine, down);
         self.machines[machine].has_old_disk = image.boot > 0;
         self.machines[machine].storage.restore_image(image);
@@ -272,7 +272,7 @@ impl World {
         let machine = self.resolve_fixed(target);
         let Some(process) = &self.machines[machine].process else { return };
         let machine_state = &self.machines[machine];
-        let snapshots = process.node.first().engine.snapshots_in_use();
+        let snapshots = process.node.main_log().engine.snapshots_in_use();
         let image = StorageImage {
             disk: machine_state.storage.disk.copy(),
             boot: process.node.members.borrow().record.boot,
@@ -360,7 +360,7 @@ impl World {
         if process.network.peers.get(&sender).is_none_or(|peer| peer.route().is_none()) {
             return;
         }
-        let status = process.node.first().engine.status();
+        let status = process.node.main_log().engine.status();
         let (term, last) = (status.term, status.last_index);
         let mut message = Message { from: sender, to: process.id, term, ..Default::default() };
         let entry = |index| Entry { index, term, ..Default::default() };
@@ -401,7 +401,7 @@ impl World {
             process
                 .network
                 .events
-                .push(event_of_packet(sender, Packet::Raft(process.node.first().group, Box::new(message.into()))));
+                .push(event_of_packet(sender, Packet::Raft(process.node.main_log().group, Box::new(message.into()))));
             self.wake_soon(to);
         }
     }
@@ -421,7 +421,7 @@ impl World {
             return;
         }
         let command = old[self.rng.usize(0..old.len())].clone();
-        process.network.events.push(event_of_packet(sender, Packet::Forward(process.node.first().group, command)));
+        process.network.events.push(event_of_packet(sender, Packet::Forward(process.node.main_log().group, command)));
         self.wake_soon(to);
     }
 

@@ -17,11 +17,11 @@ use crate::driver::options::JoinOptions;
 use crate::driver::persister::{batch_tasks, PersistReport};
 use crate::driver::start::{resume, Resumed};
 use crate::driver::{Listen, NodeOptions};
-use crate::engine::formation::FormationStage;
-use crate::engine::{Origin, BOOTSTRAP, FIRST_GROUP};
+use crate::engine::formation::BootstrapStage;
+use crate::engine::{Origin, BOOTSTRAP, MAIN_LOG};
 use crate::messages::handshake::EXIT_WAIT;
-use crate::messages::{Gate as _, Hello, NetworkEvent};
-use crate::node::gate::Gate;
+use crate::messages::{Hello, NetworkEvent, PeerAdmission as _};
+use crate::node::gate::PeerAdmission;
 use crate::node::identity::{self, NodeRecord, StartNonces};
 use crate::node::AdminFrom;
 use crate::node::{Node, NodeSettings, Replica};
@@ -40,7 +40,7 @@ impl Process {
         results: Arc<Results>,
     ) -> Self {
         let addresses = node.members.borrow().peers_to_dial(&options.members);
-        let gate = Gate::new(node.members.clone(), || (), AdminFrom::Localhost);
+        let peer_admission = PeerAdmission::new(node.members.clone(), || (), AdminFrom::Localhost);
         Self {
             pid,
             id: options.id,
@@ -49,7 +49,7 @@ impl Process {
             network: ProcessNetwork {
                 receives_until: 0,
                 snapshot_bytes: 0,
-                gate,
+                peer_admission,
                 addresses,
                 peers: BTreeMap::new(),
                 events: Vec::new(),
@@ -140,7 +140,7 @@ impl World {
         let launch = &mut self.machines[machine].launch;
         let more_members = std::mem::take(&mut launch.listed_if_formed);
         let record = opened.node_records.get(identity::KEY).and_then(|record| NodeRecord::read(record).ok());
-        if record.is_some_and(|record| matches!(record.stage, FormationStage::Formed(_))) {
+        if record.is_some_and(|record| matches!(record.stage, BootstrapStage::Formed(_))) {
             launch.listed = more_members.into_iter().chain(std::mem::take(&mut launch.listed)).collect();
         }
         let listed = wrong_list.unwrap_or_else(|| launch.listed.clone());
@@ -168,7 +168,7 @@ impl World {
             client_socket: None,
             durable_applied: kept.as_ref().map(|kept| kept.through),
             has_durable_state: self.plan.has_durable_state,
-            takes_bookmarks: self.plan.takes_bookmarks,
+            takes_metadata_snapshots: self.plan.takes_metadata_snapshots,
             known_version: crate::engine::versions::FIRST,
             sql: Vec::new(),
             machine_presence: Default::default(),
@@ -179,9 +179,9 @@ impl World {
             joins,
             faults: None,
         };
-        let group = opened.groups.get(&FIRST_GROUP);
+        let group = opened.groups.get(&MAIN_LOG);
         let (begin, end) = group.map_or((BOOTSTRAP, 0), |state| (state.truncated, state.last_index));
-        let log = opened.reader.entries(FIRST_GROUP, begin.0 + 1, end + 1, u64::MAX);
+        let log = opened.reader.entries(MAIN_LOG, begin.0 + 1, end + 1, u64::MAX);
         let log = log.map_err(|error| error.to_string())?;
         let reader = Arc::clone(&opened.reader);
         let Resumed { mut engine, groups, writer, members, .. } =
@@ -202,7 +202,7 @@ impl World {
         let (session_ttl_min, load_warm_up) = (Duration::ZERO, Duration::from_secs(3));
         let settings = NodeSettings { session_ttl_min, load_warm_up, turns_at_once: 2, ..options.node_settings() };
         let cursor = Arc::new(Cursor::at(applied));
-        let mut node = Node::new(settings, replica, cursor.clone(), groups, members, self.moment(machine));
+        let mut node = Node::new(settings, replica, cursor.clone(), groups, members, self.clock_reading(machine));
         node.handle_disk_usage(0, if self.plan.has_spare_disks { u64::MAX } else { 0 });
         if self.has_sound_build(machine) {
             node.handle_application_accepted();
@@ -249,7 +249,7 @@ impl World {
         if kind == Crash::PowerLoss {
             self.machines[machine].clock.reboot(&mut self.rng);
             self.machines[machine].faults.is_off = true;
-            if self.plan.takes_bookmarks && self.rng.bool() {
+            if self.plan.takes_metadata_snapshots && self.rng.bool() {
                 let storage = &mut self.machines[machine].storage;
                 storage.saved_state.clone_from(&storage.synced_state);
             }
@@ -339,7 +339,7 @@ impl World {
     /// The other nodes learn that a process has exited (rule L3): some at once, and some so late that the node may have
     /// restarted.
     fn report_exit(&mut self, process: &Process) {
-        let Hello { boot, nonce, .. } = process.network.gate.hello(0);
+        let Hello { boot, nonce, .. } = process.network.peer_admission.hello(0);
         let start = Origin { id: process.id, boot, nonce };
         let others = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         for pid in others.filter(|other| other.id != start.id).map(|other| other.pid).collect::<Vec<_>>() {
@@ -360,7 +360,7 @@ impl World {
             // deadlines. With this event, the checkers do not count that delay against the node.
             self.report(machine, &MachineEvent::Resumed);
         }
-        self.drain_completions(machine, process);
+        self.dispatch_completions(machine, process);
         let is_excluded = process.node.exclusion().is_some();
         for (caller, answer) in std::mem::take(&mut process.network.tool_answers) {
             self.handle_tool_answer(caller, answer, is_excluded);

@@ -20,7 +20,7 @@ use crate::caller::ClaimNumbers;
 use crate::engine::clients::SessionAction;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::Holder;
-use crate::engine::{Failure, GroupId, Token, WatchUntil, FIRST_GROUP};
+use crate::engine::{Failure, GroupId, Token, WatchUntil, MAIN_LOG};
 use crate::port::{ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request};
 
 /// A `Token` identifies a call. Calls about locks have tokens in this range. Clients' calls have lower tokens. Calls
@@ -61,7 +61,7 @@ pub struct ApplicationLocks {
 
 impl ApplicationLocks {
     /// The locks of a node's new replica of a group. Groups with the same `lineage` share their locks (rule G7).
-    pub fn of_copy(numbers: ClaimNumbers, lineage: u64) -> Self {
+    pub fn of_replica(numbers: ClaimNumbers, lineage: u64) -> Self {
         Self { numbers, first_name: FIRST_GROUP_LOCK | (lineage * SHARED_LOCKS), ..Self::default() }
     }
 
@@ -80,7 +80,7 @@ impl Process {
     /// The locks in a group that has an application in this process.
     fn locks(&mut self, group: GroupId) -> &mut ApplicationLocks {
         match group {
-            FIRST_GROUP => &mut self.application.locks,
+            MAIN_LOG => &mut self.application.locks,
             _ => &mut self.groups.applications.get_mut(&group).expect("the group is open").locks,
         }
     }
@@ -131,7 +131,7 @@ impl World {
     /// The application renews, releases and requests locks. Then it schedules its next turn.
     pub(super) fn maintain_locks(&mut self, pid: ProcessId) {
         let runs = self.with_process(pid, |world, process| {
-            world.maintain_locks_in(pid.machine, process, FIRST_GROUP);
+            world.maintain_locks_in(pid.machine, process, MAIN_LOG);
             if world.plan.group_lock_ttl.is_some() {
                 let groups = process.groups.applications.keys().copied().collect::<Vec<_>>();
                 groups.into_iter().for_each(|group| world.maintain_locks_in(pid.machine, process, group));
@@ -161,7 +161,7 @@ impl World {
         let may_begin = !process.node.is_closing()
             && self.now < HEALED_AT + LAST_CLAIM_DELAY
             && self.plan.idle_period(self.now).is_none()
-            && (group == FIRST_GROUP || process.groups.is_routed_to_copy(group));
+            && (group == MAIN_LOG || process.groups.is_routed_to_replica(group));
         if may_begin && process.locks(group).claims.len() < CLAIMS_MAX && self.callers.locks.rng.u32(0..4) == 0 {
             self.request_lock(machine, process, group, now_ns);
         }
@@ -177,13 +177,13 @@ impl World {
     }
 
     fn lock_ttl(&self, group: GroupId) -> Time {
-        if group == FIRST_GROUP { self.plan.lock_ttl } else { self.plan.group_lock_ttl }.unwrap_or(0)
+        if group == MAIN_LOG { self.plan.lock_ttl } else { self.plan.group_lock_ttl }.unwrap_or(0)
     }
 
     fn request_lock(&mut self, machine: MachineId, process: &mut Process, group: GroupId, now_ns: u64) {
         let locks = process.locks(group);
         let mut name = locks.first_name + self.callers.locks.rng.u64(0..SHARED_LOCKS);
-        if group == FIRST_GROUP && self.plan.loses_answers && self.callers.locks.rng.bool() {
+        if group == MAIN_LOG && self.plan.loses_answers && self.callers.locks.rng.bool() {
             name = FIRST_SINGLE_USE_LOCK + self.callers.locks.next_number();
         }
         if locks.claims.values().any(|claim| claim.name == name) {
@@ -221,7 +221,7 @@ impl World {
 
     /// A replica of a group has ended. The work under its locks is cancelled, and its claims are left to the next
     /// replica.
-    pub(super) fn end_locks_of_copy(&mut self, machine: MachineId, process: &mut Process, locks: &ApplicationLocks) {
+    pub(super) fn end_locks_of_replica(&mut self, machine: MachineId, process: &mut Process, locks: &ApplicationLocks) {
         process.groups.inbox.retain(|(_, proposal)| !locks.pending.contains_key(&proposal.token));
         for (claim, Claim { name, .. }) in &locks.claims {
             locks.numbers.leave_over(*claim);
@@ -258,7 +258,7 @@ impl World {
         let command = Command::of(CommandKind::Coordination, &action.encode());
         let proposal = Proposal { token, command, deadline_ns: None };
         match group {
-            FIRST_GROUP => process.queues.inbox.proposals.push(proposal),
+            MAIN_LOG => process.queues.inbox.proposals.push(proposal),
             _ => process.groups.inbox.push((group, proposal)),
         }
     }
@@ -340,7 +340,7 @@ impl World {
                 let until = self.now + self.callers.locks.rng.u64(0..longest);
                 let until = if self.plan.shards > 0 { Time::MAX } else { until };
                 claim_state.held = Some(HeldLock { token: *token, until });
-                if group == FIRST_GROUP {
+                if group == MAIN_LOG {
                     let holder = Holder { owner: self.machines[machine].node, claim, token: *token };
                     self.callers.locks.last_grant = Some((name, holder));
                 }
@@ -354,7 +354,7 @@ impl World {
                 self.report_leases(machine, process, group);
                 let at_ns = self.now / SECOND * SECOND;
                 let keep_ns = if self.plan.loses_answers { 5 * SECOND } else { 0 };
-                let action = CoordinationAction::Tick { claim, at_ns, is_replicated: false, is_done: false, keep_ns };
+                let action = CoordinationAction::Tick { claim, at_ns, is_cluster_time: false, is_done: false, keep_ns };
                 self.propose_lock_action(process, group, LockCall::Tick { name }, &action);
             }
             // A shard is taken only if it is free.
@@ -370,7 +370,7 @@ impl World {
                 process.locks(group).pending.insert(token, LockCall::Watch { claim });
                 let request = Request::WatchClaim { token, claim, until: WatchUntil::Holds };
                 match group {
-                    FIRST_GROUP => process.queues.inbox.requests.push(request),
+                    MAIN_LOG => process.queues.inbox.requests.push(request),
                     _ => process.groups.requests.push((group, request)),
                 }
             }

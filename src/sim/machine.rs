@@ -16,10 +16,10 @@ use super::snapshots::copy_snapshot;
 use super::state::ApplicationState;
 use crate::driver::options::JoinOptions;
 use crate::driver::persister::{PersistReport, TaskBatch};
-use crate::engine::{EngineProgress, FollowerIndexes, GroupId, NodeId, SnapshotMarker, FIRST_GROUP};
+use crate::engine::{EngineProgress, FollowerIndexes, GroupId, NodeId, SnapshotMarker, MAIN_LOG};
 use crate::messages::{Addresses, NetworkEvent, Source};
 use crate::node::admin::{Caller, ToTool};
-use crate::node::gate::Gate;
+use crate::node::gate::PeerAdmission;
 use crate::node::{Node, Routes, WriteTask};
 use crate::port::results::Results;
 use crate::port::{Completion, Cursor, InboxBatch};
@@ -263,7 +263,7 @@ pub struct Process {
 /// A process's end of the network.
 pub struct ProcessNetwork {
     /// Decides which peers may connect. Like the node, this is real code under test.
-    pub gate: Gate,
+    pub peer_admission: PeerAdmission,
     /// The peers that it dials, and their addresses.
     pub addresses: BTreeMap<NodeId, Addresses>,
     /// Its connections, by peer.
@@ -373,7 +373,7 @@ impl Process {
 
     /// Whether its node is part of a cluster.
     pub fn is_formed(&self) -> bool {
-        self.node.members.borrow().formation.is_formed()
+        self.node.members.borrow().bootstrap.is_formed()
     }
 
     /// The node, and the connections and addresses that it needs.
@@ -384,10 +384,10 @@ impl Process {
     /// The results of clients' commands in a group; `None` if the group has no application here.
     pub fn results_of(&self, group: GroupId) -> Option<&Arc<Results>> {
         if let Some(hosted) = &self.hosted {
-            return hosted.ports.get(group).map(|port| &port.results);
+            return hosted.app_channels.get(group).map(|app_channel| &app_channel.results);
         }
         match group {
-            FIRST_GROUP => Some(&self.queues.results),
+            MAIN_LOG => Some(&self.queues.results),
             group => self.groups.applications.get(&group).map(|application| &application.results),
         }
     }
@@ -399,7 +399,7 @@ impl Process {
             || !self.groups.inbox.is_empty();
         has_requests
             || !self.groups.answers.is_empty()
-            || self.node.next_awaited_index(FIRST_GROUP) <= self.application.applied
+            || self.node.next_awaited_index(MAIN_LOG) <= self.application.applied
     }
 }
 

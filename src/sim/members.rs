@@ -67,14 +67,14 @@ impl World {
 
     /// Reports the members to the checkers, whenever the engine's state has changed.
     pub(super) fn report_members(&mut self, machine: MachineId, process: &mut Process) {
-        let cursors = process.node.first().engine.progress();
+        let cursors = process.node.main_log().engine.progress();
         if process.reported.cursors == Some(cursors) || !process.is_formed() {
             return;
         }
         process.reported.cursors = Some(cursors);
-        let (id, ticks, conf) = (process.id, process.node.ticks(), process.node.first().engine.conf_state());
+        let (id, ticks, conf) = (process.id, process.node.ticks(), process.node.main_log().engine.conf_state());
         let identity = process.node.members.borrow().record.identity;
-        let membership = process.node.first().engine.membership();
+        let membership = process.node.main_log().engine.membership();
         let view = NodeView { id, identity, ticks, cursors, conf: &conf, membership };
         self.report(machine, &MachineEvent::Members(view));
     }
@@ -83,13 +83,13 @@ impl World {
     pub(super) fn newest_members(&self) -> NewestMembers {
         let processes =
             self.machines.iter().filter(|machine| !machine.has_old_disk).filter_map(|it| it.process.as_ref());
-        let newest = processes.filter(|process| process.is_formed()).map(|process| &process.node.first().engine);
+        let newest = processes.filter(|process| process.is_formed()).map(|process| &process.node.main_log().engine);
         match newest.max_by_key(|engine| engine.membership().version) {
             Some(engine) => NewestMembers { conf: engine.conf_state(), membership: engine.membership().clone() },
             None => {
-                let founders = (1..=self.plan.nodes as NodeId).collect::<Vec<_>>();
-                let membership = Membership::from_founders(&founders, &BTreeMap::new());
-                NewestMembers { conf: ConfState { voters: founders, ..Default::default() }, membership }
+                let initial_members = (1..=self.plan.nodes as NodeId).collect::<Vec<_>>();
+                let membership = Membership::from_initial_members(&initial_members, &BTreeMap::new());
+                NewestMembers { conf: ConfState { voters: initial_members, ..Default::default() }, membership }
             }
         }
     }
@@ -122,7 +122,7 @@ impl World {
     pub(super) fn readmit(&mut self, machine: MachineId, process: &Process) {
         let machine_state = &mut self.machines[machine];
         if machine_state.is_written_off && !machine_state.has_old_disk {
-            let known = process.node.first().engine.membership().members.get(&process.id);
+            let known = process.node.main_log().engine.membership().members.get(&process.id);
             machine_state.is_written_off =
                 known.is_none_or(|member| member.identity != process.node.members.borrow().record.identity);
         }
@@ -139,7 +139,7 @@ impl World {
         let machines = self.machines[..self.plan.machines()].iter().filter(|machine| !machine.is_written_off);
         let named = machines.filter_map(|machine| machine.process.as_ref()).filter(|process| process.name.is_some());
         let seeking = named.filter(|process| {
-            let member = process.node.first().engine.membership().members.get(&process.id);
+            let member = process.node.main_log().engine.membership().members.get(&process.id);
             newest.membership.members.contains_key(&process.id)
                 && member.is_some_and(|member| member.auto_promote && member.wanted_voters().is_none())
         });
@@ -152,7 +152,7 @@ impl World {
         let Membership { members, retired, version, .. } = &newest.membership;
         let can_inform = |machine: &MachineId| {
             let machine_state = &self.machines[*machine];
-            let engine = machine_state.process.as_ref().map(|process| &process.node.first().engine);
+            let engine = machine_state.process.as_ref().map(|process| &process.node.main_log().engine);
             let votes = engine.is_some_and(|engine| engine.membership().version == *version && engine.is_voter());
             votes && !machine_state.is_written_off && members.contains_key(&machine_state.node)
         };
@@ -183,7 +183,7 @@ pub struct KnownVoters {
 impl KnownVoters {
     pub(super) fn of(process: &Process) -> Self {
         let groups = process.groups.applications.keys().filter_map(|group| process.node.group(*group));
-        let replicas = groups.chain([process.node.first()]).filter(|_| process.is_formed());
+        let replicas = groups.chain([process.node.main_log()]).filter(|_| process.is_formed());
         Self {
             confs: replicas.clone().map(|replica| replica.engine.conf_state()).collect(),
             may_revert: replicas.into_iter().any(|replica| !replica.engine.has_durable_members()),

@@ -13,8 +13,8 @@ use super::objects::decode;
 use super::plan::{pick, Plan};
 use super::state::ApplicationState;
 use super::world::World;
-use crate::driver::moment::cut::{Base, Moment, MomentError};
-use crate::engine::{ReplicatedState, FIRST_GROUP};
+use crate::driver::moment::cut::{Base, PointInTime, PointInTimeError};
+use crate::engine::{ReplicatedState, MAIN_LOG};
 use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog};
 use crate::messages::admin::{Problem, ProblemKind};
 use crate::node::Node;
@@ -39,12 +39,12 @@ impl Plan {
 }
 
 /// The backups that the operator keeps.
-pub(super) struct Moments {
+pub(super) struct PointInTimeBackups {
     rng: Rng,
     bases: Vec<Arc<dyn SnapshotFile>>,
 }
 
-impl Moments {
+impl PointInTimeBackups {
     pub fn new(plan: &Plan) -> Self {
         Self { rng: Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_00a2), bases: Vec::new() }
     }
@@ -60,15 +60,15 @@ impl Moments {
     fn write(&mut self, node: &Node) -> Option<Arc<dyn SnapshotFile>> {
         let base = Arc::clone(self.rng.choice(&self.bases)?);
         let mut source = NodeAtOnce(node);
-        let mut log = GroupLog::open(&mut source, FIRST_GROUP).ok()??;
+        let mut log = GroupLog::open(&mut source, MAIN_LOG).ok()??;
         let index = self.rng.u64(base.name().index..=log.range.end.max(base.name().index));
-        let moment = match log.first_time((log.range.start.max(index) + 1)..=log.range.end) {
-            Ok(Some(wall_ns)) if self.rng.bool() => Moment::Time(wall_ns - 1),
-            _ => Moment::Index(index),
+        let point_in_time = match log.first_time((log.range.start.max(index) + 1)..=log.range.end) {
+            Ok(Some(wall_ns)) if self.rng.bool() => PointInTime::Time(wall_ns - 1),
+            _ => PointInTime::Index(index),
         };
         let base = Base::of_backup(base).expect("a node has written it");
-        let cut = match base.cut(&mut log, moment) {
-            Err(MomentError::OutOfReach(..) | MomentError::Call(_)) => return None,
+        let cut = match base.cut(&mut log, point_in_time) {
+            Err(PointInTimeError::OutOfReach(..) | PointInTimeError::Call(_)) => return None,
             cut => cut.expect("the log continues the base"),
         };
         let mut writer = OpenLog::in_memory().snapshots.create(&cut.head()).expect("memory has room");
@@ -92,26 +92,29 @@ impl LogSource for NodeAtOnce<'_> {
         self.0.log_page(request).map_err(CallError::Problem)
     }
 
-    fn patience(&self) -> Duration {
+    fn catch_up_timeout(&self) -> Duration {
         Duration::ZERO
     }
 }
 
 impl World {
     /// Sometimes keeps this process's snapshot as a base, or writes a point-in-time backup with its log.
-    pub(super) fn back_up_moment(&mut self, pid: ProcessId) {
-        let (machine, moments) = (&self.machines[pid.machine], &mut self.callers.moments);
-        let Some(process) = machine.process.as_ref().filter(|_| moments.rng.u32(0..BACKUP_EVERY) == 0) else { return };
-        if moments.bases.is_empty() || moments.rng.u32(0..8) == 0 {
-            let name = process.node.first().engine.backup_file(0);
+    pub(super) fn back_up_point_in_time(&mut self, pid: ProcessId) {
+        let (machine, point_in_time_backups) = (&self.machines[pid.machine], &mut self.callers.point_in_time_backups);
+        let Some(process) = machine.process.as_ref().filter(|_| point_in_time_backups.rng.u32(0..BACKUP_EVERY) == 0)
+        else {
+            return;
+        };
+        if point_in_time_backups.bases.is_empty() || point_in_time_backups.rng.u32(0..8) == 0 {
+            let name = process.node.main_log().engine.backup_file(0);
             name.and_then(|name| machine.storage.snapshots.open(&name).ok())
                 .into_iter()
-                .for_each(|it| moments.keep(it));
+                .for_each(|it| point_in_time_backups.keep(it));
             return;
         }
-        let Some(file) = moments.write(&process.node) else { return };
-        if moments.rng.u32(0..8) == 0 {
-            moments.keep(Arc::clone(&file));
+        let Some(file) = point_in_time_backups.write(&process.node) else { return };
+        if point_in_time_backups.rng.u32(0..8) == 0 {
+            point_in_time_backups.keep(Arc::clone(&file));
         }
         let mut state = ReplicatedState::decode(&file.head().meta).expect("it has just been encoded");
         let conf = &mut state.conf_state;
@@ -119,8 +122,8 @@ impl World {
             ids.sort_unstable();
         }
         let (engine, application) = (state.digest_with(&state.conf_state), restore(&file).digest);
-        self.figures.moments += 1;
-        self.report(pid.machine, &MachineEvent::Moment { index: file.name().index, engine, application });
+        self.figures.point_in_time_backups += 1;
+        self.report(pid.machine, &MachineEvent::PointInTimeBackup { index: file.name().index, engine, application });
     }
 }
 

@@ -109,7 +109,7 @@ impl SimulatedNetwork {
     }
 
     /// Whether either direction between these machines is blocked.
-    pub fn is_cut(&self, one: MachineId, other: MachineId) -> bool {
+    pub fn has_partition(&self, one: MachineId, other: MachineId) -> bool {
         self.is_blocked(one, other) || self.is_blocked(other, one)
     }
 
@@ -182,7 +182,7 @@ pub struct PeerConnections {
     /// The open connections that are or were the route.
     used_routes: BTreeSet<ConnectionId>,
     /// The backoff before the next attempt to dial.
-    pub pause: Time,
+    pub backoff: Time,
     /// Whether an attempt to dial is in progress or scheduled.
     pub is_dialling: bool,
     /// Whether the peer has announced the end of its connections. Only nodes of real applications do.
@@ -223,7 +223,7 @@ pub fn event_of_packet(from: NodeId, packet: Packet) -> NetworkEvent {
         Packet::Raft(group, outgoing) => NetworkEvent::Raft { from, group, messages: vec![outgoing.message] },
         Packet::Forward(group, command) => NetworkEvent::Propose { from, group, commands: vec![command] },
         Packet::Reject(group, rejected) => NetworkEvent::Rejected { from, group, rejected },
-        Packet::Formation(body) => NetworkEvent::Formation { from, body },
+        Packet::Bootstrap(body) => NetworkEvent::Bootstrap { from, body },
         Packet::Durable(group, index) => NetworkEvent::Durable { from, group, index },
         Packet::Load(load) => NetworkEvent::Durable { from, group: LED_GROUPS, index: load },
         Packet::Groups(report) => NetworkEvent::Groups { from, report },

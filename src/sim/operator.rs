@@ -111,8 +111,8 @@ impl World {
     pub(super) fn request_change(&mut self, at: Target, planned: PlannedChange, timeout: Option<Time>, twice: bool) {
         let machine = self.resolve(at);
         let Some(process) = self.calling_process(machine) else { return };
-        let conf = process.node.first().engine.conf_state();
-        let membership = process.node.first().engine.membership().clone();
+        let conf = process.node.main_log().engine.conf_state();
+        let membership = process.node.main_log().engine.membership().clone();
         let learners = membership.members.keys().copied().filter(|id| !conf.voters.contains(id)).collect();
         let view = KnownMembers { membership, voters: conf.voters, learners };
         let Some(request) = self.choose_request(&view, planned) else { return };
@@ -130,8 +130,8 @@ impl World {
         }
         // A machine that joins by name retries its request until it is a member, or until the node that it asks is
         // down.
-        let repeats = request.is_by_name() || !request.is_impossible && self.rng.bool();
-        let retry = repeats.then(|| self.retry_on_any_machine(&request, timeout));
+        let retries = request.is_by_name() || !request.is_impossible && self.rng.bool();
+        let retry = retries.then(|| self.retry_on_any_machine(&request, timeout));
         self.call_for_change(machine, request, timeout, retry);
     }
 
@@ -160,7 +160,7 @@ impl World {
         retry: Option<ChangeRetry>,
     ) {
         let Some(process) = self.calling_process(machine) else { return };
-        let members = process.node.first().engine.membership().members.keys().copied().collect::<Vec<_>>();
+        let members = process.node.main_log().engine.membership().members.keys().copied().collect::<Vec<_>>();
         let token = FIRST_TOKEN + self.callers.operator.calls;
         self.callers.operator.calls += 1;
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
@@ -253,7 +253,7 @@ impl World {
             let machine_state = &self.machines[machine];
             let process = machine_state.process.as_ref().filter(|process| ids.contains(&process.id));
             let has_empty_log =
-                process.is_some_and(|process| process.node.first().engine.status().last_index == BOOTSTRAP.0);
+                process.is_some_and(|process| process.node.main_log().engine.status().last_index == BOOTSTRAP.0);
             if machine_state.has_old_disk
                 && machine_state.is_written_off
                 && has_empty_log

@@ -103,7 +103,7 @@ pub struct Plan {
     /// Whether state machines are durable: they save their own state (rule D2).
     pub has_durable_state: bool,
     /// Whether they take metadata snapshots. A power loss may then undo what they have saved since the last one.
-    pub takes_bookmarks: bool,
+    pub takes_metadata_snapshots: bool,
     /// Whether disks have free space, so that a log may grow as large as its snapshot.
     pub has_spare_disks: bool,
     /// Whether processes crash and disks are slow when a snapshot is installed.
@@ -143,7 +143,7 @@ pub struct Plan {
     /// Whether the engines of the main log apply only a few entries in each poll, as they do in a long log.
     pub applies_in_steps: bool,
     /// Whether the applications of groups sometimes fail on the first machine.
-    pub fails_copies: bool,
+    pub fails_replicas: bool,
     /// Whether nodes also call the groups of which they have no replica.
     pub has_node_sessions: bool,
     /// If all faults strike one machine: that machine.

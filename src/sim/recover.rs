@@ -15,7 +15,7 @@ use super::plan::{Crash, HEALED_AT};
 use super::workload::first_unused_key;
 use super::world::{ScheduledEvent, World};
 use crate::driver::recover::{plan_recovery, replay_log, RecoverError};
-use crate::engine::FIRST_GROUP;
+use crate::engine::MAIN_LOG;
 use crate::storage::OpenLog;
 
 /// How long the operator waits for a leader.
@@ -63,7 +63,7 @@ impl World {
         let is_available = |id| self.is_healthy(id);
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.filter(|process| process.is_formed()).any(|process| {
-            let conf = process.node.first().engine.conf_state();
+            let conf = process.node.main_log().engine.conf_state();
             let votes = conf.voters.contains(&process.id) || conf.voters_outgoing.contains(&process.id);
             votes && has_quorum(&conf, is_available)
         })
@@ -141,9 +141,9 @@ impl World {
                 Err(RecoverError::Removed(_)) => return None,
                 Err(error) => panic!("machine {machine} cannot be recovered: {error}"),
             };
-            let group = &opened.groups[&FIRST_GROUP];
+            let group = &opened.groups[&MAIN_LOG];
             let (begin, end) = (group.truncated, group.last_index + 1);
-            let log = opened.reader.entries(FIRST_GROUP, begin.0 + 1, end, u64::MAX).expect("it was opened");
+            let log = opened.reader.entries(MAIN_LOG, begin.0 + 1, end, u64::MAX).expect("it was opened");
             before = Some((begin, log));
             match self.rng.u32(0..4) {
                 // `aioraft recover` is killed before it writes anything.

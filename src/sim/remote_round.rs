@@ -67,7 +67,7 @@ impl World {
 
     /// Starts the [`Client`] of a remote client.
     pub(super) fn start_client(&mut self, remote: usize, settings: ClientSettings) {
-        let (now, timeout) = (self.remote_moment(remote), settings.silence_timeout.as_nanos() as Time);
+        let (now, timeout) = (self.remote_clock_reading(remote), settings.silence_timeout.as_nanos() as Time);
         let running = RunningClient {
             client: Client::new(settings, self.callers.remotes.rng.u64(..), now),
             inbox: InboxBatch::default(),
@@ -82,9 +82,9 @@ impl World {
     }
 
     /// The clocks of remote clients show the virtual time, unless they run on a machine.
-    fn remote_moment(&self, remote: usize) -> ClockReading {
+    fn remote_clock_reading(&self, remote: usize) -> ClockReading {
         if let Some(machine) = self.machine_of_remote(remote) {
-            return self.moment(machine);
+            return self.clock_reading(machine);
         }
         ClockReading { uptime: Duration::from_nanos(self.now), clock: Now { boottime_ns: self.now, wall_ns: 0 } }
     }
@@ -99,7 +99,7 @@ impl World {
     }
 
     pub(super) fn handle_remote_event(&mut self, remote: usize, event: RemoteEvent) {
-        let now = self.remote_moment(remote);
+        let now = self.remote_clock_reading(remote);
         let running = self.callers.remotes.all[remote].running.as_ref();
         let (current_dial, timeout) = running.map_or((0, 0), |running| (running.dial, running.dial_timeout));
         let dialled = match event {
@@ -126,7 +126,7 @@ impl World {
 
     /// Passes at most one event of a connection to the client, and runs a round.
     fn remote_round(&mut self, remote: usize) {
-        let (now, time) = (self.remote_moment(remote), self.now);
+        let (now, time) = (self.remote_clock_reading(remote), self.now);
         let Some(mut running) = self.callers.remotes.all[remote].running.take_if(|it| it.round_at == time) else {
             return;
         };

@@ -19,7 +19,7 @@ use crate::messages::admin::{ListedPeer, Status};
 use crate::messages::client::{ClientRequest, Reply, Requests};
 use crate::messages::handshake::{check_non_node, HandshakeOffer, Hello, Role};
 use crate::messages::Address;
-use crate::messages::{Gate as _, NetworkEvent};
+use crate::messages::{NetworkEvent, PeerAdmission as _};
 use crate::node::output::ToClient;
 
 /// A connection, until the simulator has closed it.
@@ -109,18 +109,18 @@ impl World {
         let refused = |reason: &str| Some(Err(DialError { reason: reason.to_owned(), is_misconfiguration: false }));
         let Some(machine) = self.machine_at(remote, address) else { return refused("no process listens there") };
         let machine_state = &self.machines[machine];
-        let is_cut_off = self.callers.remotes.all[remote].cut_off_until > self.now
-            || self.machine_of_remote(remote).is_some_and(|own| self.network.is_cut(own, machine));
-        if is_cut_off || machine_state.faults.is_off || machine_state.faults.paused_until > self.now {
+        let is_partitioned = self.callers.remotes.all[remote].partitioned_until > self.now
+            || self.machine_of_remote(remote).is_some_and(|own| self.network.has_partition(own, machine));
+        if is_partitioned || machine_state.faults.is_off || machine_state.faults.paused_until > self.now {
             return None;
         }
         let Some(process) = &machine_state.process else { return refused("no process listens there") };
         if process.node.is_closing() {
             return refused("the node closes");
         }
-        let (gate, welcome) = (&process.network.gate, process.network.gate.hello(0));
+        let (peer_admission, welcome) = (&process.network.peer_admission, process.network.peer_admission.hello(0));
         let offer = HandshakeOffer::new(Hello::for_non_node(&welcome.cluster, Role::Client));
-        if let Err(refusal) = check_non_node(&welcome, &offer, address.is_local(), gate) {
+        if let Err(refusal) = check_non_node(&welcome, &offer, address.is_local(), peer_admission) {
             return refused(&refusal.reason);
         }
         let reached = ReachedNode::new(&welcome, None);
@@ -171,7 +171,7 @@ impl World {
             let requests = std::mem::take(&mut wire.socket.borrow_mut().written);
             let is_dropped = Rc::strong_count(&wire.socket) == 1;
             for request in requests.iter() {
-                self.figures.rests += u64::from(request == ClientRequest::Rest);
+                self.figures.hibernations += u64::from(request == ClientRequest::Hibernation);
                 self.figures.attached += u64::from(matches!(request, ClientRequest::Attach { .. }));
                 if let ClientRequest::Propose { number, .. } | ClientRequest::ProposeUnchecked { number, .. } = request
                 {
@@ -249,10 +249,10 @@ impl World {
     /// Answers a client's heartbeat with those parts of a node's status on which the client's decisions depend.
     pub(super) fn answer_heartbeat(&mut self, process: &Process, group: GroupId, connection: ConnectionId, call: u64) {
         let (node, routes) = (&process.node, process.routes());
-        let engine = &node.group(group).unwrap_or(node.first()).engine;
+        let engine = &node.group(group).unwrap_or(node.main_log()).engine;
         let application = process.groups.applications.get(&group);
         let index = application.map_or(process.application.applied, |application| application.final_state().0);
-        let others = node.first().engine.membership().members.keys().filter(|id| **id != process.id);
+        let others = node.main_log().engine.membership().members.keys().filter(|id| **id != process.id);
         let peer = |id: &_| ListedPeer { id: *id, address: node.address_of(*id, &routes), ..ListedPeer::default() };
         let (leader, term) = engine.leader();
         let status = Status {

@@ -58,7 +58,7 @@ pub(super) struct Remote {
     /// The numbers of the commands that this client has sent.
     pub sent: BTreeSet<u64>,
     /// Until then, it reaches no node.
-    pub cut_off_until: Time,
+    pub partitioned_until: Time,
     /// Until then, its application makes no calls and processes no results.
     pub blocked_until: Time,
     /// When its application makes many calls at once.
@@ -234,7 +234,7 @@ impl World {
         if rng.u32(0..80) == 0 {
             let (until, is_noticed) = ((now + rng.u64(ttl / 2..3 * ttl)).min(HEALED_AT + CHURN_DURATION), rng.bool());
             if self.break_wires(remote, is_noticed) {
-                self.callers.remotes.all[remote].cut_off_until = until;
+                self.callers.remotes.all[remote].partitioned_until = until;
             }
         } else if rng.u32(0..breaks_one_in) == 0 {
             let is_noticed = rng.u32(0..8) > 0;

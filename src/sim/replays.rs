@@ -7,7 +7,7 @@ use super::network::ProcessId;
 use super::plan::HEALED_AT;
 use super::tools::{request_for_group, ToolPurpose};
 use super::world::World;
-use crate::engine::FIRST_GROUP;
+use crate::engine::MAIN_LOG;
 use crate::messages::admin::groups::GroupOperation;
 use crate::messages::admin::Repair;
 use crate::port::{ReplayRequest, Request};
@@ -33,7 +33,7 @@ impl World {
             if !repairs {
                 return None;
             }
-            let groups = process.groups.applications.keys().copied().chain([FIRST_GROUP]).collect::<Vec<_>>();
+            let groups = process.groups.applications.keys().copied().chain([MAIN_LOG]).collect::<Vec<_>>();
             let group = groups[world.rng.usize(0..groups.len())];
             request_for_group(process, group, GroupOperation::Repair(Repair { node, source }))
         });

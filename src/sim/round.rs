@@ -14,9 +14,9 @@ use super::plan::{Crash, HEALED_AT};
 use super::trace::hash_of;
 use super::world::{ScheduledEvent, World};
 use crate::driver::persister::batch_tasks;
-use crate::engine::bookmark::Bookmark;
+use crate::engine::bookmark::MetadataSnapshot;
 use crate::engine::membership::Change;
-use crate::engine::{Fault, GroupId, Leadership, NodeId, PersistRequest, BOOTSTRAP, FIRST_GROUP};
+use crate::engine::{Fault, GroupId, Leadership, NodeId, PersistRequest, BOOTSTRAP, MAIN_LOG};
 use crate::messages::NetworkEvent;
 use crate::node::admin::ToTool;
 use crate::node::round::{round, Environment};
@@ -87,7 +87,7 @@ impl Environment for RunningProcess<'_> {
     }
 
     fn now(&self) -> ClockReading {
-        self.world.moment(self.machine)
+        self.world.clock_reading(self.machine)
     }
 
     fn between_steps(&mut self) -> Result<(), Halt> {
@@ -106,12 +106,12 @@ impl Environment for RunningProcess<'_> {
             });
         }
         // A node reaches a stage of the cluster's bootstrap only when it has durably recorded that stage.
-        let before = answer.durable.node_record.map(|_| process.node.members.borrow().formation.stage().clone());
+        let before = answer.durable.node_record.map(|_| process.node.members.borrow().bootstrap.stage().clone());
         process.node.handle_durable(answer.durable);
-        if before.is_some_and(|before| *process.node.members.borrow().formation.stage() != before) {
+        if before.is_some_and(|before| *process.node.members.borrow().bootstrap.stage() != before) {
             world.handle_stage_stored();
-            if let Some(founders) = process.node.members.borrow().formation.stage().identities() {
-                world.report(*machine, &MachineEvent::Founders(founders));
+            if let Some(initial_members) = process.node.members.borrow().bootstrap.stage().identities() {
+                world.report(*machine, &MachineEvent::InitialMembers(initial_members));
             }
         }
         for (group, index, outcome) in std::mem::take(&mut process.queues.captured) {
@@ -131,10 +131,10 @@ impl Environment for RunningProcess<'_> {
                 world.report(*machine, &MachineEvent::LinkDisturbed { one: process.id, other: peer });
             }
             let is_end = matches!(event, NetworkEvent::ProcessEnded { .. });
-            let before = process.node.first().engine.raft_leader_id();
+            let before = process.node.main_log().engine.raft_leader_id();
             let (node, routes) = process.node_and_routes();
             node.handle(event, &routes);
-            if is_end && process.node.first().engine.raft_leader_id() != before {
+            if is_end && process.node.main_log().engine.raft_leader_id() != before {
                 world.figures.leader_ends_detected += 1;
                 world.trace.note(world.now, &[40, process.id, before], || {
                     format!("node {}: the process of its leader, node {before}, has ended", process.id)
@@ -146,14 +146,14 @@ impl Environment for RunningProcess<'_> {
     fn pass_calls(&mut self) -> Result<(), Halt> {
         let process = &mut *self.process;
         let is_hung = process.is_hung();
-        if let Some(passed) = process.serve_ports(|mut service| service.pass_calls(is_hung)) {
+        if let Some(passed) = process.serve_app_channels(|mut service| service.pass_calls(is_hung)) {
             self.world.send_keepalives(process);
             return Ok(passed?);
         }
         let inbox = std::mem::take(&mut process.queues.inbox);
         process.queues.cursor.set_applied(process.application.applied);
         let (node, routes) = process.node_and_routes();
-        node.handle_calls(FIRST_GROUP, inbox.proposals, inbox.requests, &routes)?;
+        node.handle_calls(MAIN_LOG, inbox.proposals, inbox.requests, &routes)?;
         for (group, answers) in std::mem::take(&mut process.groups.answers) {
             let answers = (!answers.is_empty()).then_some(Request::ApplicationAnswers(answers));
             let (node, routes) = process.node_and_routes();
@@ -181,7 +181,7 @@ impl Environment for RunningProcess<'_> {
         }
         let node = &self.process.node;
         self.world.report_idle_work(self.machine, || {
-            let mut groups = node.first().engine.groups().iter().map(|(group, _)| group);
+            let mut groups = node.main_log().engine.groups().iter().map(|(group, _)| group);
             groups.find(|group| node.is_group_awake(*group)).map(IdleWork::Tick)
         });
     }
@@ -203,38 +203,38 @@ impl Environment for RunningProcess<'_> {
     fn unapplied_bytes(&self, group: GroupId) -> Option<usize> {
         if let Some(hosted) = &self.process.hosted {
             return hosted
-                .ports
+                .app_channels
                 .get(group)
                 .filter(|_| !self.process.is_hung())
-                .map(|port| port.completions.unapplied_bytes());
+                .map(|app_channel| app_channel.completions.unapplied_bytes());
         }
         match group {
-            FIRST_GROUP => Some(self.process.application.unapplied_bytes),
+            MAIN_LOG => Some(self.process.application.unapplied_bytes),
             _ => self.process.groups.applications.get(&group).map(|application| application.unapplied_bytes),
         }
     }
 
     fn unapplied_bytes_of_groups(&self) -> usize {
         if let Some(hosted) = &self.process.hosted {
-            return hosted.ports.first().completions.unapplied_bytes_of_groups();
+            return hosted.app_channels.main_log().completions.unapplied_bytes_of_groups();
         }
         self.process.groups.applications.values().map(|application| application.unapplied_bytes).sum()
     }
 
     fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool) {
-        self.process.serve_ports(|service| service.update_group_port(group, has_withheld));
+        self.process.serve_app_channels(|service| service.update_group_channel(group, has_withheld));
         if let Some(application) = self.process.groups.applications.get_mut(&group) {
             application.has_withheld = has_withheld;
         }
     }
 
     fn send_completions(&mut self, has_ticked: bool) {
-        self.process.serve_ports(|mut service| service.update_status(has_ticked));
+        self.process.serve_app_channels(|mut service| service.update_status(has_ticked));
         if self.process.is_hung() {
             return;
         }
         if let Some(hosted) = &mut self.process.hosted {
-            return hosted.ports.push();
+            return hosted.app_channels.push();
         }
         self.world.pass_completions(self.process);
         self.world.report_state(self.machine, self.process);
@@ -298,7 +298,7 @@ impl World {
             match output {
                 Output::Send { to, packet } => {
                     let packet = decode_shared_entries(packet);
-                    if let Packet::Raft(FIRST_GROUP, outgoing) = &packet {
+                    if let Packet::Raft(MAIN_LOG, outgoing) = &packet {
                         self.report_message(machine, &outgoing.message);
                     }
                     self.report_idle_work(machine, || match packet {
@@ -311,18 +311,18 @@ impl World {
                     }
                 }
                 Output::Write(task) => {
-                    if let WriteTask::Ready(FIRST_GROUP, persist) = &task {
+                    if let WriteTask::Ready(MAIN_LOG, persist) = &task {
                         self.report_ready(machine, process, persist);
                     }
                     process.persister.tasks.push(task);
                 }
-                // The simulator closes a group's application when the node's main application, that of `FIRST_GROUP`,
+                // The simulator closes a group's application when the node's main application, that of `MAIN_LOG`,
                 // learns that the group was removed.
                 Output::CloseGroup { .. } => {}
                 Output::Deliver(group, completion) => {
                     match (&completion, process.groups.applications.get_mut(&group)) {
                         (Completion::Apply { bytes, .. }, Some(application)) => application.unapplied_bytes += bytes,
-                        _ if group != FIRST_GROUP => {}
+                        _ if group != MAIN_LOG => {}
                         (Completion::Apply { bytes, .. }, None) => process.application.unapplied_bytes += bytes,
                         (Completion::Leadership(leadership), _) => self.report_leader(machine, process.id, leadership),
                         _ => {}
@@ -337,7 +337,7 @@ impl World {
                 Output::AnswerTool(caller, answer) => {
                     if let ToTool::Backup(name) = &answer {
                         let file = self.machines[machine].storage.snapshots.open(name).expect("a backup has a file");
-                        assert!(!Bookmark::is_in(&file.head().meta), "a backup lacks the state");
+                        assert!(!MetadataSnapshot::is_in(&file.head().meta), "a backup lacks the state");
                     }
                     process.network.tool_answers.push((caller, answer));
                 }
@@ -409,9 +409,9 @@ impl World {
     }
 
     fn trace_members(&mut self, machine: MachineId, process: &mut Process) {
-        let membership = process.node.first().engine.membership();
+        let membership = process.node.main_log().engine.membership();
         self.trace.note(self.now, &[21, machine as u64, membership.version], || {
-            format!("node {}: members {membership:?}, {:?}", process.id, process.node.first().engine.conf_state())
+            format!("node {}: members {membership:?}, {:?}", process.id, process.node.main_log().engine.conf_state())
         });
         self.crash_in_change(process);
     }
@@ -422,7 +422,7 @@ impl World {
         // The checkers get only the first request to remove a member. If the member is already leaving its groups
         // (`leaving_since`), an earlier request has caused that. The member may even be gone already, because a new
         // leader may have applied its removal in this same round.
-        let members = &process.node.first().engine.membership().members;
+        let members = &process.node.main_log().engine.membership().members;
         let is_leaving = |id: &NodeId| members.get(id).is_none_or(|member| member.leaving_since > 0);
         for change in changes {
             match change {
@@ -494,7 +494,7 @@ impl World {
     }
 
     fn report_state(&mut self, machine: MachineId, process: &mut Process) {
-        let followers = process.node.first().engine.followers();
+        let followers = process.node.main_log().engine.followers();
         if let Some((term, last, peers)) = followers.as_ref().filter(|_| followers != process.reported.followers) {
             self.report(machine, &MachineEvent::FollowerProgress { term: *term, last: *last, peers });
         }
@@ -507,16 +507,16 @@ impl World {
         }
         // Once the cluster is formed, the hash changes only when an entry is applied, so it is computed only then.
         if process.reported.digest.0 <= BOOTSTRAP.0
-            || process.reported.digest.0 != process.node.first().engine.progress().applied
+            || process.reported.digest.0 != process.node.main_log().engine.progress().applied
         {
-            process.reported.digest = process.node.first().engine.digest();
+            process.reported.digest = process.node.main_log().engine.digest();
         }
         let (applied, digest) = process.reported.digest;
         self.report(machine, &MachineEvent::Digest { applied, digest });
         let open_calls = self.callers.workload.open_calls(machine) + self.callers.operator.open_calls(machine);
         let open_calls = open_calls + self.callers.group_clients.open_table_calls(machine);
         let open_calls = open_calls + process.application.locks.open_calls();
-        let sizes = process.node.first().engine.sizes();
+        let sizes = process.node.main_log().engine.sizes();
         self.report(machine, &MachineEvent::MemoryUsage { sizes: &sizes, open_calls });
         self.trace.note(self.now, &[4, machine as u64, applied, digest], || {
             format!("node {}: applied through {applied}", process.id)
@@ -568,7 +568,7 @@ pub(super) fn fingerprint(packet: &Packet) -> u64 {
             .numbers
             .iter()
             .fold(rejected.boot ^ (rejected.advice as u64) << 56, |sum, it| sum.wrapping_mul(31).wrapping_add(*it)),
-        Packet::Formation(report) => hash_of(report),
+        Packet::Bootstrap(report) => hash_of(report),
         Packet::Dropped(_, reason) => hash_of(reason.as_bytes()),
         Packet::Groups(report) => report.number,
         Packet::Durable(_, figure) | Packet::Load(figure) => *figure,

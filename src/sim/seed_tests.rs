@@ -78,7 +78,7 @@ fn the_leaders_of_busy_groups_go_to_different_nodes() {
         let mut world = World::new(&Plan { groups: 2, group_pause: BUSY_PAUSE, ..plan }, false);
         assert!(world.run().is_ok(), "seed {seed}");
         let node = &world.machines[0].process.as_ref().unwrap().node;
-        let groups = node.first().engine.groups().iter().map(|(group, _)| group).collect::<Vec<_>>();
+        let groups = node.main_log().engine.groups().iter().map(|(group, _)| group).collect::<Vec<_>>();
         let preferred = groups.iter().filter_map(|group| preferred_leader(*group, &[1, 2, 3])).collect::<BTreeSet<_>>();
         let leaders = groups.iter().filter_map(|group| node.group(*group)?.engine.leader().0).collect::<BTreeSet<_>>();
         assert_eq!((groups.len(), leaders.len()), (2, 2), "seed {seed}");
@@ -99,24 +99,24 @@ fn packets_are_lost_late_and_duplicated_and_so_are_clients_commands() {
         let RunFigures {
             lost,
             late,
-            repeated,
+            duplicated,
             resent_commands,
             expired,
             leader_ends_detected,
             remote_calls_of_groups,
-            rests,
+            hibernations,
             attached,
             ..
         } = total;
         if ![
             lost,
             late,
-            repeated,
+            duplicated,
             resent_commands,
             expired,
             leader_ends_detected,
             remote_calls_of_groups,
-            rests,
+            hibernations,
             attached,
         ]
         .contains(&0)
@@ -132,11 +132,11 @@ fn packets_are_lost_late_and_duplicated_and_so_are_clients_commands() {
 fn deliberate_bugs_are_found() {
     let expected = [
         (Mutant::SkipSessionTable, "exactly once"),
-        (Mutant::RepeatProbes, "a catch-up sends few bytes twice"),
+        (Mutant::ResendProbes, "a catch-up sends few bytes twice"),
         (Mutant::TimedOutMeansNotCommitted, "reported outcomes are correct"),
         (Mutant::BarrierIgnoresCursor, "linearizability"),
-        (Mutant::StampFromApplied, "time never runs back"),
-        (Mutant::StampFromLastEntry, "time keeps pace"),
+        (Mutant::TimestampFromApplied, "time never runs back"),
+        (Mutant::TimestampFromLastEntry, "time keeps pace"),
         (Mutant::CountTimeTwice, "time keeps pace"),
         (Mutant::SkipTimeForPeers, "time keeps pace"),
         (Mutant::SkipTimeWithoutRenewal, "one holder at a time"),
@@ -154,7 +154,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::ReadIgnoresOutgoingVoters, "a majority confirms a read"),
         (Mutant::ReadCountsLearner, "a majority confirms a read"),
         (Mutant::RecoverDropsTail, "a recovered cluster supersedes the former one"),
-        (Mutant::ApplySecondCopies, "exactly once"),
+        (Mutant::ApplyDuplicates, "exactly once"),
         (Mutant::LoseClaimAnswers, "one holder at a time"),
         (Mutant::FenceCheckedEarly, "fences hold"),
         (Mutant::PresenceNeverReturns, "shards are shared evenly"),
@@ -167,22 +167,22 @@ fn deliberate_bugs_are_found() {
         (Mutant::RecoverReusesGroupIds, "groups are isolated"),
         (Mutant::ClientForgetsLostHost, "reported outcomes are correct"),
         (Mutant::ClientTrustsLastRefusal, "reported outcomes are correct"),
-        (Mutant::DeclineRepeatedCommands, "reported outcomes are correct"),
+        (Mutant::DeclineRetriedCommands, "reported outcomes are correct"),
         (Mutant::ClientCloseMeansNotCommitted, "reported outcomes are correct"),
-        (Mutant::ClientRepeatsInNextSession, "exactly once"),
+        (Mutant::ClientRetriesInNextSession, "exactly once"),
         (Mutant::ClientIgnoresRecovery, "a recovery ends sessions"),
         (Mutant::FreeEarlierLocks, "one holder at a time"),
         (Mutant::ReleaseTooEarly, "one holder at a time"),
         (Mutant::BackupWithoutReadIndex, "backups are not stale"),
-        (Mutant::RepeatOverdue, "one entry for a command"),
+        (Mutant::ResendOverdue, "one entry for a command"),
         (Mutant::IgnoreSendBudget, "an overload drains"),
-        (Mutant::NeverRest, "idle groups rest"),
-        (Mutant::RestOnlyWithAll, "idle groups rest"),
+        (Mutant::NeverHibernate, "idle groups rest"),
+        (Mutant::HibernateOnlyWithAll, "idle groups rest"),
         (Mutant::NoLogBudget, "one budget for all logs"),
-        (Mutant::CompactOnlyFirstGroup, "bounded logs"),
+        (Mutant::CompactOnlyMainLog, "bounded logs"),
         (Mutant::WithdrawUnderLocks, "locks outlive moves"),
         (Mutant::NeverRebuild, "groups are isolated"),
-        (Mutant::NumberClaimsAnew, "one holder at a time"),
+        (Mutant::RestartClaimNumbers, "one holder at a time"),
     ];
     let missed = parking_lot::Mutex::new(Vec::new());
     on_all_processors(expected.into_iter().take(rounds(6, usize::MAX)), |(mutant, checker)| {
@@ -200,8 +200,8 @@ fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
     let failed = scaled.take(rounds(1, 200)).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
     assert_eq!(failed.collect::<Vec<_>>(), []);
     let bugs = [
-        (Mutant::FoundBesideCluster, "there is one cluster"),
-        (Mutant::FoundWithoutListening, "there is one cluster"),
+        (Mutant::BootstrapBesideCluster, "there is one cluster"),
+        (Mutant::BootstrapWithoutListening, "there is one cluster"),
         (Mutant::SeedsCloseAtOnce, "the cluster follows its policy"),
         (Mutant::VotesNeverReturn, "the cluster follows its policy"),
     ];
@@ -272,7 +272,7 @@ fn h1_h2_h3_commands_commit_despite_partial_failures() {
         (&[|fault| matches!(fault, Fault::HangDisk { .. })], Mutant::CountEveryConnection),
         (&[|fault| matches!(fault, Fault::DeployFaultyBuild { .. })], Mutant::CountEveryConnection),
         (&[long_absence], Mutant::CountEveryConnection),
-        (&[|fault| matches!(fault, Fault::Cut { .. })], Mutant::OverlookCutLinks),
+        (&[|fault| matches!(fault, Fault::Cut { .. })], Mutant::OverlookPartialPartitions),
     ];
     for (kinds, mutant) in faults_and_bugs {
         on_all_processors(runs_with(kinds).take(rounds(2, 60)), |plan| {
@@ -338,13 +338,13 @@ fn h4_a_leader_that_stays_stalled_after_the_others_have_resumed_hands_over() {
 
 #[test]
 fn m9_members_notice_that_they_have_admitted_different_clones() {
-    let with_twins = || (1..).map(Plan::new).filter(Plan::has_twins);
-    on_all_processors(with_twins().take(rounds(6, 60)), |plan| {
+    let with_clones = || (1..).map(Plan::new).filter(Plan::has_clones);
+    on_all_processors(with_clones().take(rounds(6, 60)), |plan| {
         let violation = run(&plan, false).violation;
         assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
     });
-    set_mutant(Some(Mutant::OverlookTwins));
-    let found = with_twins().take(1).find_map(|plan| run(&plan, false).violation);
+    set_mutant(Some(Mutant::OverlookClones));
+    let found = with_clones().take(1).find_map(|plan| run(&plan, false).violation);
     set_mutant(None);
     assert_eq!(found.map(|violation| violation.checker), Some("twins are noticed"));
 }
@@ -358,11 +358,11 @@ fn a1_a2_a_point_in_time_backup_has_the_state_that_replicas_had_then() {
         assert!(outcome.violation.is_none(), "seed {}: {:?}", plan.seed, outcome.violation);
         total.lock().add(&outcome.figures);
     });
-    assert!(total.lock().moments > 50, "{}", total.lock());
+    assert!(total.lock().point_in_time_backups > 50, "{}", total.lock());
     for mutant in [Mutant::RetainWithoutSkipped, Mutant::TailWithSkipped] {
         set_mutant(Some(mutant));
-        let repeats_commands = |plan: &Plan| plan.keyed_percent > 0;
-        let found = with_retention().filter(repeats_commands).take(10).find_map(|plan| run(&plan, false).violation);
+        let duplicates_commands = |plan: &Plan| plan.keyed_percent > 0;
+        let found = with_retention().filter(duplicates_commands).take(10).find_map(|plan| run(&plan, false).violation);
         set_mutant(None);
         let checker = found.map(|violation| violation.checker);
         assert!(matches!(checker, Some("replicas agree" | "commits() is what was applied")), "{mutant:?}: {checker:?}");

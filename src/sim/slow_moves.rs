@@ -8,7 +8,7 @@ use super::clock::{Time, SECOND};
 use super::health::{FAULTS_BEGIN, SLOW_SNAPSHOTS_ARRIVE};
 use super::plan::{pick, Plan};
 use super::world::World;
-use crate::engine::{GroupId, FIRST_GROUP};
+use crate::engine::{GroupId, MAIN_LOG};
 
 /// Snapshots that begin in this time are slow. Later ones are not, so that all moves end before the run does.
 const SLOW: Range<Time> = 29 * SECOND..34 * SECOND;
@@ -28,7 +28,7 @@ impl World {
         if self.plan.has_slow_snapshots && self.now >= FAULTS_BEGIN {
             return SLOW_SNAPSHOTS_ARRIVE.saturating_sub(self.now);
         }
-        match group != FIRST_GROUP && SLOW.contains(&self.now) {
+        match group != MAIN_LOG && SLOW.contains(&self.now) {
             true => self.plan.move_time,
             false => 0,
         }

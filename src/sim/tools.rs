@@ -13,7 +13,7 @@ use super::plan::{Plan, HEALED_AT};
 use super::world::{ScheduledEvent, World};
 use crate::engine::clients::CLIENT_BIT;
 use crate::engine::membership::Change;
-use crate::engine::{GroupId, Token, FIRST_GROUP};
+use crate::engine::{GroupId, Token, MAIN_LOG};
 use crate::messages::admin::groups::GroupOperation;
 use crate::messages::admin::{
     AdminOperation, AdminRequest, Answer, Changed, GroupBackup, ListLocks, LockList, ProblemKind, Release,
@@ -70,9 +70,8 @@ impl Tools {
 
 /// The request for an operation on a group that this process knows.
 pub(super) fn request_for_group(process: &Process, group: GroupId, ask: GroupOperation) -> Option<AdminOperation> {
-    let row = process.node.first().engine.groups().get(group).filter(|_| group != FIRST_GROUP);
-    (row.is_some() || group == FIRST_GROUP)
-        .then(|| ask.into_request(row.map(|row| (row.kind.clone(), row.name.clone()))))
+    let row = process.node.main_log().engine.groups().get(group).filter(|_| group != MAIN_LOG);
+    (row.is_some() || group == MAIN_LOG).then(|| ask.into_request(row.map(|row| (row.kind.clone(), row.name.clone()))))
 }
 
 impl World {
@@ -115,11 +114,11 @@ impl World {
         }
         let Some(process) = &self.machines[machine].process else { return };
         let rng = &mut self.callers.tools.rng;
-        let groups = process.node.first().engine.groups().iter().map(|(group, _)| group).chain([FIRST_GROUP]);
+        let groups = process.node.main_log().engine.groups().iter().map(|(group, _)| group).chain([MAIN_LOG]);
         let groups = groups.collect::<Vec<_>>();
         let group = groups[rng.usize(0..groups.len())];
         let backup = |is_stale| match group {
-            FIRST_GROUP => AdminOperation::Backup(is_stale),
+            MAIN_LOG => AdminOperation::Backup(is_stale),
             group => AdminOperation::GroupBackup(GroupBackup { group, is_stale }),
         };
         let of_group = |ask| request_for_group(process, group, ask).expect("the table has the group");

@@ -18,7 +18,7 @@ use super::round::fingerprint;
 use super::world::{ScheduledEvent, World};
 use crate::engine::NodeId;
 use crate::messages::handshake::{check_peer, HandshakeOffer};
-use crate::messages::{Addresses, Gate as _, Hello, NetworkEvent, Refusal, Source};
+use crate::messages::{Addresses, Hello, NetworkEvent, PeerAdmission as _, Refusal, Source};
 use crate::mutants::{self, Mutant};
 
 /// How often a handshake checks whether the node has durably recorded the peer's *start*: the current run of the peer's
@@ -65,7 +65,7 @@ impl World {
             return;
         }
         entry.is_dialling = true;
-        let hello = Rc::new(process.network.gate.hello(peer));
+        let hello = Rc::new(process.network.peer_admission.hello(peer));
         let Some(addresses) = process.network.addresses.get(&peer).map(Addresses::all) else {
             // The node no longer dials this peer.
             process.network.peers.entry(peer).or_default().is_dialling = false;
@@ -96,9 +96,9 @@ impl World {
         let Some(process) = self.process(pid) else { return };
         let entry = process.network.peers.entry(peer).or_default();
         entry.is_dialling = true;
-        entry.pause = (2 * entry.pause).clamp(REDIAL_MIN, most);
-        let pause = entry.pause as f64 * jitter;
-        let at = self.now + attempt_duration + pause as Time;
+        entry.backoff = (2 * entry.backoff).clamp(REDIAL_MIN, most);
+        let backoff = entry.backoff as f64 * jitter;
+        let at = self.now + attempt_duration + backoff as Time;
         self.schedule(at, ScheduledEvent::Dial(pid, peer));
     }
 
@@ -115,7 +115,7 @@ impl World {
             }
             return self.redial(from, peer, MS);
         };
-        let (id, pid, ours) = (process.id, process.pid, Rc::new(process.network.gate.hello(hello.from)));
+        let (id, pid, ours) = (process.id, process.pid, Rc::new(process.network.peer_admission.hello(hello.from)));
         let admitted = check_hello(process, &ours, hello);
         let latency = self.draw_latency(to, from.machine);
         match admitted {
@@ -205,7 +205,7 @@ impl World {
         let is_lost = connection.is_dead || !connection.open[DIALLER];
         let is_lost = is_lost || self.network.is_blocked(ends[DIALLER].machine, acceptor.machine);
         let admitted = self.with_process(acceptor, |world, process| {
-            !is_lost && process.network.gate.admit(&hello).is_ok() && world.admit(process, id, ACCEPTOR)
+            !is_lost && process.network.peer_admission.admit(&hello).is_ok() && world.admit(process, id, ACCEPTOR)
         });
         match admitted {
             Some(true) => self.wake_soon(acceptor.machine),
@@ -256,7 +256,7 @@ impl World {
         if end == DIALLER {
             entry.dialled = Some(id);
             entry.is_dialling = false;
-            entry.pause = 0;
+            entry.backoff = 0;
             if let Some(addresses) = process.network.addresses.get_mut(&peer) {
                 addresses.learn(Source::Dialled, &peer_address);
             }
@@ -288,9 +288,9 @@ impl World {
         self.hang_up(id, end);
         // The dialler dials again, even if the connection was still in its handshake.
         if end == DIALLER {
-            let pauses = if has_lasted { 0..MS } else { REDIAL_MIN / 2..REDIAL_MIN };
-            let (pid, pause) = (process.pid, self.rng.u64(pauses));
-            self.schedule(self.now + pause, ScheduledEvent::Dial(pid, peer));
+            let backoffs = if has_lasted { 0..MS } else { REDIAL_MIN / 2..REDIAL_MIN };
+            let (pid, backoff) = (process.pid, self.rng.u64(backoffs));
+            self.schedule(self.now + backoff, ScheduledEvent::Dial(pid, peer));
         }
     }
 
@@ -479,7 +479,7 @@ impl World {
             if (sender, receiver) != (from, to) {
                 self.network.replays.push((sender, receiver, packets));
             } else if route == Some(id) {
-                self.figures.repeated += packets.len() as u64;
+                self.figures.duplicated += packets.len() as u64;
                 packets.into_iter().for_each(|packet| self.send(from, id, packet));
             }
         }
@@ -489,8 +489,8 @@ impl World {
 /// Checks a peer's hello message. Returns whether this node has durably recorded this start of the peer. Until then,
 /// the node must not answer.
 fn check_hello(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, Refusal> {
-    check_peer(ours, &HandshakeOffer::new(theirs.clone()), &process.network.gate)?;
-    Ok(process.network.gate.has_recorded(theirs))
+    check_peer(ours, &HandshakeOffer::new(theirs.clone()), &process.network.peer_admission)?;
+    Ok(process.network.peer_admission.has_recorded(theirs))
 }
 
 /// Reports to the node if the route to `peer` has changed (`transport::Peers::reroute`). `hello` is the peer's hello
@@ -526,7 +526,7 @@ fn describe(packet: &Packet) -> String {
         }
         Packet::Forward(_, command) => format!("forwarded {:?}", command.header()),
         Packet::Reject(_, rejection) => format!("{rejection:?}"),
-        Packet::Formation(_) => "formation report".into(),
+        Packet::Bootstrap(_) => "formation report".into(),
         Packet::Durable(_, index) => format!("durable through {index}"),
         Packet::Groups(report) => format!("{report:?}"),
         Packet::Load(load) => format!("load {load}"),

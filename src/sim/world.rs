@@ -19,7 +19,7 @@ use super::hosted::{HostedEvent, Hosting};
 use super::lockers::LockCalls;
 use super::machine::{address, name, Launch, Machine, PORT};
 use super::members::{has_quorum, NewestMembers};
-use super::moments::Moments;
+use super::moments::PointInTimeBackups;
 use super::network::{ConnectionId, MachineId, ProcessId, SimulatedNetwork, ACCEPTOR, DIALLER};
 use super::operator::{ChangeRetry, Operator};
 use super::plan::{Plan, Since, Target, END, HEALED_AT};
@@ -139,7 +139,7 @@ pub struct RunFigures {
     /// Backups that an operator has got.
     pub backups: u64,
     /// Point-in-time backups that were written and checked.
-    pub moments: u64,
+    pub point_in_time_backups: u64,
     /// Clusters that were recovered after they had lost their quorum.
     pub recovered: u64,
     /// Entries that had been applied on any node, and that a recovery lost.
@@ -159,13 +159,13 @@ pub struct RunFigures {
     /// Packets that arrived after a later one from the same sender, which had used a newer connection.
     pub late: u64,
     /// Packets that were sent again on the next connection.
-    pub repeated: u64,
+    pub duplicated: u64,
     /// Calls of clients without a replica.
     pub remote_calls: u64,
     /// Answered calls of clients without a replica to groups other than the main log.
     pub remote_calls_of_groups: u64,
     /// Unused sessions that their clients have closed.
-    pub rests: u64,
+    pub hibernations: u64,
     /// Requests of hibernating clients to be served by another host.
     pub attached: u64,
     /// Commands of clients without a replica, to any group, that were sent more than once.
@@ -199,7 +199,7 @@ pub struct World {
     pub(super) figures: RunFigures,
     /// Some of the applied commands, which a fault can send again: sender, index, and command.
     pub(super) applied: VecDeque<(NodeId, u64, Command)>,
-    pub(super) formation: FormationProgress,
+    pub(super) bootstrap: BootstrapProgress,
 }
 
 /// The clients, applications and operator that make calls to the nodes.
@@ -214,12 +214,12 @@ pub(super) struct Callers {
     /// The operator, who changes the members.
     pub operator: Operator,
     pub tools: Tools,
-    pub moments: Moments,
+    pub point_in_time_backups: PointInTimeBackups,
 }
 
 /// The initial members' progress in bootstrapping the cluster.
 #[derive(Default)]
-pub(super) struct FormationProgress {
+pub(super) struct BootstrapProgress {
     /// Whether an initial member's disk was wiped before all had completed the bootstrap. Then the others may wait for
     /// that member for ever.
     pub may_never_form: bool,
@@ -251,9 +251,9 @@ impl World {
                 group_clients: GroupClients::new(plan),
                 operator: Operator::default(),
                 tools: Tools::new(plan),
-                moments: Moments::new(plan),
+                point_in_time_backups: PointInTimeBackups::new(plan),
             },
-            formation: FormationProgress::default(),
+            bootstrap: BootstrapProgress::default(),
             rng,
         }
     }
@@ -261,12 +261,12 @@ impl World {
     /// The world at the beginning of a run.
     pub fn new(plan: &Plan, record: bool) -> Self {
         let mut world = Self::empty(plan, record);
-        let founders = world.founders();
+        let initial_members = world.initial_members();
         for id in 0..plan.nodes {
             let clock = Clock::new(&mut world.rng);
             let machine = Machine::new(id as NodeId + 1, clock, Disk::new(plan.uses_files));
             let joins = plan.has_names.then(|| JoinOptions { name: name(id), identity: None });
-            let launch = Launch { listed: founders.clone(), joins, ..machine.launch };
+            let launch = Launch { listed: initial_members.clone(), joins, ..machine.launch };
             world.machines.push(Machine { launch, ..machine });
             let at = world.rng.u64(0..SECOND);
             world.start_at(id, at);
@@ -409,17 +409,17 @@ impl World {
 
     /// A node has stored a stage of the cluster's bootstrap: faults may be scheduled for that moment.
     pub(super) fn handle_stage_stored(&mut self) {
-        self.formation.stages += 1;
+        self.bootstrap.stages += 1;
         for (number, scheduled) in self.plan.faults.clone().into_iter().enumerate() {
             let at = self.now + scheduled.at;
-            if scheduled.since == Since::Stage(self.formation.stages) && at < HEALED_AT {
+            if scheduled.since == Since::Stage(self.bootstrap.stages) && at < HEALED_AT {
                 self.schedule(at, ScheduledEvent::Fault(number));
             }
         }
     }
 
     /// The time as a process on this machine reads it.
-    pub(super) fn moment(&self, machine: MachineId) -> ClockReading {
+    pub(super) fn clock_reading(&self, machine: MachineId) -> ClockReading {
         ClockReading { uptime: Duration::from_nanos(self.now), clock: self.machines[machine].clock.now(self.now) }
     }
 
@@ -459,7 +459,7 @@ impl World {
             Target::LeaderOr(machine) => {
                 let leads = |candidate: MachineId| {
                     let process = self.machines[candidate].process.as_ref()?;
-                    let (leader, term) = process.node.first().engine.leader();
+                    let (leader, term) = process.node.main_log().engine.leader();
                     (leader == Some(process.id)).then_some((term, candidate))
                 };
                 // A previous leader may not know the newest term.
@@ -469,7 +469,7 @@ impl World {
     }
 
     /// The list of members with which the initial members are started.
-    pub(super) fn founders(&self) -> BTreeMap<NodeId, String> {
+    pub(super) fn initial_members(&self) -> BTreeMap<NodeId, String> {
         (0..self.plan.nodes).map(|machine| (machine as NodeId + 1, address(machine, PORT))).collect()
     }
 
@@ -496,7 +496,7 @@ impl World {
         let mut on_dead_members = BTreeMap::new();
         let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
         for node in processes.map(|process| &process.node) {
-            for (group, row) in node.first().engine.groups().iter() {
+            for (group, row) in node.main_log().engine.groups().iter() {
                 if row.placement.iter().flat_map(|placement| &placement.leaving).any(|id| !counts_as_running(*id)) {
                     on_dead_members.insert(group, row);
                 }
@@ -529,9 +529,9 @@ impl World {
         let healthy = healthy.map(|machine| {
             let process = self.machines[machine].process.as_ref();
             let state = process.map(|process| {
-                let status = process.node.first().engine.status();
+                let status = process.node.main_log().engine.status();
                 let (application, sessions) =
-                    (process.application.applied, process.node.first().engine.sizes().clients);
+                    (process.application.applied, process.node.main_log().engine.sizes().clients);
                 FinalState { leader: status.leader, engine: status.applied, application, sessions }
             });
             (machine, state)
@@ -543,14 +543,14 @@ impl World {
             Some((*machine, final_states.collect()))
         });
         let groups = groups.collect();
-        let must_recover = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.formation.may_never_form;
+        let must_recover = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.bootstrap.may_never_form;
         let (removed_but_running, without_a_vote) =
             (self.removed_but_running(&newest), self.members_awaiting_vote(&newest));
         let replicas = match self.plan.replicas {
             0 => healthy.len(),
             replicas => {
                 let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
-                processes.filter(|process| process.node.first().engine.is_voter()).count().min(replicas as usize)
+                processes.filter(|process| process.node.main_log().engine.is_voter()).count().min(replicas as usize)
             }
         };
         let lost_groups = self.lost_groups(&newest, &healthy);
@@ -571,7 +571,7 @@ impl World {
         FinalClusterState {
             logs,
             shown_impaired,
-            showing_twins: (0..self.plan.machines()).filter(|machine| self.shows_twins(*machine)).collect(),
+            showing_clones: (0..self.plan.machines()).filter(|machine| self.shows_clones(*machine)).collect(),
             shown_leaderless,
             healthy,
             must_recover,
@@ -590,7 +590,7 @@ impl World {
     fn blocked_moves(&self) -> BTreeSet<GroupId> {
         let leader = self.resolve(Target::LeaderOr(0));
         let Some(process) = &self.machines[leader].process else { return BTreeSet::new() };
-        let engine = &process.node.first().engine;
+        let engine = &process.node.main_log().engine;
         let is_dead_voter = |id: &NodeId| engine.has_vote(*id) && !self.is_healthy(*id);
         let voters = engine.conf_state().voters.len() as u64;
         let is_blocked = |placement: &Placement| {
@@ -604,7 +604,7 @@ impl World {
     /// The members that have a replica of one of these groups, according to the group table of any running node.
     fn members_with_replicas(&self, groups: &BTreeSet<GroupId>, newest: &NewestMembers) -> BTreeSet<NodeId> {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let tables = processes.map(|process| process.node.first().engine.groups());
+        let tables = processes.map(|process| process.node.main_log().engine.groups());
         let rows = tables.flat_map(|table| groups.iter().filter_map(|group| table.get(*group))).collect::<Vec<_>>();
         newest.membership.members.keys().copied().filter(|id| rows.iter().any(|row| row.has_replica_on(*id))).collect()
     }

@@ -188,14 +188,14 @@ impl RaftNetworkV2<Types> for Peer {
             self.idle = Some(self.pipe().await.map_err(unreachable)?);
             // The pipe is back in `idle` whenever nothing is in flight, so that a later stream can use it.
             let results = stream::unfold(Some((self, input.fuse(), None, 0)), |state| async {
-                let (peer, mut input, busy, mut under_way) = state?;
+                let (peer, mut input, busy, mut in_flight) = state?;
                 let mut busy: Option<Pipe> = busy;
                 loop {
                     let Some(pipe) = &mut busy else {
                         let request = input.next().await?;
                         let pipe = peer.idle.take()?;
                         pipe.requests.send(request).ok();
-                        (busy, under_way) = (Some(pipe), 1);
+                        (busy, in_flight) = (Some(pipe), 1);
                         continue;
                     };
                     let result = tokio::select! {
@@ -203,7 +203,7 @@ impl RaftNetworkV2<Types> for Peer {
                         result = pipe.results.recv() => result,
                         Some(request) = input.next() => {
                             pipe.requests.send(request).ok();
-                            under_way += 1;
+                            in_flight += 1;
                             continue;
                         }
                     };
@@ -211,10 +211,10 @@ impl RaftNetworkV2<Types> for Peer {
                         None => (Err(unreachable(io::ErrorKind::ConnectionReset.into()).into()), None),
                         Some(Err(refusal)) => (Ok(Err(refusal)), None),
                         Some(accepted) => {
-                            if under_way == 1 {
+                            if in_flight == 1 {
                                 peer.idle = busy.take();
                             }
-                            (Ok(accepted), Some((peer, input, busy, under_way - 1)))
+                            (Ok(accepted), Some((peer, input, busy, in_flight - 1)))
                         }
                     });
                 }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .._core import Core, Entry
+from .._core import DriverHandle, Entry
 
 
 class Progress:
@@ -15,7 +15,7 @@ class Progress:
         """The entry that is being applied, or was applied last."""
         self.is_midway = False
         """Whether `entry` is applied only in part, so that the state must not be shown (rule C8)."""
-        self.core: Core | None = None
+        self.core: DriverHandle | None = None
         """That of the replica, once it runs."""
 
     async def entry_ended(self) -> None:

@@ -15,23 +15,23 @@ use crate::engine::coordination::ClaimId;
 pub struct ClaimNumbers {
     series: Arc<Mutex<Series>>,
     /// Counts the replicas that have used the series, up to this one.
-    copy: u64,
+    replica: u64,
 }
 
 #[derive(Debug, Default)]
 struct Series {
     last: ClaimId,
-    copies: u64,
+    replicas: u64,
     /// The claims that were not released, each with the last replica that failed to release it.
     left_over: BTreeMap<ClaimId, u64>,
 }
 
 impl ClaimNumbers {
     /// The numbers for the node's next replica of the same group.
-    pub(super) fn for_next_copy(&self) -> Self {
+    pub(super) fn for_next_replica(&self) -> Self {
         let mut series = self.series.lock();
-        series.copies += 1;
-        Self { series: Arc::clone(&self.series), copy: series.copies }
+        series.replicas += 1;
+        Self { series: Arc::clone(&self.series), replica: series.replicas }
     }
 
     /// The number of a new claim.
@@ -43,16 +43,16 @@ impl ClaimNumbers {
 
     /// Records a claim that may still be in the group's table, and that this replica can no longer release.
     pub fn leave_over(&self, claim: ClaimId) {
-        self.series.lock().left_over.insert(claim, self.copy);
+        self.series.lock().left_over.insert(claim, self.replica);
     }
 
     /// Takes the claims that earlier replicas have left over. This replica must release them: they would expire, but
     /// its renewals keep all claims of the node alive.
     pub fn take_left_over(&self) -> Vec<ClaimId> {
         let mut taken = Vec::new();
-        self.series.lock().left_over.retain(|claim, copy| {
-            taken.extend((*copy < self.copy).then_some(*claim));
-            *copy >= self.copy
+        self.series.lock().left_over.retain(|claim, replica| {
+            taken.extend((*replica < self.replica).then_some(*claim));
+            *replica >= self.replica
         });
         taken
     }
@@ -64,15 +64,15 @@ mod tests {
 
     #[test]
     fn only_a_later_replica_takes_a_claim_that_was_left_over() {
-        let first = ClaimNumbers::default().for_next_copy();
+        let first = ClaimNumbers::default().for_next_replica();
         first.leave_over(1);
         assert!(first.take_left_over().is_empty());
-        let second = first.for_next_copy();
+        let second = first.for_next_replica();
         assert_eq!(second.take_left_over(), [1]);
         // The work under a lock of the first replica may end only now.
         first.leave_over(2);
         second.leave_over(1);
         assert_eq!(second.take_left_over(), [2]);
-        assert_eq!(second.for_next_copy().take_left_over(), [1]);
+        assert_eq!(second.for_next_replica().take_left_over(), [1]);
     }
 }

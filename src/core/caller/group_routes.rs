@@ -27,7 +27,7 @@ struct KnownGroup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// To this node's replica.
-    Copy,
+    Replica,
     /// To a session on any host, which is a node with a replica.
     Host,
     /// To a session, at first on this node. Its replica is moving away: direct calls would hold the move up (rule G8),
@@ -37,7 +37,7 @@ pub enum Route {
 
 /// What the application must do about its replica of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyChange {
+pub enum ReplicaChange {
     /// Make a new state, and let it apply the group's log.
     Open,
     /// Drop the state.
@@ -53,7 +53,7 @@ impl GroupRoutes {
         name: &str,
         is_here: bool,
         is_leaving: bool,
-    ) -> Option<CopyChange> {
+    ) -> Option<ReplicaChange> {
         let known = self.groups.entry(group).or_insert_with(|| {
             self.ids.entry(kind.to_owned()).or_default().insert(name.to_owned(), group);
             KnownGroup { kind: kind.to_owned(), name: name.to_owned(), route: Route::Host, claims: None }
@@ -62,9 +62,9 @@ impl GroupRoutes {
         known.route = match (is_here, is_leaving) {
             (false, _) => Route::Host,
             (true, true) => Route::HostHereFirst,
-            (true, false) => Route::Copy,
+            (true, false) => Route::Replica,
         };
-        (was_here != is_here).then_some(if is_here { CopyChange::Open } else { CopyChange::Close })
+        (was_here != is_here).then_some(if is_here { ReplicaChange::Open } else { ReplicaChange::Close })
     }
 
     /// Forgets a removed group. Returns its kind and name, if it was known.
@@ -100,10 +100,10 @@ impl GroupRoutes {
 
     /// The numbers for the claims of this node's newest replica of a group. Call this once for each replica that uses
     /// locks.
-    pub fn claims_for_copy(&mut self, group: GroupId) -> ClaimNumbers {
+    pub fn claims_for_replica(&mut self, group: GroupId) -> ClaimNumbers {
         match self.groups.get_mut(&group) {
-            Some(known) if !mutants::on(Mutant::NumberClaimsAnew) => {
-                known.claims.get_or_insert_default().for_next_copy()
+            Some(known) if !mutants::on(Mutant::RestartClaimNumbers) => {
+                known.claims.get_or_insert_default().for_next_replica()
             }
             _ => ClaimNumbers::default(),
         }
@@ -119,11 +119,11 @@ mod tests {
         let mut routes = GroupRoutes::default();
         for (is_here, is_leaving, change, route) in [
             (false, false, None, Route::Host),
-            (true, false, Some(CopyChange::Open), Route::Copy),
+            (true, false, Some(ReplicaChange::Open), Route::Replica),
             (true, true, None, Route::HostHereFirst),
-            (false, false, Some(CopyChange::Close), Route::Host),
-            (true, true, Some(CopyChange::Open), Route::HostHereFirst),
-            (true, false, None, Route::Copy),
+            (false, false, Some(ReplicaChange::Close), Route::Host),
+            (true, true, Some(ReplicaChange::Open), Route::HostHereFirst),
+            (true, false, None, Route::Replica),
         ] {
             assert_eq!(routes.record(7, "room", "a", is_here, is_leaving), change);
             assert_eq!(routes.route("room", "a"), Some((7, route)));
@@ -136,9 +136,9 @@ mod tests {
     fn n1_claim_numbers_continue_after_a_move() {
         let mut routes = GroupRoutes::default();
         routes.record(7, "room", "a", true, false);
-        assert_eq!(routes.claims_for_copy(7).next_claim(), 1);
+        assert_eq!(routes.claims_for_replica(7).next_claim(), 1);
         routes.record(7, "room", "a", false, false);
         routes.record(7, "room", "a", true, false);
-        assert_eq!(routes.claims_for_copy(7).next_claim(), 2);
+        assert_eq!(routes.claims_for_replica(7).next_claim(), 2);
     }
 }

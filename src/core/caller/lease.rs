@@ -19,7 +19,7 @@ const INITIAL_PER_MILLE: u64 = 350;
 
 /// The longest interval between two checks of the leases. One timer for the end of a lease would fire too late, because
 /// timers of an event loop stop while the machine sleeps.
-const CHECK_PAUSE_MAX_NS: u64 = 250_000_000;
+const CHECK_INTERVAL_MAX_NS: u64 = 250_000_000;
 const CHECKS_PER_TTL: u64 = 20;
 
 /// For how long a holder relies on its lock after it sent a command that was applied. Both its clock and the leader's
@@ -41,13 +41,13 @@ pub fn initial_margin_ns(ttl_ns: u64, delay_ns: u64, renewals: u32) -> u64 {
 /// `sent_ns` is when the last renewal was sent. Without an answer, the backoff before each further one doubles, so that
 /// few of them are sent during an outage.
 pub fn renewal_due_ns(ttl_ns: u64, delay_ns: u64, renewed_ns: u64, sent_ns: u64) -> u64 {
-    let pause_ns = (ttl_ns / 3).saturating_sub(delay_ns).max(ttl_ns / CHECKS_PER_TTL);
-    renewed_ns.saturating_add(pause_ns.max(sent_ns.saturating_sub(renewed_ns).saturating_mul(2)))
+    let interval_ns = (ttl_ns / 3).saturating_sub(delay_ns).max(ttl_ns / CHECKS_PER_TTL);
+    renewed_ns.saturating_add(interval_ns.max(sent_ns.saturating_sub(renewed_ns).saturating_mul(2)))
 }
 
 /// The interval between two checks of the leases, of which the shortest has this `ttl`.
-pub fn check_pause_ns(ttl_ns: u64) -> u64 {
-    (ttl_ns / CHECKS_PER_TTL).min(CHECK_PAUSE_MAX_NS)
+pub fn check_interval_ns(ttl_ns: u64) -> u64 {
+    (ttl_ns / CHECKS_PER_TTL).min(CHECK_INTERVAL_MAX_NS)
 }
 
 #[cfg(test)]

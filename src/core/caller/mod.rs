@@ -14,4 +14,4 @@ pub mod lease;
 pub mod shards;
 
 pub use self::claim_numbers::ClaimNumbers;
-pub use self::group_routes::{CopyChange, GroupRoutes, Route};
+pub use self::group_routes::{GroupRoutes, ReplicaChange, Route};

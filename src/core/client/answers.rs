@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 
-use super::calls::{PendingCall, Question};
+use super::calls::{PendingCall, ReadRequest};
 use super::in_flight::InFlight;
 use super::leaderless::NUDGE;
 use super::link::{Connection, Host, Link};
@@ -40,7 +40,7 @@ impl<C: Connection> Client<C> {
             for answer in read_answers(body) {
                 let answer = answer.map_err(|error| error.to_string())?;
                 match was_on_trial {
-                    true => judge_trial(answer, host, self.roamer.member())?,
+                    true => judge_trial(answer, host, self.failover.member())?,
                     false => self.handle_answer(answer, host)?,
                 }
             }
@@ -66,7 +66,7 @@ impl<C: Connection> Client<C> {
             Reply::Open { session: session @ 1.., .. } if host.is_waking => self.on_woken(host, session),
             Reply::Open { session, applied, payload_bytes_max } => {
                 let is_requested = host.session == self.session.id && (host.session == 0 || host.session == session);
-                if !is_requested || (session == 0) != self.rest.is_resting || host.is_open {
+                if !is_requested || (session == 0) != self.hibernation.is_hibernating || host.is_open {
                     return Err("it opened a session that this client has not requested".to_owned());
                 }
                 host.is_resumed = self.session.id != 0;
@@ -91,7 +91,8 @@ impl<C: Connection> Client<C> {
                     self.fatal = Some(Fatal::new(reason.clone()));
                 }
                 if host.address.is_local() {
-                    self.roamer.lacks_own_copy = GroupUnavailable::parse(&reason) == GroupUnavailable::NoUsableReplica;
+                    self.failover.lacks_own_replica =
+                        GroupUnavailable::parse(&reason) == GroupUnavailable::NoUsableReplica;
                 }
                 self.failures.is_redirected = !addresses.is_empty();
                 self.hosts.follow_redirect(addresses.lines().map(|address| Address::Tcp(printable(address))).collect());
@@ -173,7 +174,7 @@ impl<C: Connection> Client<C> {
         let status = self.status.edit();
         status.obstacle = None;
         status.host_address = Some(host.address.clone());
-        if self.rest.is_resting {
+        if self.hibernation.is_hibernating {
             return;
         }
         status.id = self.session.id;
@@ -218,7 +219,7 @@ impl<C: Connection> Client<C> {
             return;
         }
         self.session.recoveries = epoch::of_term(term);
-        if host.is_resumed && !self.rest.is_resting {
+        if host.is_resumed && !self.hibernation.is_hibernating {
             host.is_open = false;
             self.end_session(RECOVERED_CAUSE);
         }
@@ -230,12 +231,12 @@ impl<C: Connection> Client<C> {
         // Claims (requests for locks) end with their session, so repeating a command about a claim does no harm. Such
         // commands stay pending, and are proposed again in the next session.
         let is_claim = |command: &Command| CommandKind::Coordination.is_kind_of(command.as_bytes());
-        let repeats_all = mutants::on(Mutant::ClientRepeatsInNextSession);
-        for (_, proposal) in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command) && !repeats_all) {
+        let retries_all = mutants::on(Mutant::ClientRetriesInNextSession);
+        for (_, proposal) in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command) && !retries_all) {
             let reason = format!("this client's session has expired, because {cause}");
             self.fail(proposal.token, Failure::Unknown { reason });
         }
-        for (_, call) in self.calls.take_where(|call| matches!(call.question, Question::WatchClaim { .. })) {
+        for (_, call) in self.calls.take_where(|call| matches!(call.read, ReadRequest::WatchClaim { .. })) {
             self.complete(Completion::Ended(
                 call.token,
                 CallEnd::Answered { index: self.deliveries.through(), answer: ClaimAnswer::NotHeld },
@@ -266,29 +267,29 @@ impl<C: Connection> Client<C> {
 
     fn handle_call_answer(&mut self, host: &mut Host, number: u64, index: u64, answer: &[u8]) {
         let Some(call) = self.calls.take(number, self.now_ns) else { return };
-        if matches!(call.question, Question::Query { .. }) {
+        if matches!(call.read, ReadRequest::Query { .. }) {
             host.health.stuck_at = None;
         }
         self.deliveries.advance(index);
         let token = call.token;
-        let completion = match call.question {
-            Question::Barrier => Some(Completion::Ended(token, CallEnd::Barrier(index))),
-            Question::Range { .. } => decode_range(answer).map(|(result, versions)| Completion::Range {
+        let completion = match call.read {
+            ReadRequest::Barrier => Some(Completion::Ended(token, CallEnd::Barrier(index))),
+            ReadRequest::Range { .. } => decode_range(answer).map(|(result, versions)| Completion::Range {
                 token,
                 result,
                 versions: Box::new(versions),
             }),
-            Question::WatchClaim { .. } | Question::WatchHolders { .. } => {
+            ReadRequest::WatchClaim { .. } | ReadRequest::WatchHolders { .. } => {
                 decode_claims(answer).map(|answer| Completion::Ended(token, CallEnd::Answered { index, answer }))
             }
-            Question::Locks { .. } => LockList::decode(answer).ok().map(|locks| {
+            ReadRequest::Locks { .. } => LockList::decode(answer).ok().map(|locks| {
                 let now_ns = locks.now_ns;
                 Completion::Locks { token, held: locks.held(), now_ns }
             }),
-            Question::Wait { .. } | Question::LocalQuery { .. } => {
+            ReadRequest::Wait { .. } | ReadRequest::LocalQuery { .. } => {
                 return self.deliver_result(token, index, CommandKind::Object, answer)
             }
-            Question::Query { kind, .. } => return self.deliver_result(token, index, kind, answer),
+            ReadRequest::Query { kind, .. } => return self.deliver_result(token, index, kind, answer),
         };
         match completion {
             Some(completion) => self.complete(completion),
@@ -303,7 +304,7 @@ impl<C: Connection> Client<C> {
         if term < self.leadership.term {
             return;
         }
-        if self.rest.is_resting {
+        if self.hibernation.is_hibernating {
             let status = self.status.edit();
             (status.term, status.leader) = (term, leader);
         }

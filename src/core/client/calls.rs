@@ -14,7 +14,7 @@ use crate::port::{ClaimId, Token, WatchUntil};
 
 /// What a call asks of the host: a [`ClientRead`] that owns its data.
 #[derive(Debug)]
-pub enum Question {
+pub enum ReadRequest {
     Barrier,
     Range { after: u64, max_bytes: u64 },
     WatchClaim { claim: ClaimId, until: WatchUntil },
@@ -25,7 +25,7 @@ pub enum Question {
     Locks { most: u64, name: String },
 }
 
-impl Question {
+impl ReadRequest {
     fn ask(&self) -> ClientRead<'_> {
         match self {
             Self::Barrier => ClientRead::Barrier,
@@ -87,7 +87,7 @@ pub struct PendingCall {
     /// The application's token.
     pub token: Token,
     deadline_ns: u64,
-    pub question: Question,
+    pub read: ReadRequest,
     /// Whether it was sent on the current connection.
     pub is_sent: bool,
     /// Whether the current host finishes it in a thread.
@@ -126,7 +126,7 @@ pub struct Calls {
     waits: BTreeMap<Token, u64>,
     /// The same for the watches of holders.
     holder_watches: BTreeMap<Token, u64>,
-    /// Whether the host is reached over a local socket. Otherwise a [`Question::LocalQuery`] waits for the next host.
+    /// Whether the host is reached over a local socket. Otherwise a [`ReadRequest::LocalQuery`] waits for the next host.
     pub has_local_host: bool,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,
@@ -148,18 +148,18 @@ impl Default for Calls {
 }
 
 impl Calls {
-    pub fn push(&mut self, token: Token, question: Question, deadline_ns: u64, now_ns: u64) {
+    pub fn push(&mut self, token: Token, read: ReadRequest, deadline_ns: u64, now_ns: u64) {
         self.last_number += 1;
-        if matches!(question, Question::Wait { .. }) {
+        if matches!(read, ReadRequest::Wait { .. }) {
             self.waits.insert(token, self.last_number);
-        } else if matches!(question, Question::WatchHolders { .. }) {
+        } else if matches!(read, ReadRequest::WatchHolders { .. }) {
             self.holder_watches.insert(token, self.last_number);
         }
         self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
-        self.queues[question.lane() as usize].unsent.push_back(self.last_number);
+        self.queues[read.lane() as usize].unsent.push_back(self.last_number);
         let times = RequestTimes { made_ns: now_ns, sent_ns: now_ns };
         let call =
-            PendingCall { token, deadline_ns, question, is_sent: false, is_deferred: false, counted_bytes: 0, times };
+            PendingCall { token, deadline_ns, read, is_sent: false, is_deferred: false, counted_bytes: 0, times };
         self.pending.insert(self.last_number, call);
     }
 
@@ -169,7 +169,7 @@ impl Calls {
         self.deferred_count -= usize::from(call.is_deferred);
         self.waits.remove(&call.token);
         self.holder_watches.remove(&call.token);
-        self.queues[call.question.lane() as usize].in_flight.record_answer(call.counted_bytes, call.times, now_ns);
+        self.queues[call.read.lane() as usize].in_flight.record_answer(call.counted_bytes, call.times, now_ns);
         Some(call)
     }
 
@@ -189,17 +189,17 @@ impl Calls {
     ) -> Vec<(usize, PendingCall)> {
         let mut too_long = Vec::new();
         for Queue { unsent, in_flight } in &mut self.queues {
-            while let Some(number) = unsent.front().copied().filter(|_| in_flight.has_room(now_ns)) {
+            while let Some(number) = unsent.front().copied().filter(|_| in_flight.has_capacity(now_ns)) {
                 unsent.pop_front();
                 let Some(call) = self.pending.get_mut(&number) else { continue };
-                if !self.has_local_host && matches!(call.question, Question::LocalQuery { .. }) {
+                if !self.has_local_host && matches!(call.read, ReadRequest::LocalQuery { .. }) {
                     continue;
                 }
                 if in_flight.is_too_late(call.times.made_ns, call.deadline_ns, now_ns) {
                     continue;
                 }
                 let timeout_ms = call.timeout_ms(now_ns);
-                let request = ClientRequest::Ask { call: number, timeout_ms, ask: call.question.ask() };
+                let request = ClientRequest::Ask { call: number, timeout_ms, ask: call.read.ask() };
                 let bytes = request.size();
                 if bytes > bytes_max {
                     self.waits.remove(&call.token);
@@ -212,7 +212,7 @@ impl Calls {
                     return too_long;
                 }
                 (call.is_sent, call.times.sent_ns) = (true, now_ns);
-                call.counted_bytes = call.question.counted_bytes(bytes);
+                call.counted_bytes = call.read.counted_bytes(bytes);
                 in_flight.record_sent(call.counted_bytes);
             }
         }
@@ -232,12 +232,12 @@ impl Calls {
             let request = ClientRequest::Ask {
                 call: number | SESSIONLESS,
                 timeout_ms: call.timeout_ms(now_ns),
-                ask: call.question.ask(),
+                ask: call.read.ask(),
             };
             // The host's limit is not known yet. Longer queries wait for the session.
-            let is_stale = match call.question {
-                Question::Query { is_stale, .. } => is_stale,
-                Question::LocalQuery { is_stale, .. } => is_stale && is_local,
+            let is_stale = match call.read {
+                ReadRequest::Query { is_stale, .. } => is_stale,
+                ReadRequest::LocalQuery { is_stale, .. } => is_stale && is_local,
                 _ => false,
             };
             if is_stale && request.size() <= request_bytes_max(0) {
@@ -253,7 +253,7 @@ impl Calls {
         self.deferred_count = 0;
         for (number, call) in &mut self.pending {
             (call.is_sent, call.is_deferred, call.counted_bytes) = (false, false, 0);
-            self.queues[call.question.lane() as usize].unsent.push_back(*number);
+            self.queues[call.read.lane() as usize].unsent.push_back(*number);
         }
     }
 
@@ -264,15 +264,15 @@ impl Calls {
     /// Whether a query was sent that the host's application should answer now.
     pub fn awaits_query(&self, has_leader: bool) -> bool {
         let is_due =
-            |question: &Question| matches!(question, Question::Query { is_stale, .. } if *is_stale || has_leader);
-        self.pending.values().any(|call| call.is_sent && !call.is_deferred && is_due(&call.question))
+            |read: &ReadRequest| matches!(read, ReadRequest::Query { is_stale, .. } if *is_stale || has_leader);
+        self.pending.values().any(|call| call.is_sent && !call.is_deferred && is_due(&call.read))
     }
 
     /// The host finishes this query in a thread. It no longer counts as in flight, or slow queries would block all reads.
     pub fn mark_deferred(&mut self, number: u64, now_ns: u64) {
         let Some(call) = self.pending.get_mut(&number) else { return };
         let bytes = std::mem::take(&mut call.counted_bytes);
-        self.queues[call.question.lane() as usize].in_flight.record_answer(bytes, call.times, now_ns);
+        self.queues[call.read.lane() as usize].in_flight.record_answer(bytes, call.times, now_ns);
         self.deferred_count += usize::from(!std::mem::replace(&mut call.is_deferred, true));
     }
 
@@ -284,8 +284,8 @@ impl Calls {
     pub fn awaits(&self, running: RunningQuery) -> bool {
         match running {
             RunningQuery::Call(number) => self.pending.contains_key(&(number & !SESSIONLESS)),
-            RunningQuery::Watch(checksum) => self.pending.values().any(|call| match call.question {
-                Question::Wait { watched, .. } => watched == Some(checksum),
+            RunningQuery::Watch(checksum) => self.pending.values().any(|call| match call.read {
+                ReadRequest::Wait { watched, .. } => watched == Some(checksum),
                 _ => false,
             }),
         }
@@ -293,9 +293,7 @@ impl Calls {
 
     /// Whether a query is pending that the application has made before this time.
     pub fn has_query_from_before(&self, time_ns: u64) -> bool {
-        self.pending
-            .values()
-            .any(|call| matches!(call.question, Question::Query { .. }) && call.times.made_ns < time_ns)
+        self.pending.values().any(|call| matches!(call.read, ReadRequest::Query { .. }) && call.times.made_ns < time_ns)
     }
 
     /// Removes and returns the calls for which `predicate` is true, with their numbers.
@@ -307,7 +305,7 @@ impl Calls {
             self.deferred_count -= usize::from(call.is_deferred);
             self.waits.remove(&call.token);
             self.holder_watches.remove(&call.token);
-            self.queues[call.question.lane() as usize].in_flight.record_given_up(call.counted_bytes);
+            self.queues[call.read.lane() as usize].in_flight.record_given_up(call.counted_bytes);
         }
         self.queues.iter_mut().for_each(|queue| queue.unsent.retain(|number| self.pending.contains_key(number)));
         taken
@@ -335,6 +333,6 @@ impl Calls {
     /// Whether there are calls that a host should answer without waiting for other processes. A closing client waits
     /// for them.
     pub fn expects_answers(&self) -> bool {
-        self.pending.len() > self.waits.len() && self.pending.values().rev().any(|call| !call.question.is_watch())
+        self.pending.len() > self.waits.len() && self.pending.values().rev().any(|call| !call.read.is_watch())
     }
 }

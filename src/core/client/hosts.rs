@@ -140,7 +140,7 @@ impl Hosts {
         self.failed_attempts += 1;
         let is_round_over = self.failed_attempts % self.addresses.len().max(1) == 0;
         if is_round_over {
-            self.due = now + self.backoff.next_pause();
+            self.due = now + self.backoff.next_delay();
         }
         is_round_over
     }
@@ -152,7 +152,7 @@ impl Hosts {
             self.backoff.reset();
             self.due = now;
         } else {
-            self.due = now + self.backoff.next_pause();
+            self.due = now + self.backoff.next_delay();
         }
     }
 
@@ -208,7 +208,7 @@ impl Hosts {
     /// The leader's address, if an attempt to reach it is due. Schedules the next attempt.
     pub fn leader_to_dial(&mut self, now: Duration) -> Option<Address> {
         let (_, leader) = self.leader.clone().filter(|_| now >= self.leader_due)?;
-        self.leader_due = now + self.leader_backoff.next_pause();
+        self.leader_due = now + self.leader_backoff.next_delay();
         Some(leader)
     }
 }

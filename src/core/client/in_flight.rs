@@ -46,7 +46,7 @@ impl InFlight {
     }
 
     /// Whether another request may be sent.
-    pub fn has_room(&mut self, now_ns: u64) -> bool {
+    pub fn has_capacity(&mut self, now_ns: u64) -> bool {
         let bytes = self.awaited_bytes + self.given_up_bytes + self.given_up_before_heartbeat_bytes;
         bytes < self.budget.bytes(now_ns).min(BYTES_MAX)
     }
@@ -105,8 +105,8 @@ mod tests {
         in_flight.record_sent(100 << 20);
         in_flight.record_answer(100 << 20, RequestTimes::default(), 0);
         in_flight.record_sent(4 << 20);
-        assert!(in_flight.has_room(0));
+        assert!(in_flight.has_capacity(0));
         in_flight.record_sent(4 << 20);
-        assert!(!in_flight.has_room(0));
+        assert!(!in_flight.has_capacity(0));
     }
 }

@@ -37,7 +37,7 @@ impl PendingProposal {
         let (payload, kind) = (self.command.body(), CommandKind::of(self.command.as_bytes()));
         let kind = kind.unwrap_or(CommandKind::Application);
         match self.is_unchecked {
-            true => ClientRequest::ProposeUnchecked { number, kind, is_repeated: self.attempts > 1, payload },
+            true => ClientRequest::ProposeUnchecked { number, kind, is_retry: self.attempts > 1, payload },
             false => ClientRequest::Propose { number, kind, payload },
         }
     }
@@ -140,7 +140,7 @@ impl Proposals {
         let urgent = self.urgent.iter().copied().find(|number| self.unsent(*number).is_some());
         let number = match urgent {
             Some(number) => number,
-            None if is_link_free && self.in_flight.has_room(now_ns) => self.next_in_order(now_ns)?,
+            None if is_link_free && self.in_flight.has_capacity(now_ns) => self.next_in_order(now_ns)?,
             None => return None,
         };
         let proposal = self.pending.get_mut((number - self.first) as usize)?.as_mut()?;

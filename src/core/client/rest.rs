@@ -22,16 +22,16 @@ const UNUSED_MAX: Duration = Duration::from_secs(10);
 
 /// The state that decides whether a client hibernates.
 #[derive(Default)]
-pub(super) struct Rest {
+pub(super) struct Hibernation {
     /// The client has closed its session, and has no new one yet.
-    pub is_resting: bool,
+    pub is_hibernating: bool,
     /// Since when the client has a session, and no pending command.
     unused_since: Option<Duration>,
     /// The claims that the application has requested and not released.
     claims: BTreeSet<ClaimId>,
 }
 
-impl Rest {
+impl Hibernation {
     /// The application proposes this command.
     pub fn record_command(&mut self, command: &Command) {
         self.unused_since = None;
@@ -47,30 +47,30 @@ impl Rest {
 
 impl<C: Connection> Client<C> {
     /// When to close the session, unless it is used before.
-    pub(super) fn rest_at(&self) -> Option<Duration> {
-        let (since, host) = (self.rest.unused_since?, &self.links.host.as_ref()?.host);
+    pub(super) fn hibernate_at(&self) -> Option<Duration> {
+        let (since, host) = (self.hibernation.unused_since?, &self.links.host.as_ref()?.host);
         let ttl = self.settings.session_ttl;
         // Rule L1: closing the session frees its locks. No lease outlasts the session's time to live after its last
         // renewal, which is a command.
-        let unused = if self.rest.claims.is_empty() { UNUSED_MAX.min(ttl / UNUSED_DIVISOR) } else { ttl };
-        let may_rest = host.is_open && self.links.next_host.is_none();
-        may_rest.then(|| since.saturating_add(unused))
+        let unused = if self.hibernation.claims.is_empty() { UNUSED_MAX.min(ttl / UNUSED_DIVISOR) } else { ttl };
+        let may_hibernate = host.is_open && self.links.next_host.is_none();
+        may_hibernate.then(|| since.saturating_add(unused))
     }
 
     /// Closes an unused session, or requests a new one for a command.
-    pub(super) fn rest_or_wake(&mut self) {
+    pub(super) fn hibernate_or_wake(&mut self) {
         if self.settings.group.is_none() {
             return;
         }
         let is_unused = self.session.id != 0 && self.proposals.len() == 0;
-        self.rest.unused_since = is_unused.then(|| self.rest.unused_since.unwrap_or(self.now));
-        let (is_due, open) = (self.rest_at().is_some_and(|at| self.now >= at), self.open_request());
+        self.hibernation.unused_since = is_unused.then(|| self.hibernation.unused_since.unwrap_or(self.now));
+        let (is_due, open) = (self.hibernate_at().is_some_and(|at| self.now >= at), self.open_request());
         let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) else { return };
         if is_due {
-            link.put(&ClientRequest::Rest);
+            link.put(&ClientRequest::Hibernation);
             (self.session.id, link.host.session) = (0, 0);
-            self.rest = Rest { is_resting: true, ..Rest::default() };
-        } else if self.rest.is_resting && self.proposals.len() > 0 && !link.host.is_waking {
+            self.hibernation = Hibernation { is_hibernating: true, ..Hibernation::default() };
+        } else if self.hibernation.is_hibernating && self.proposals.len() > 0 && !link.host.is_waking {
             link.host.is_waking = true;
             link.put(&open);
         }
@@ -78,7 +78,7 @@ impl<C: Connection> Client<C> {
 
     /// The host has opened the session that ends the hibernation.
     pub(super) fn on_woken(&mut self, host: &mut Host, session: u64) {
-        (self.session.id, self.rest.is_resting, self.status.edit().id) = (session, false, session);
+        (self.session.id, self.hibernation.is_hibernating, self.status.edit().id) = (session, false, session);
         (host.session, host.floor, host.is_waking, host.is_resumed) = (session, 0, false, false);
         // That node was not asked for this session.
         self.links.next_host = None;
@@ -87,7 +87,7 @@ impl<C: Connection> Client<C> {
     /// Whether the client hibernates, and awaits no answer. Its connection problems are not logged as warnings then:
     /// there may be thousands like it.
     pub(super) fn is_idle(&self) -> bool {
-        self.rest.is_resting && !self.awaits_answers()
+        self.hibernation.is_hibernating && !self.awaits_answers()
     }
 
     /// Whether the client hibernates, and its application waits for nothing, not even for a change.
@@ -102,8 +102,8 @@ impl<C: Connection> Client<C> {
             return Some(at);
         }
         // The loss of a node unsettles thousands of groups. Their elections must not compete with their heartbeats.
-        let is_electing = self.rest.is_resting && self.leadership.leader.is_none();
-        let pause = if is_electing { self.settings.silence_timeout } else { Duration::ZERO };
-        Some(at.max(host.unsettled_at? + pause))
+        let is_electing = self.hibernation.is_hibernating && self.leadership.leader.is_none();
+        let delay = if is_electing { self.settings.silence_timeout } else { Duration::ZERO };
+        Some(at.max(host.unsettled_at? + delay))
     }
 }

@@ -18,11 +18,11 @@ use super::link::{Connection, Host, Link, Links, ReachedNode};
 use super::session::Client;
 use crate::engine::command::CommandKind;
 use crate::engine::{epoch, NodeId};
-use crate::ids::FIRST_GROUP;
+use crate::ids::MAIN_LOG;
 use crate::messages::admin::Status;
 use crate::messages::client::{ClientRead, ClientRequest, Reply};
 use crate::messages::Address;
-use crate::port::Roaming;
+use crate::port::FailoverTargets;
 
 /// The call numbers of a trial, and of the barrier of rule W2. The application's calls have lower ones.
 const TRIAL: u64 = 1 << 61;
@@ -41,56 +41,56 @@ const YES: &[u8] = b"\0\xc3";
 const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
 /// The backoff between attempts to fail back. A worker may have thousands of groups.
-const RETURN_PAUSE: Duration = Duration::from_millis(200);
-const GROUP_RETURN_PAUSE: Duration = Duration::from_secs(2);
+const FAILBACK_BACKOFF: Duration = Duration::from_millis(200);
+const GROUP_FAILBACK_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The state that decides where a worker's client connects.
 #[derive(Default)]
-pub(super) struct Roamer {
+pub(super) struct Failover {
     /// `None` for a plain client.
-    terms: Option<Arc<Roaming>>,
+    targets: Option<Arc<FailoverTargets>>,
     /// The worker's own node has no usable replica of this group. Waiting for it would not help, so this is a plain
     /// client.
-    pub lacks_own_copy: bool,
+    pub lacks_own_replica: bool,
     return_at: Duration,
 }
 
-impl Roamer {
-    fn terms(&self) -> Option<&Roaming> {
-        self.terms.as_deref().filter(|_| !self.lacks_own_copy)
+impl Failover {
+    fn targets(&self) -> Option<&FailoverTargets> {
+        self.targets.as_deref().filter(|_| !self.lacks_own_replica)
     }
 
     /// Whether the worker may use no other member any more, not even for a group of which its node has no replica.
     pub fn is_confined(&self) -> bool {
-        self.terms.as_ref().is_some_and(|terms| terms.lineage == 0)
+        self.targets.as_ref().is_some_and(|targets| targets.lineage == 0)
     }
 
     /// The worker's own node, or 0.
     pub fn member(&self) -> NodeId {
-        self.terms.as_ref().map_or(0, |terms| terms.member)
+        self.targets.as_ref().map_or(0, |targets| targets.member)
     }
 
-    pub fn roams(&self) -> bool {
-        self.terms().is_some()
+    pub fn can_fail_over(&self) -> bool {
+        self.targets().is_some()
     }
 
     /// Whether this is a worker, and `address` is not its own node's socket.
     pub fn is_away_at(&self, address: &Address) -> bool {
-        self.roams() && !address.is_local()
+        self.can_fail_over() && !address.is_local()
     }
 }
 
 impl<C: Connection> Client<C> {
-    pub(super) fn set_roaming(&mut self, terms: &Arc<Roaming>) {
-        if self.roamer.terms.as_ref().is_some_and(|known| Arc::ptr_eq(known, terms)) {
+    pub(super) fn set_failover_targets(&mut self, targets: &Arc<FailoverTargets>) {
+        if self.failover.targets.as_ref().is_some_and(|known| Arc::ptr_eq(known, targets)) {
             return;
         }
-        self.roamer.terms = Some(Arc::clone(terms));
-        self.status.edit().roaming = Some(Arc::clone(terms));
-        if self.roamer.roams() {
+        self.failover.targets = Some(Arc::clone(targets));
+        self.status.edit().failover_targets = Some(Arc::clone(targets));
+        if self.failover.can_fail_over() {
             self.hosts.forget_added();
         }
-        if self.roamer.is_confined() {
+        if self.failover.is_confined() {
             self.leave_other_members();
         } else if self.settings.group.is_none() {
             self.try_own_node_next();
@@ -116,25 +116,26 @@ impl<C: Connection> Client<C> {
     }
 
     /// Lets the next attempts include the other members.
-    pub(super) fn add_roaming_addresses(&mut self) {
-        if let Some(terms) = self.roamer.terms() {
-            self.hosts.add_addresses(terms.peers.iter().cloned().map(Address::Tcp));
+    pub(super) fn add_failover_addresses(&mut self) {
+        if let Some(targets) = self.failover.targets() {
+            self.hosts.add_addresses(targets.peers.iter().cloned().map(Address::Tcp));
         }
     }
 
     /// When the host becomes overdue. The first session of a group may wait for that group's first election.
     pub(super) fn overdue_at(&self) -> Option<Duration> {
-        let can_be_overdue = self.roamer.roams() && (self.session.has_started || self.settings.group.is_none());
+        let can_be_overdue =
+            self.failover.can_fail_over() && (self.session.has_started || self.settings.group.is_none());
         self.links.host.as_ref().filter(|_| can_be_overdue)?.host.waiting_since().map(|since| since + OVERDUE_AFTER)
     }
 
     /// Notes whether the host is overdue, and ends an attempt to replace it that has lost its purpose.
-    pub(super) fn review_roaming(&mut self) {
+    pub(super) fn review_failover(&mut self) {
         let now = self.now;
         let is_overdue = self.overdue_at().is_some_and(|at| now >= at);
         let Some(Link { host, .. }) = &mut self.links.host else { return };
         host.health.is_overdue = is_overdue;
-        if self.roamer.roams() {
+        if self.failover.can_fail_over() {
             self.links.next_host.take_if(|next| match host.needs_replacement() {
                 // An own node that still hangs must not keep the worker from a third one.
                 true => next.host.address.is_local() && next.host.is_on_trial && now >= next.host.since + OVERDUE_AFTER,
@@ -145,33 +146,33 @@ impl<C: Connection> Client<C> {
 
     /// When to dial the own node, while `host` is healthy. An unused group returns with its next call.
     pub(super) fn return_at(&self, host: &Host) -> Option<Duration> {
-        (!host.address.is_local() && !self.is_unused()).then_some(self.roamer.return_at)
+        (!host.address.is_local() && !self.is_unused()).then_some(self.failover.return_at)
     }
 
     /// The own node's address. Schedules the next attempt.
     pub(super) fn begin_return(&mut self) -> Option<Address> {
-        let pause = if self.settings.group.is_some() { GROUP_RETURN_PAUSE } else { RETURN_PAUSE };
-        self.roamer.return_at = self.now + pause;
+        let backoff = if self.settings.group.is_some() { GROUP_FAILBACK_BACKOFF } else { FAILBACK_BACKOFF };
+        self.failover.return_at = self.now + backoff;
         self.settings.addresses.iter().find(|address| address.is_local()).cloned()
     }
 
     /// The own node has opened the session. The worker leaves its next hang as soon as the first, unless it brings a slow
     /// query, which may be the cause (see [`Hosts::hang_timeout`](super::hosts::Hosts::hang_timeout)).
     pub(super) fn on_return(&mut self) {
-        self.roamer.lacks_own_copy = false;
+        self.failover.lacks_own_replica = false;
         let slow_before_ns = self.now_ns.saturating_sub(OVERDUE_AFTER.as_nanos() as u64);
-        if self.roamer.roams() && !self.calls.has_query_from_before(slow_before_ns) {
+        if self.failover.can_fail_over() && !self.calls.has_query_from_before(slow_before_ns) {
             self.hosts.forget_hangs();
         }
     }
 
     /// Rule W1: why the handshake rules a node out. In another cluster, the session's id may be another client's.
     pub(super) fn why_unfit(&self, address: &Address, reached: &ReachedNode) -> Option<&'static str> {
-        if self.roamer.is_confined() && !address.is_local() {
+        if self.failover.is_confined() && !address.is_local() {
             return Some(NOT_ADMITTED);
         }
-        let terms = self.roamer.terms().filter(|_| !address.is_local())?;
-        let is_foreign = reached.lineage != terms.lineage || reached.recoveries < self.session.recoveries;
+        let targets = self.failover.targets().filter(|_| !address.is_local())?;
+        let is_foreign = reached.lineage != targets.lineage || reached.recoveries < self.session.recoveries;
         is_foreign.then_some("it is not in the cluster of this worker's node")
     }
 
@@ -179,12 +180,12 @@ impl<C: Connection> Client<C> {
     pub(super) fn greet(&mut self, link: &mut Link<C>) {
         let is_served = self.links.host.as_ref().is_some_and(|it| it.host.is_open);
         let needs_trial = is_served || !link.host.address.is_local();
-        let Some(terms) = self.roamer.terms().filter(|_| needs_trial) else { return self.request_session(link) };
-        let ask = ClientRead::Query { kind: CommandKind::Object, is_stale: false, payload: &terms.question };
+        let Some(targets) = self.failover.targets().filter(|_| needs_trial) else { return self.request_session(link) };
+        let ask = ClientRead::Query { kind: CommandKind::Object, is_stale: false, payload: &targets.question };
         let timeout_ms = u64::try_from(self.settings.silence_timeout.as_millis()).unwrap_or(u64::MAX);
         link.host.is_on_trial = true;
-        link.put(&ClientRequest::Attach { group: FIRST_GROUP, seen: 0 });
-        if terms.member != 0 && !link.host.address.is_local() {
+        link.put(&ClientRequest::Attach { group: MAIN_LOG, seen: 0 });
+        if targets.member != 0 && !link.host.address.is_local() {
             link.put(&ClientRequest::Ask { call: TRIAL_MEMBERS, timeout_ms, ask: ClientRead::Status });
         }
         link.put(&ClientRequest::Ask { call: TRIAL, timeout_ms, ask });
@@ -194,8 +195,8 @@ impl<C: Connection> Client<C> {
     /// It has caught up before, but the previous host went on answering meanwhile. A worker may also have read its own
     /// node's replica of the main log directly, at an index that this client does not know.
     pub(super) fn may_be_behind(&self, host: &Host, applied: u64) -> bool {
-        self.roamer.roams() && applied < epoch::plain(self.deliveries.through())
-            || self.roamer.is_away_at(&host.address) && self.settings.group.is_none()
+        self.failover.can_fail_over() && applied < epoch::plain(self.deliveries.through())
+            || self.failover.is_away_at(&host.address) && self.settings.group.is_none()
     }
 }
 

@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::calls::{Calls, PendingCall, Question};
+use super::calls::{Calls, PendingCall, ReadRequest};
 use super::deliveries::Deliveries;
 use super::hosts::Hosts;
 use super::in_flight::InFlight;
 use super::link::{Connection, DialError, Link, LinkEvent, LinkId, Links, ReachedNode};
 use super::proposals::{PendingProposal, Proposals};
-use super::rest::Rest;
-use super::roaming::{Roamer, NOT_ADMITTED};
+use super::rest::Hibernation;
+use super::roaming::{Failover, NOT_ADMITTED};
 use super::settings::ClientSettings;
 use super::status::ClientStatus;
 use crate::engine::NodeId;
@@ -43,8 +43,8 @@ pub struct Client<C> {
     pub(super) settings: ClientSettings,
     pub(super) status: ClientStatus,
     pub(super) session: SessionState,
-    pub(super) rest: Rest,
-    pub(super) roamer: Roamer,
+    pub(super) hibernation: Hibernation,
+    pub(super) failover: Failover,
     pub(super) links: Links<C>,
     pub(super) hosts: Hosts,
     pub(super) proposals: Proposals,
@@ -109,8 +109,8 @@ impl<C: Connection> Client<C> {
             settings,
             status: ClientStatus::default(),
             session: SessionState::default(),
-            rest: Rest::default(),
-            roamer: Roamer::default(),
+            hibernation: Hibernation::default(),
+            failover: Failover::default(),
             links: Links { host: None, next_host: None, dialling: None },
             proposals: Proposals::default(),
             calls: Calls::default(),
@@ -140,7 +140,7 @@ impl<C: Connection> Client<C> {
         self.set_time(now);
         for Proposal { token, command, deadline_ns } in proposals {
             if self.settings.group.is_some() {
-                self.rest.record_command(&command);
+                self.hibernation.record_command(&command);
             }
             self.proposals.push(token, command, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
         }
@@ -152,9 +152,9 @@ impl<C: Connection> Client<C> {
         self.fail_timed_out_calls();
         self.fail_hopeless_calls();
         self.check_hosts(self.now, self.is_reading(unapplied_bytes));
-        self.review_roaming();
+        self.review_failover();
         self.review_move();
-        self.rest_or_wake();
+        self.hibernate_or_wake();
         let is_dial_due = self.next_dial_at().is_some_and(|due| self.now >= due);
         let address = if is_dial_due { self.dial(self.now) } else { None };
         self.send();
@@ -205,25 +205,25 @@ impl<C: Connection> Client<C> {
 
     /// Adds the token of a cancelled query to `cancelled`, so that one pass over the calls ends all of them.
     fn take_request(&mut self, request: Request, cancelled: &mut BTreeSet<Token>) {
-        let (token, deadline_ns, question) = match request {
+        let (token, deadline_ns, read) = match request {
             // Only a node's application answers clients.
             Request::ApplicationAnswers(_) | Request::TimeOutQuery { .. } => return,
-            Request::ReadBarrier { token, deadline_ns } => (token, deadline_ns, Question::Barrier),
-            Request::ReadApplied { token, after, max_bytes } => (token, None, Question::Range { after, max_bytes }),
-            Request::WatchClaim { token, claim, until } => (token, None, Question::WatchClaim { claim, until }),
+            Request::ReadBarrier { token, deadline_ns } => (token, deadline_ns, ReadRequest::Barrier),
+            Request::ReadApplied { token, after, max_bytes } => (token, None, ReadRequest::Range { after, max_bytes }),
+            Request::WatchClaim { token, claim, until } => (token, None, ReadRequest::WatchClaim { claim, until }),
             Request::Locks { token, most, name } => {
-                (token, None, Question::Locks { most: most as u64, name: name.unwrap_or_default() })
+                (token, None, ReadRequest::Locks { most: most as u64, name: name.unwrap_or_default() })
             }
-            Request::WatchHolders { token, name, seen } => (token, None, Question::WatchHolders { name, seen }),
+            Request::WatchHolders { token, name, seen } => (token, None, ReadRequest::WatchHolders { name, seen }),
             Request::Query { token, kind, is_stale, payload, deadline_ns } => {
-                (token, deadline_ns, Question::Query { kind, is_stale, payload })
+                (token, deadline_ns, ReadRequest::Query { kind, is_stale, payload })
             }
             Request::LocalQuery { token, is_stale, payload, deadline_ns } => {
-                (token, deadline_ns, Question::LocalQuery { is_stale, payload })
+                (token, deadline_ns, ReadRequest::LocalQuery { is_stale, payload })
             }
-            Request::Roam(terms) => return self.set_roaming(&terms),
+            Request::EnableFailover(targets) => return self.set_failover_targets(&targets),
             Request::Seen(index) => return self.deliveries.advance(index),
-            Request::Wait { token, payload, watched } => (token, None, Question::Wait { payload, watched }),
+            Request::Wait { token, payload, watched } => (token, None, ReadRequest::Wait { payload, watched }),
             Request::CancelQuery { token } => {
                 cancelled.insert(token);
                 return;
@@ -263,7 +263,7 @@ impl<C: Connection> Client<C> {
             | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }
-            | Request::ReportMachine(_)
+            | Request::ReportStateMachine(_)
             | Request::OfferGroups { .. }
             | Request::StateBuild { .. }
             | Request::OpenGroup { .. } => return,
@@ -288,7 +288,7 @@ impl<C: Connection> Client<C> {
             }
             Request::Unguarded(_) => return,
         };
-        self.calls.push(token, question, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
+        self.calls.push(token, read, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
     }
 
     fn cancel_queries(&mut self, tokens: &BTreeSet<Token>) {
@@ -320,10 +320,10 @@ impl<C: Connection> Client<C> {
             };
             self.fail(token, failure);
         }
-        for (number, PendingCall { token, is_sent, is_deferred, question, .. }) in self.calls.take_timed_out(now_ns) {
+        for (number, PendingCall { token, is_sent, is_deferred, read, .. }) in self.calls.take_timed_out(now_ns) {
             self.cancel_at_host(number, is_sent);
-            let reason = match question {
-                Question::LocalQuery { .. } if !self.calls.has_local_host => {
+            let reason = match read {
+                ReadRequest::LocalQuery { .. } if !self.calls.has_local_host => {
                     "this machine's node did not answer".to_owned()
                 }
                 _ if is_deferred => "the query was still running in a thread, or waiting for one".to_owned(),
@@ -371,7 +371,7 @@ impl<C: Connection> Client<C> {
                 format!("node {} was busy with a slow query of this client", link.host.id)
             }
             (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
-            _ if self.roamer.is_confined() => NOT_ADMITTED.to_owned(),
+            _ if self.failover.is_confined() => NOT_ADMITTED.to_owned(),
             (_, Some(error)) => format!("no node was reached: {error}"),
             (Some(link), None) => no_session(link),
             (None, None) => "no node has been reached yet".to_owned(),
@@ -433,12 +433,13 @@ impl<C: Connection> Client<C> {
             return None;
         }
         match &self.links.host {
-            Some(link) if !link.host.needs_replacement() && self.roamer.roams() => {
+            Some(link) if !link.host.needs_replacement() && self.failover.can_fail_over() => {
                 self.return_at(&link.host).filter(|_| link.host.is_open && self.close_deadline_ns.is_none())
             }
             Some(link) if !link.host.needs_replacement() => {
                 // Reads gain little from the leader, and thousands of watches would rush to a node that has returned.
-                let seeks_leader = link.host.is_open && !self.rest.is_resting && self.close_deadline_ns.is_none();
+                let seeks_leader =
+                    link.host.is_open && !self.hibernation.is_hibernating && self.close_deadline_ns.is_none();
                 self.hosts.next_leader_dial_at().filter(|_| seeks_leader)
             }
             _ if self.is_unused() => Some(self.hosts.next_unused_dial_at()),
@@ -462,8 +463,8 @@ impl<C: Connection> Client<C> {
             return;
         }
         let home = home();
-        if let Some(terms) = &home.roaming {
-            self.set_roaming(terms);
+        if let Some(targets) = &home.failover_targets {
+            self.set_failover_targets(targets);
         }
         if is_lost {
             let reached = home.peers.iter().filter(|peer| peer.connected).map(|peer| &peer.address);
@@ -477,12 +478,12 @@ impl<C: Connection> Client<C> {
 
     fn dial(&mut self, now: Duration) -> Option<Address> {
         match &self.links.host {
-            Some(link) if !link.host.needs_replacement() && self.roamer.roams() => {
+            Some(link) if !link.host.needs_replacement() && self.failover.can_fail_over() => {
                 self.links.dialling = self.begin_return();
                 return self.links.dialling.clone();
             }
             None if !self.hosts.has_any_failed() => {}
-            _ => self.add_roaming_addresses(),
+            _ => self.add_failover_addresses(),
         }
         let host = self.links.host.as_ref().map(|link| &link.host);
         let address = match host {
@@ -536,7 +537,7 @@ impl<C: Connection> Client<C> {
                 }
             }
             // Another member's refusal must not stop a worker, which can wait for its own node.
-            Err(DialError { reason, .. }) if self.roamer.is_away_at(&address) => {
+            Err(DialError { reason, .. }) if self.failover.is_away_at(&address) => {
                 self.handle_dial_failure(&address, &reason, now);
             }
             Err(DialError { reason, is_misconfiguration }) => {
@@ -566,7 +567,7 @@ impl<C: Connection> Client<C> {
     /// Requests the client's session, or a new one if it has none and does not hibernate.
     pub(super) fn request_session(&mut self, link: &mut Link<C>) {
         (link.host.session, link.host.since) = (self.session.id, self.now);
-        link.put(&match self.settings.group.filter(|_| self.rest.is_resting) {
+        link.put(&match self.settings.group.filter(|_| self.hibernation.is_hibernating) {
             Some(group) => ClientRequest::Attach { group, seen: self.deliveries.through() },
             None => self.open_request(),
         });
@@ -574,7 +575,7 @@ impl<C: Connection> Client<C> {
 
     pub(super) fn open_request(&self) -> ClientRequest<'static> {
         let ttl_ns = u64::try_from(self.settings.session_ttl.as_nanos()).unwrap_or(u64::MAX);
-        let group = self.settings.group.unwrap_or(crate::ids::FIRST_GROUP);
+        let group = self.settings.group.unwrap_or(crate::ids::MAIN_LOG);
         ClientRequest::Open { session: self.session.id, ttl_ns, group }
     }
 
@@ -592,7 +593,7 @@ impl<C: Connection> Client<C> {
         // A redirect needs no warning, unless all addresses have now failed in turn.
         if std::mem::take(&mut self.failures.is_redirected) && !is_round_over {
             tracing::debug!(%address, "the node at {address} redirects this client: {reason}");
-        } else if self.is_idle() || self.is_close_announced || self.roamer.roams() && !needs_host {
+        } else if self.is_idle() || self.is_close_announced || self.failover.can_fail_over() && !needs_host {
             tracing::debug!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}");
         } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
             match needs_host {
@@ -624,7 +625,9 @@ impl<C: Connection> Client<C> {
         }
         match received.and_then(|()| self.handle_answers(&mut link)) {
             // Calls that the previous host has not answered are sent again.
-            Ok(()) if link.host.is_open || self.session.id == 0 && !self.rest.is_resting && !was_on_trial => {
+            Ok(())
+                if link.host.is_open || self.session.id == 0 && !self.hibernation.is_hibernating && !was_on_trial =>
+            {
                 self.links.host = Some(link)
             }
             Ok(()) => self.links.next_host = Some(link),
@@ -673,8 +676,12 @@ impl<C: Connection> Client<C> {
             if link.connection.unsent_bytes() > 0 {
                 link.put_floor(floor);
             }
-            let may_propose = !self.rest.is_resting && !link.host.knows_no_leader;
-            if !may_propose && !self.rest.is_resting && self.settings.group.is_some() && self.proposals.len() > 0 {
+            let may_propose = !self.hibernation.is_hibernating && !link.host.knows_no_leader;
+            if !may_propose
+                && !self.hibernation.is_hibernating
+                && self.settings.group.is_some()
+                && self.proposals.len() > 0
+            {
                 link.nudge();
             }
             while let Some((number, proposal)) =
@@ -781,7 +788,7 @@ impl<C: Connection> Client<C> {
             until = heartbeat.into_iter().chain(others.into_iter().flatten()).fold(until, Duration::min);
         }
         let overdue_at = self.overdue_at().filter(|at| *at > now);
-        self.next_dial_at().into_iter().chain(self.rest_at()).chain(overdue_at).fold(until, Duration::min)
+        self.next_dial_at().into_iter().chain(self.hibernate_at()).chain(overdue_at).fold(until, Duration::min)
     }
 
     /// Whether the client has stopped by itself, or has closed.

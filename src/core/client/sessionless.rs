@@ -19,7 +19,7 @@ pub(super) const SESSIONLESS: u64 = 1 << 60;
 const PROBE: u64 = SESSIONLESS;
 
 /// The backoff before the queries are retried on a host that was behind.
-const REPEAT_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The state of a connection's queries without a session.
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub struct Sessionless {
     /// The stale queries up to this call number were sent.
     sent_through: u64,
     /// When to send all pending ones again.
-    repeat_at: Option<Duration>,
+    retry_at: Option<Duration>,
     /// When the connection was last kept, although the session was overdue.
     pub kept_at: Option<Duration>,
 }
@@ -35,7 +35,7 @@ pub struct Sessionless {
 impl Sessionless {
     /// When queries must be repeated, if that is after `now`.
     pub fn next_timer(&self, now: Duration) -> Option<Duration> {
-        self.repeat_at.filter(|at| *at > now)
+        self.retry_at.filter(|at| *at > now)
     }
 }
 
@@ -48,13 +48,13 @@ impl<C: Connection> Client<C> {
         for link in self.links.host.iter_mut().chain(&mut self.links.next_host) {
             let is_local = link.host.address.is_local();
             // A plain client that has had a session looks for a node that can resume it.
-            let may_ask = is_local || !self.session.has_started && !self.roamer.roams();
+            let may_ask = is_local || !self.session.has_started && !self.failover.can_fail_over();
             if !may_ask || link.host.is_on_trial {
                 continue;
             }
             let state = &mut link.host.sessionless;
-            let is_repeating = state.repeat_at.take_if(|at| self.now >= *at).is_some();
-            let after = if is_repeating { 0 } else { state.sent_through };
+            let is_retrying = state.retry_at.take_if(|at| self.now >= *at).is_some();
+            let after = if is_retrying { 0 } else { state.sent_through };
             link.host.sessionless.sent_through =
                 self.calls.send_stale_queries(self.now_ns, after, is_local, |request| link.put(request));
         }
@@ -64,7 +64,7 @@ impl<C: Connection> Client<C> {
     pub(super) fn accepts_without_session(&self, host: &mut Host, index: u64) -> bool {
         let has_caught_up = epoch::plain(index) >= epoch::plain(self.deliveries.through());
         if !has_caught_up {
-            host.sessionless.repeat_at.get_or_insert(self.now + REPEAT_PAUSE);
+            host.sessionless.retry_at.get_or_insert(self.now + RETRY_BACKOFF);
         }
         has_caught_up
     }

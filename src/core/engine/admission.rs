@@ -86,7 +86,7 @@ pub fn admit_snapshot<S: Storage>(
     };
     let matches_file = (metadata.index, metadata.term) == (name.index, name.term)
         && metadata.conf_state.as_ref() == Some(&state.conf_state)
-        && state.bookmark.is_none(); // it would empty the application's state (rule D5)
+        && state.metadata_snapshot.is_none(); // it would empty the application's state (rule D5)
     let counters = [message.term, metadata.index, metadata.term, message.index, message.log_term, message.commit];
     let bounded = counters.iter().all(|counter| *counter <= COUNTER_MAX);
     // A snapshot cannot be from before the first entry, or from a later term than its sender's.

@@ -285,8 +285,8 @@ impl ApplicationQueue {
         if index <= self.delivered {
             return;
         }
-        let has_room = self.buffered_bytes < self.buffered_bytes_max || mutants::on(Mutant::UnboundedFresh);
-        if self.buffered_through + 1 == index && has_room {
+        let has_capacity = self.buffered_bytes < self.buffered_bytes_max || mutants::on(Mutant::UnboundedFresh);
+        if self.buffered_through + 1 == index && has_capacity {
             self.limit_sharing(&mut applied);
             self.buffered_bytes += memory_bytes(&applied.command);
             self.buffer.push_back(applied);

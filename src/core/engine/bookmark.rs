@@ -8,7 +8,7 @@ use prost::Message;
 /// The last entry in the state that the application has made durable; zeros if it has none. The snapshot's index may be
 /// higher, because many entries change nothing there.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Bookmark {
+pub struct MetadataSnapshot {
     /// The entry's index.
     #[prost(uint64, required, tag = "1")]
     pub index: u64,
@@ -21,18 +21,18 @@ pub struct Bookmark {
 #[derive(Message)]
 struct StoredField {
     #[prost(message, optional, tag = "20")]
-    bookmark: Option<Bookmark>,
+    metadata_snapshot: Option<MetadataSnapshot>,
 }
 
-impl Bookmark {
+impl MetadataSnapshot {
     /// What the application appends to the engine's encoded state. In Protobuf, it replaces the earlier value.
     pub fn encode_for_snapshot(self) -> Vec<u8> {
-        StoredField { bookmark: Some(self) }.encode_to_vec()
+        StoredField { metadata_snapshot: Some(self) }.encode_to_vec()
     }
 
     /// Whether the snapshot with this encoded state of the engine is a metadata snapshot.
     pub fn is_in(meta: &[u8]) -> bool {
-        StoredField::decode(meta).is_ok_and(|stored| stored.bookmark.is_some())
+        StoredField::decode(meta).is_ok_and(|stored| stored.metadata_snapshot.is_some())
     }
 
     /// Whether a state that ends with the entry `durable` contains the state that this metadata snapshot refers to. A

@@ -131,7 +131,7 @@ pub struct Calls {
     /// Commands, until they are applied here.
     pub proposals: Proposals,
     /// Commands that may not be proposed yet (`core/held.rs`).
-    pub held: WaitingCalls<Command>,
+    pub deferred: WaitingCalls<Command>,
     /// Calls about a group that is being removed, until it is gone.
     pub removals: WaitingCalls<GroupId>,
     /// Reads, until a ReadIndex round answers them.
@@ -169,14 +169,14 @@ impl Calls {
             .min(others)
             .min(self.exports.next_deadline_ns)
             .min(self.application.next_deadline_ns)
-            .min(self.held.next_deadline_ns.min(self.removals.next_deadline_ns))
+            .min(self.deferred.next_deadline_ns.min(self.removals.next_deadline_ns))
     }
 
     /// Whether the number of pending proposals exceeds `proposals`, or a call of another kind is pending. Transfers of
     /// leadership, and waits for locks or for the removal of a group, do not count.
     pub fn has_pending_beyond(&self, proposals: usize) -> bool {
         let others =
-            [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty(), self.held.is_empty()];
+            [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty(), self.deferred.is_empty()];
         self.proposals.len() > proposals
             || !self.reads.is_empty()
             || !self.exports.is_empty()
@@ -187,7 +187,7 @@ impl Calls {
     pub fn has_application_calls(&self) -> bool {
         let is_of_application = |(waiter, _): &(Waiter, u64)| waiter.token & crate::ids::DRIVER_TOKEN == 0;
         self.proposals.application_count() > 0
-            || !self.held.is_empty()
+            || !self.deferred.is_empty()
             || self.application.calls.iter().any(is_of_application)
     }
 
@@ -201,7 +201,7 @@ impl Calls {
     pub fn close(&mut self, failed: &mut impl FnMut(Token, Failure)) {
         self.proposals.close(failed);
         self.reads.close(failed);
-        self.held.close().into_iter().for_each(|token| failed(token, Failure::ClosedUnsent));
+        self.deferred.close().into_iter().for_each(|token| failed(token, Failure::ClosedUnsent));
         let tokens = [self.snapshots.close(), self.transfers.close(), self.changes.close(), self.application.close()];
         let tokens = tokens.into_iter().flatten().chain(self.watches.take_all()).chain(self.removals.close());
         tokens.chain(self.exports.close()).for_each(|token| failed(token, Failure::Closed));

@@ -21,14 +21,14 @@ pub type LogId = (u64, u64);
 struct Reading {
     /// The end of the log when the reading was taken.
     position: LogId,
-    stamp_ns: u64,
+    timestamp_ns: u64,
     /// The time since a leader's clock gave the reading.
     age_ns: u64,
 }
 
 /// A replica's estimate of cluster time. It is not stored: a restarted node gets it from its peers.
 #[derive(Debug, Default)]
-pub struct CarriedTime {
+pub struct ClusterClock {
     reading: Option<Reading>,
     /// The reading has arrived after `updated_ns`, so the time since then must not be added to it.
     is_new: bool,
@@ -42,14 +42,14 @@ pub struct CarriedTime {
     pub requested_ns: u64,
 }
 
-impl CarriedTime {
+impl ClusterClock {
     /// Advances the reading to this boottime.
     pub fn advance(&mut self, boottime_ns: u64) {
         let passed_ns = boottime_ns.saturating_sub(std::mem::replace(&mut self.updated_ns, boottime_ns));
         let is_new = std::mem::take(&mut self.is_new) && !mutants::on(Mutant::CountTimeTwice);
         if let Some(reading) = self.reading.as_mut().filter(|_| !is_new) {
             reading.age_ns = reading.age_ns.saturating_add(passed_ns);
-            reading.stamp_ns = reading.stamp_ns.saturating_add(if self.is_stopped { 0 } else { passed_ns });
+            reading.timestamp_ns = reading.timestamp_ns.saturating_add(if self.is_stopped { 0 } else { passed_ns });
         }
     }
 
@@ -70,7 +70,7 @@ impl CarriedTime {
         let silent_ns = self.updated_ns.saturating_sub(*self.silent_since_ns.get_or_insert(self.updated_ns));
         let is_silent = silent_ns > longest_timeout_ns;
         if let Some(reading) = self.reading.as_mut().filter(|_| is_silent && !self.is_stopped) {
-            reading.stamp_ns = reading.stamp_ns.saturating_sub(silent_ns.saturating_add(longest_timeout_ns));
+            reading.timestamp_ns = reading.timestamp_ns.saturating_sub(silent_ns.saturating_add(longest_timeout_ns));
         }
         self.is_stopped = is_silent || !is_connected;
     }
@@ -81,14 +81,14 @@ impl CarriedTime {
     }
 
     /// Sets this node's own time as the leader, as of the last [`Self::advance`]. Its log ends at `position`.
-    pub fn set_as_leader(&mut self, position: LogId, stamp_ns: u64) {
-        self.reading = Some(Reading { position, stamp_ns, age_ns: 0 });
+    pub fn set_as_leader(&mut self, position: LogId, timestamp_ns: u64) {
+        self.reading = Some(Reading { position, timestamp_ns, age_ns: 0 });
     }
 
     /// Takes the time from a message of the leader ([`leaders_time`]). This replica's log ends at `position`, with an
     /// entry of that leader.
-    pub fn set_as_follower(&mut self, position: LogId, stamp_ns: u64) {
-        self.set_as_leader(position, stamp_ns);
+    pub fn set_as_follower(&mut self, position: LogId, timestamp_ns: u64) {
+        self.set_as_leader(position, timestamp_ns);
         self.is_new = true;
     }
 
@@ -96,10 +96,10 @@ impl CarriedTime {
     /// jumped ahead is outvoted: the jump makes its reading old.
     pub fn merge_vote(&mut self, context: &[u8], is_in_log: impl Fn(LogId) -> bool) {
         let mut words = context.chunks_exact(8).filter_map(|word| word.try_into().ok()).map(u64::from_le_bytes);
-        let [Some(index), Some(term), Some(stamp_ns), Some(age_ns)] = std::array::from_fn(|_| words.next()) else {
+        let [Some(index), Some(term), Some(timestamp_ns), Some(age_ns)] = std::array::from_fn(|_| words.next()) else {
             return;
         };
-        let theirs = Reading { position: (index, term), stamp_ns, age_ns };
+        let theirs = Reading { position: (index, term), timestamp_ns, age_ns };
         let recency = |reading: Reading| (reading.position.0, Reverse(reading.age_ns));
         let own = self.reading.filter(|own| is_in_log(own.position));
         if is_in_log(theirs.position) && own.is_none_or(|own| recency(own) < recency(theirs)) {
@@ -110,23 +110,23 @@ impl CarriedTime {
     /// Adds the reading to a message that this replica sends now. Older builds ignore both fields: raft-rs reads them
     /// only in other types of messages.
     pub fn attach(&self, message: &mut Message) {
-        let Some(Reading { position: (index, term), stamp_ns, age_ns }) = self.reading else { return };
+        let Some(Reading { position: (index, term), timestamp_ns, age_ns }) = self.reading else { return };
         if is_from_leader(message) && message.term == term {
             // One more, because 0 is the value of a missing field.
-            message.deprecated_priority = stamp_ns.saturating_add(1);
+            message.deprecated_priority = timestamp_ns.saturating_add(1);
         } else if message.msg_type == MessageType::MsgRequestVoteResponse as i32 {
-            message.context = [index, term, stamp_ns, age_ns].into_iter().flat_map(u64::to_le_bytes).collect();
+            message.context = [index, term, timestamp_ns, age_ns].into_iter().flat_map(u64::to_le_bytes).collect();
         }
     }
 
-    /// The boottime at which the reading reaches `stamp_ns`; `u64::MAX` without a reading.
-    pub fn boottime_at_stamp_ns(&self, stamp_ns: u64) -> u64 {
-        self.reading.map_or(u64::MAX, |it| self.updated_ns.saturating_add(stamp_ns).saturating_sub(it.stamp_ns))
+    /// The boottime at which the reading reaches `timestamp_ns`; `u64::MAX` without a reading.
+    pub fn boottime_at_timestamp_ns(&self, timestamp_ns: u64) -> u64 {
+        self.reading.map_or(u64::MAX, |it| self.updated_ns.saturating_add(timestamp_ns).saturating_sub(it.timestamp_ns))
     }
 
     /// The time, if there is a reading and `is_valid` accepts its position.
-    pub fn stamp_ns(&self, is_valid: impl Fn(LogId) -> bool) -> Option<u64> {
-        self.reading.filter(|reading| is_valid(reading.position)).map(|reading| reading.stamp_ns)
+    pub fn timestamp_ns(&self, is_valid: impl Fn(LogId) -> bool) -> Option<u64> {
+        self.reading.filter(|reading| is_valid(reading.position)).map(|reading| reading.timestamp_ns)
     }
 }
 

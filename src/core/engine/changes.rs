@@ -12,10 +12,10 @@ use super::command::{Command, Header};
 use super::NodeId;
 
 /// The most changes that a leader holds. It refuses further changes, and their origins try again.
-const HELD_MAX: usize = 64;
+const DEFERRED_MAX: usize = 64;
 
 #[derive(Debug)]
-pub struct HeldChange {
+pub struct DeferredChange {
     pub command: Command,
     /// Ticks since it arrived.
     ticks: u64,
@@ -49,8 +49,8 @@ struct CatchUpRound {
 }
 
 #[derive(Debug, Default)]
-pub struct HeldChanges {
-    held: Vec<HeldChange>,
+pub struct DeferredChanges {
+    deferred: Vec<DeferredChange>,
     rounds: BTreeMap<NodeId, CatchUpRound>,
     election_ticks: u64,
     /// For how many ticks this node has led while it is losing, or has lost, its vote.
@@ -59,30 +59,32 @@ pub struct HeldChanges {
     joint_ticks: u64,
 }
 
-impl HeldChanges {
+impl DeferredChanges {
     pub fn new(election_ticks: usize) -> Self {
         Self { election_ticks: election_ticks as u64, ..Self::default() }
     }
 
     /// Holds a change. Returns false if there are too many.
-    pub fn hold(&mut self, command: Command) -> bool {
+    pub fn defer(&mut self, command: Command) -> bool {
         let command_id = |command: &Command| {
             let header = command.header();
             (header.origin, header.boot, header.number)
         };
-        if let Some(held) = self.held.iter_mut().find(|held| command_id(&held.command) == command_id(&command)) {
-            held.command = command;
+        if let Some(deferred) =
+            self.deferred.iter_mut().find(|deferred| command_id(&deferred.command) == command_id(&command))
+        {
+            deferred.command = command;
             return true;
         }
-        let has_room = self.held.len() < HELD_MAX;
-        if has_room {
-            self.held.push(HeldChange { command, ticks: 0, lost_majority: None });
+        let has_capacity = self.deferred.len() < DEFERRED_MAX;
+        if has_capacity {
+            self.deferred.push(DeferredChange { command, ticks: 0, lost_majority: None });
         }
-        has_room
+        has_capacity
     }
 
-    pub fn held(&self) -> &[HeldChange] {
-        &self.held
+    pub fn deferred(&self) -> &[DeferredChange] {
+        &self.deferred
     }
 
     /// Records whether a majority would be unreachable after the deferred change at position `at`. If so, returns the
@@ -94,18 +96,18 @@ impl HeldChanges {
         at: usize,
         lost_majority: Option<UnreachableMajority>,
     ) -> Option<(String, bool)> {
-        let held = self.held.get_mut(at)?;
-        let (now, before) = (held.ticks, held.lost_majority.take());
+        let deferred = self.deferred.get_mut(at)?;
+        let (now, before) = (deferred.ticks, deferred.lost_majority.take());
         let since = before.as_ref().map_or(now, |before| before.since);
         let newest = lost_majority?;
         let most_reached = before.filter(|before| before.reached > newest.reached).unwrap_or(newest);
         let reason = most_reached.reason.clone();
-        held.lost_majority = Some(UnreachableMajority { since, ..most_reached });
+        deferred.lost_majority = Some(UnreachableMajority { since, ..most_reached });
         Some((reason, now - since > self.election_ticks))
     }
 
     pub fn remove(&mut self, at: usize) {
-        self.held.remove(at);
+        self.deferred.remove(at);
     }
 
     pub fn take_from_origin(&mut self, origin: NodeId) -> Vec<Header> {
@@ -124,16 +126,16 @@ impl HeldChanges {
 
     /// Takes out the changes that came from other nodes and have waited for two election timeouts. The leader rejects
     /// them with the reason for the wait, and their origins try again later.
-    pub fn take_long_held(&mut self, me: NodeId) -> Vec<Header> {
+    pub fn take_long_deferred(&mut self, me: NodeId) -> Vec<Header> {
         let max_ticks = 2 * self.election_ticks;
         self.take(|ticks, header| header.origin != me && ticks > max_ticks)
     }
 
     fn take(&mut self, is_taken: impl Fn(u64, &Header) -> bool) -> Vec<Header> {
         let mut taken = Vec::new();
-        self.held.retain(|held| {
-            let header = held.command.header();
-            let is_taken = is_taken(held.ticks, &header);
+        self.deferred.retain(|deferred| {
+            let header = deferred.command.header();
+            let is_taken = is_taken(deferred.ticks, &header);
             taken.extend(is_taken.then_some(header));
             !is_taken
         });
@@ -142,7 +144,7 @@ impl HeldChanges {
 
     /// Counts a tick in which this node leads. `is_outgoing`: it is losing its vote.
     pub fn tick(&mut self, is_joint: bool, is_outgoing: bool) {
-        self.held.iter_mut().for_each(|held| held.ticks += 1);
+        self.deferred.iter_mut().for_each(|deferred| deferred.ticks += 1);
         self.rounds.values_mut().for_each(|round| round.ticks += 1);
         self.joint_ticks = if is_joint { self.joint_ticks + 1 } else { 0 };
         self.outgoing_ticks = if is_outgoing { self.outgoing_ticks + 1 } else { 0 };
@@ -191,14 +193,14 @@ mod tests {
 
     #[test]
     fn a_dangerous_change_is_refused_with_the_most_voters_that_were_within_reach() {
-        let mut changes = HeldChanges::new(3);
-        assert!(changes.hold(Command::new(b"")));
+        let mut changes = DeferredChanges::new(3);
+        assert!(changes.defer(Command::new(b"")));
         let lost_majority =
             |reached: usize| Some(UnreachableMajority::new(reached, format!("{reached} voters are reachable")));
         let mut noted = Vec::new();
         for reached in [1, 2, 1, 1, 1] {
             noted.extend(changes.record_lost_majority(0, lost_majority(reached)));
-            changes.held[0].ticks += 1;
+            changes.deferred[0].ticks += 1;
         }
         let reasons = noted.iter().map(|(reason, _)| reason.as_str()).collect::<Vec<_>>();
         assert_eq!(reasons[..2], ["1 voters are reachable", "2 voters are reachable"]);

@@ -175,8 +175,8 @@ impl ClientSessions {
         client.renewed_ns = now_ns;
         match client.session.admit(header.number, header.floor) {
             Verdict::Apply => Verdict::Apply,
-            _ if mutants::on(Mutant::ApplySecondCopies) => Verdict::Apply,
-            _ => Verdict::Repeated,
+            _ if mutants::on(Mutant::ApplyDuplicates) => Verdict::Apply,
+            _ => Verdict::Duplicate,
         }
     }
 
@@ -272,9 +272,9 @@ mod tests {
         let client = clients.open(7, 100, 0).unwrap();
         assert_eq!(client, CLIENT_BIT | 7);
         assert_eq!(clients.admit(&client_header(client, 1, 1), 1), Verdict::Apply);
-        assert_eq!(clients.admit(&client_header(client, 1, 1), 2), Verdict::Repeated);
+        assert_eq!(clients.admit(&client_header(client, 1, 1), 2), Verdict::Duplicate);
         assert_eq!(clients.admit(&client_header(client, 3, 2), 3), Verdict::Apply, "in any order");
-        assert_eq!(clients.admit(&client_header(client, 1, 2), 4), Verdict::Repeated, "below the floor");
+        assert_eq!(clients.admit(&client_header(client, 1, 2), 4), Verdict::Duplicate, "below the floor");
         assert_eq!(clients.floor(client), Some(2));
         assert_eq!(clients.admit(&client_header(client + 1, 1, 1), 4), Verdict::SessionEnded);
     }

@@ -622,8 +622,8 @@ mod tests {
         let header = read.header();
         assert_eq!((header.kind, header.origin, header.client_header), (CommandKind::Object, 3, Some(client_header)));
         assert_eq!(read.payload(), b"payload");
-        let cut = read.as_bytes()[..HEADER_LEN + 23].to_vec();
-        assert_eq!(Command::from_bytes(cut), Err(CommandError::Field { field: "extension length", found: 24 }));
+        let truncated = read.as_bytes()[..HEADER_LEN + 23].to_vec();
+        assert_eq!(Command::from_bytes(truncated), Err(CommandError::Field { field: "extension length", found: 24 }));
     }
 
     #[test]

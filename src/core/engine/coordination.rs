@@ -71,7 +71,7 @@ pub enum CoordinationAction {
         /// When the tick is due. It must be later than the last tick.
         at_ns: u64,
         /// Whether `at_ns` is cluster time. If so, the tick cannot be claimed before that time.
-        is_replicated: bool,
+        is_cluster_time: bool,
         /// The tick counts as done at once.
         is_done: bool,
         /// How long the last tick is kept once the name has no claims. 0 means for ever, as in older builds.
@@ -493,11 +493,11 @@ impl Coordination {
                 self.renew(owner, now_ns);
                 ClaimAnswer::Done
             }
-            CoordinationAction::Tick { claim, at_ns, is_replicated, is_done, keep_ns } => {
+            CoordinationAction::Tick { claim, at_ns, is_cluster_time, is_done, keep_ns } => {
                 let Some(name) = self.name_held_by(owner, claim) else { return ClaimAnswer::NotHeld };
                 name.keep_ns = keep_ns;
                 let last = name.tick.get_or_insert_default();
-                let is_due = !is_replicated || at_ns <= now_ns;
+                let is_due = !is_cluster_time || at_ns <= now_ns;
                 let is_claimed = is_due && at_ns > last.at_ns;
                 if is_claimed {
                     *last = Tick { at_ns, token: position.token(), is_done };

@@ -46,14 +46,14 @@ use self::failures::Failures;
 use self::held::EarlierRuns;
 use self::missed_entries::MissedEntries;
 use self::repairs::Repairs;
-use self::rest::Rest;
+use self::rest::Hibernation;
 use self::retained::RetainedSince;
 use self::upgrades::Upgrades;
 pub use self::working_majority::{ImpairedMember, Recovery};
 use super::applier::{Applier, Origin};
 use super::batches::Outbox;
 use super::calls::Calls;
-use super::carried_time::CarriedTime;
+use super::carried_time::ClusterClock;
 use super::command::Command;
 use super::leader_state::LeaderState;
 use super::level::{KnownLevels, Level};
@@ -71,8 +71,8 @@ pub(super) use self::inspect::mix_digest;
 #[cfg(feature = "sim")]
 pub use self::inspect::{EngineProgress, EngineSizes, FollowerIndexes};
 pub use self::opening::{preferred_leader, EngineSettings, InitialState};
-pub use self::rest::{lets_leader_rest, SEEKING_ELECTION_TIMEOUTS};
-pub use self::shortening::LogRoom;
+pub use self::rest::{lets_leader_hibernate, SEEKING_ELECTION_TIMEOUTS};
+pub use self::shortening::LogCapacity;
 pub use self::status::{EngineStatus, PeerProgress, ReplicaUsage};
 pub use self::upgrade_attempts::UpgradeStep;
 
@@ -84,7 +84,7 @@ pub const HUNG_WRITE_ELECTION_TIMEOUTS: usize = 10;
 #[derive(Debug, Default)]
 struct Writes {
     pub queue: PersistQueue,
-    pub room: LogRoom,
+    pub capacity: LogCapacity,
     /// Number of the last Ready with a new term or vote.
     pub term_ready: Option<u64>,
     /// While `term_ready` is set: the term that was on the disk before.
@@ -111,7 +111,7 @@ struct Peers {
     /// Those of them that are stalled (rule H4).
     pub stalled: Vec<NodeId>,
     /// The nodes that lack the state machine which this one has (rule D7).
-    pub without_machine: BTreeSet<NodeId>,
+    pub without_state_machine: BTreeSet<NodeId>,
     /// The members that run, but do not work (rule H3).
     pub impaired: BTreeMap<NodeId, ImpairedMember>,
     /// The nodes whose disk hangs, which may include this one (rule H1).
@@ -159,10 +159,10 @@ pub struct Engine {
     failures: Failures,
     writes: Writes,
     peers: Peers,
-    rest: Rest,
+    hibernation: Hibernation,
     /// Set until it is certain that no earlier run of this node holds a lock whose work may go on (rule L4).
     earlier_runs: Option<EarlierRuns>,
-    carried_time: CarriedTime,
+    cluster_clock: ClusterClock,
     retained_since: RetainedSince,
     upgrades: Upgrades,
     /// `APPLIED_BYTES_PER_POLL`, or less in the simulator.

@@ -140,8 +140,8 @@ pub enum RetryAdvice {
     #[default]
     Later,
     /// When the leader has capacity again, and sends [`RetryAdvice::Now`].
-    WhenRoom,
-    /// Now: the leader has capacity again for commands that it refused with [`RetryAdvice::WhenRoom`]. A [`Rejection`] with
+    WhenCapacity,
+    /// Now: the leader has capacity again for commands that it refused with [`RetryAdvice::WhenCapacity`]. A [`Rejection`] with
     /// this advice lists no commands.
     Now,
     /// Never: the leader refuses the command for good, because it is too long, for example.

@@ -24,7 +24,7 @@ pub fn step(raw: &mut RawNode<LogView>, route_changes: &RouteChanges, message: M
         return batches::step(raw, message);
     }
     match MessageType::from_i32(message.msg_type) {
-        Some(MessageType::MsgHeartbeatResponse) if !mutants::on(Mutant::RepeatProbes) => {
+        Some(MessageType::MsgHeartbeatResponse) if !mutants::on(Mutant::ResendProbes) => {
             step_heartbeat_response(raw, route_changes, message)
         }
         Some(MessageType::MsgAppendResponse) if message.reject => step_rejection(raw, message),

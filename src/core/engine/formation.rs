@@ -34,7 +34,7 @@ pub type Identities = BTreeMap<NodeId, Identity>;
 
 /// A node's stage in forming the cluster, which is durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum FormationStage {
+pub enum BootstrapStage {
     /// The node has yet to connect to some initial members.
     #[default]
     Unformed,
@@ -44,21 +44,21 @@ pub enum FormationStage {
     Formed(Identities),
 }
 
-impl FormationStage {
+impl BootstrapStage {
     /// The stored set.
     pub fn identities(&self) -> Option<&Identities> {
         match self {
-            FormationStage::Unformed => None,
-            FormationStage::Prepared(identities) | FormationStage::Formed(identities) => Some(identities),
+            BootstrapStage::Unformed => None,
+            BootstrapStage::Prepared(identities) | BootstrapStage::Formed(identities) => Some(identities),
         }
     }
 
     /// Encodes the stage for the network or the disk, as a number and the stored set.
     pub fn encode(&self) -> (u32, BTreeMap<NodeId, Vec<u8>>) {
         let number = match self {
-            FormationStage::Unformed => 0,
-            FormationStage::Prepared(_) => 1,
-            FormationStage::Formed(_) => 2,
+            BootstrapStage::Unformed => 0,
+            BootstrapStage::Prepared(_) => 1,
+            BootstrapStage::Formed(_) => 2,
         };
         let identities = self.identities().into_iter().flatten();
         (number, identities.map(|(id, identity)| (*id, identity.to_le_bytes().to_vec())).collect())
@@ -69,9 +69,9 @@ impl FormationStage {
         let identities = identities.into_iter().map(|(id, bytes)| Some((id, decode_identity(bytes)?)));
         let identities = identities.collect::<Option<Identities>>()?;
         match number {
-            0 => Some(FormationStage::Unformed),
-            1 => Some(FormationStage::Prepared(identities)),
-            2 => Some(FormationStage::Formed(identities)),
+            0 => Some(BootstrapStage::Unformed),
+            1 => Some(BootstrapStage::Prepared(identities)),
+            2 => Some(BootstrapStage::Formed(identities)),
             _ => None,
         }
     }
@@ -84,21 +84,21 @@ pub fn decode_identity(bytes: Vec<u8>) -> Option<Identity> {
 
 /// What a node sends to its peers in the handshake and when its stage changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FormationReport {
+pub struct BootstrapReport {
     /// The sender's identity.
     pub identity: Identity,
-    /// The members, as configured: see [`Formation::members_text`].
+    /// The members, as configured: see [`Bootstrap::members_text`].
     pub members: String,
     /// The sender's stage.
-    pub stage: FormationStage,
+    pub stage: BootstrapStage,
     /// The members that a formed sender knows.
     pub membership: Option<Membership>,
-    /// The sender is a voter: see [`Formation::check`].
+    /// The sender is a voter: see [`Bootstrap::check`].
     pub is_voter: bool,
     /// The sender bootstraps no cluster for now.
     pub holds_back: bool,
     /// The lowest version of the state machine that the initial members know; 0 if the sender cannot tell (rule E18).
-    pub founding_version: u64,
+    pub bootstrap_version: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -118,14 +118,14 @@ struct WireReport {
     #[prost(bool, tag = "7")]
     holds_back: bool,
     #[prost(uint64, tag = "8")]
-    founding_version: u64,
+    bootstrap_version: u64,
 }
 
-impl FormationReport {
+impl BootstrapReport {
     /// The report of a node whose cluster still has its initial members as members.
-    pub fn new(identity: Identity, members: String, stage: FormationStage) -> Self {
-        let membership = matches!(stage, FormationStage::Formed(_)).then(|| founded(&stage));
-        Self { identity, members, stage, membership, is_voter: true, holds_back: false, founding_version: 0 }
+    pub fn new(identity: Identity, members: String, stage: BootstrapStage) -> Self {
+        let membership = matches!(stage, BootstrapStage::Formed(_)).then(|| initial_membership(&stage));
+        Self { identity, members, stage, membership, is_voter: true, holds_back: false, bootstrap_version: 0 }
     }
 
     /// Encodes the report for the network.
@@ -138,7 +138,7 @@ impl FormationReport {
             identities,
             membership: self.membership.as_ref().map(Membership::to_stored),
             votes: self.is_voter,
-            founding_version: self.founding_version,
+            bootstrap_version: self.bootstrap_version,
             holds_back: self.holds_back,
         };
         prost::Message::encode_to_vec(&report)
@@ -147,13 +147,13 @@ impl FormationReport {
     /// Decodes [`Self::encode`]; `None` if it is invalid or of a later format.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let report: WireReport = prost::Message::decode(bytes).ok()?;
-        let stage = FormationStage::decode(report.stage, report.identities)?;
+        let stage = BootstrapStage::decode(report.stage, report.identities)?;
         let membership = match report.membership {
             None => None,
             Some(membership) => Some(Membership::from_stored(membership)?),
         };
         // Only formed nodes know the members, and they always send them.
-        if membership.is_some() != matches!(stage, FormationStage::Formed(_)) {
+        if membership.is_some() != matches!(stage, BootstrapStage::Formed(_)) {
             return None;
         }
         let (identity, is_voter) = (decode_identity(report.identity)?, report.votes);
@@ -164,7 +164,7 @@ impl FormationReport {
             membership,
             is_voter,
             holds_back: report.holds_back,
-            founding_version: report.founding_version,
+            bootstrap_version: report.bootstrap_version,
         })
     }
 }
@@ -212,7 +212,7 @@ pub enum ClusterMismatch {
 
 impl ClusterMismatch {
     /// The error to report. `Removed` stops the removed node, so it becomes `NotAMember` unless it comes from a voter
-    /// ([`Formation::check`]).
+    /// ([`Bootstrap::check`]).
     fn reported_by(self, is_voter: bool) -> Self {
         match self {
             Self::Removed(id) if !is_voter => Self::NotAMember(id),
@@ -223,30 +223,30 @@ impl ClusterMismatch {
 
 /// This node's view of the cluster's formation.
 #[derive(Debug)]
-pub struct Formation {
+pub struct Bootstrap {
     id: NodeId,
     identity: Identity,
     members: BTreeMap<NodeId, String>,
     /// `members` as text.
     configured: String,
-    stage: FormationStage,
+    stage: BootstrapStage,
     /// The members of a formed cluster.
     membership: Membership,
     /// This node is a voter.
     is_voter: bool,
     holds_back: bool,
-    /// See [`FormationReport::founding_version`].
-    pub founding_version: u64,
-    reports: BTreeMap<NodeId, FormationReport>,
+    /// See [`BootstrapReport::bootstrap_version`].
+    pub bootstrap_version: u64,
+    reports: BTreeMap<NodeId, BootstrapReport>,
 }
 
-impl Formation {
+impl Bootstrap {
     /// Continues from a stored stage.
-    pub fn new(id: NodeId, identity: Identity, members: BTreeMap<NodeId, String>, stage: FormationStage) -> Self {
-        let (membership, reports) = (founded(&stage), BTreeMap::new());
+    pub fn new(id: NodeId, identity: Identity, members: BTreeMap<NodeId, String>, stage: BootstrapStage) -> Self {
+        let (membership, reports) = (initial_membership(&stage), BTreeMap::new());
         let is_voter = membership.members.contains_key(&id);
         let configured = Self::members_text(&members);
-        let mut formation = Self {
+        let mut bootstrap = Self {
             id,
             identity,
             members,
@@ -255,11 +255,11 @@ impl Formation {
             membership,
             is_voter,
             holds_back: false,
-            founding_version: 0,
+            bootstrap_version: 0,
             reports,
         };
-        formation.reports.insert(id, formation.report());
-        formation
+        bootstrap.reports.insert(id, bootstrap.report());
+        bootstrap
     }
 
     /// The members as text, equal on two nodes if and only if they were started with the same list.
@@ -268,22 +268,22 @@ impl Formation {
     }
 
     /// The report for peers. It omits the members' metadata, which could exceed the size limit of a handshake.
-    pub fn report(&self) -> FormationReport {
-        let is_formed = matches!(self.stage, FormationStage::Formed(_));
-        FormationReport {
+    pub fn report(&self) -> BootstrapReport {
+        let is_formed = matches!(self.stage, BootstrapStage::Formed(_));
+        BootstrapReport {
             identity: self.identity,
             members: self.configured.clone(),
             stage: self.stage.clone(),
             membership: is_formed.then(|| self.membership.without_metadata()),
             is_voter: self.is_voter,
-            founding_version: self.founding_version,
+            bootstrap_version: self.bootstrap_version,
             holds_back: self.holds_back,
         }
     }
 
-    /// The highest [`FormationReport::founding_version`] that a peer has reported.
-    pub fn reported_founding_version(&self) -> u64 {
-        self.reports.values().map(|report| report.founding_version).max().unwrap_or(0)
+    /// The highest [`BootstrapReport::bootstrap_version`] that a peer has reported.
+    pub fn reported_bootstrap_version(&self) -> u64 {
+        self.reports.values().map(|report| report.bootstrap_version).max().unwrap_or(0)
     }
 
     /// Sets whether this node refuses to bootstrap a cluster. It can still join one. Returns whether that is a change.
@@ -303,7 +303,7 @@ impl Formation {
 
     /// Ids of all peers.
     pub fn peer_ids(&self) -> Vec<NodeId> {
-        let is_formed = matches!(self.stage, FormationStage::Formed(_));
+        let is_formed = matches!(self.stage, BootstrapStage::Formed(_));
         let members = self.membership.members.keys().filter(|_| is_formed);
         let configured = self.members.keys().filter(|_| !is_formed);
         members.chain(configured).copied().filter(|id| *id != self.id).collect()
@@ -315,22 +315,22 @@ impl Formation {
     }
 
     /// This node's stage.
-    pub fn stage(&self) -> &FormationStage {
+    pub fn stage(&self) -> &BootstrapStage {
         &self.stage
     }
 
     /// All initial members have stored the same identities, so this node may act.
     pub fn is_formed(&self) -> bool {
-        matches!(self.stage, FormationStage::Formed(_)) || mutants::on(Mutant::UnformedTakesPart)
+        matches!(self.stage, BootstrapStage::Formed(_)) || mutants::on(Mutant::UnformedTakesPart)
     }
 
     /// Initial members that this node waits for: they have not connected, or have not stored the identities.
-    pub fn missing_founders(&self) -> Vec<NodeId> {
+    pub fn missing_initial_members(&self) -> Vec<NodeId> {
         let is_missing = |id: &NodeId| match (&self.stage, self.reports.get(id)) {
-            (FormationStage::Formed(_), _) => false,
+            (BootstrapStage::Formed(_), _) => false,
             (_, None) => true,
-            (FormationStage::Unformed, Some(_)) => false,
-            (FormationStage::Prepared(_), Some(report)) => report.stage == FormationStage::Unformed,
+            (BootstrapStage::Unformed, Some(_)) => false,
+            (BootstrapStage::Prepared(_), Some(report)) => report.stage == BootstrapStage::Unformed,
         };
         self.members.keys().copied().filter(is_missing).collect()
     }
@@ -340,28 +340,28 @@ impl Formation {
     /// A formed node stops only if a voter reports its removal. A learner's report is not enough: after a power loss
     /// the voters may have forgotten that the removal was committed, and need the removed node's vote to elect a
     /// leader. An unformed node has no vote, so any report stops it.
-    pub fn check(&self, peer: NodeId, report: &FormationReport) -> Result<(), ClusterMismatch> {
+    pub fn check(&self, peer: NodeId, report: &BootstrapReport) -> Result<(), ClusterMismatch> {
         if let Some(theirs) = &report.membership {
             self.check_own(peer, theirs)
                 .map_err(|mismatch| mismatch.reported_by(report.is_voter || !self.is_formed()))?;
         }
         match (&self.stage, &report.stage) {
-            (FormationStage::Formed(_), _) => self
+            (BootstrapStage::Formed(_), _) => self
                 .check_peer(peer, report)
                 .map_err(|mismatch| mismatch.reported_by(self.is_voter || !is_formed(report))),
             // The peer is not an initial member, so it was added later. `check_own` has found this node among the
             // peer's members.
-            (FormationStage::Prepared(stored), FormationStage::Formed(_)) if !stored.contains_key(&peer) => Ok(()),
-            (FormationStage::Prepared(stored), _) => Self::check_identity(stored, peer, report.identity),
-            (FormationStage::Unformed, FormationStage::Formed(_)) => Ok(()),
-            (FormationStage::Unformed, _) if !self.members.contains_key(&peer) => {
+            (BootstrapStage::Prepared(stored), BootstrapStage::Formed(_)) if !stored.contains_key(&peer) => Ok(()),
+            (BootstrapStage::Prepared(stored), _) => Self::check_identity(stored, peer, report.identity),
+            (BootstrapStage::Unformed, BootstrapStage::Formed(_)) => Ok(()),
+            (BootstrapStage::Unformed, _) if !self.members.contains_key(&peer) => {
                 Err(ClusterMismatch::NotAMember(peer))
             }
-            (FormationStage::Unformed, _) => Ok(()),
+            (BootstrapStage::Unformed, _) => Ok(()),
         }?;
-        if let FormationStage::Prepared(theirs) = &report.stage {
+        if let BootstrapStage::Prepared(theirs) = &report.stage {
             // A formed node may have been added later, and is not in the initial members' set then.
-            if !matches!(self.stage, FormationStage::Formed(_)) {
+            if !matches!(self.stage, BootstrapStage::Formed(_)) {
                 Self::check_identity(theirs, self.id, self.identity)?;
             }
         }
@@ -370,7 +370,7 @@ impl Formation {
                 return Err(ClusterMismatch::DifferentCluster);
             }
         }
-        let formed_here_or_there = self.is_formed() || matches!(report.stage, FormationStage::Formed(_));
+        let formed_here_or_there = self.is_formed() || matches!(report.stage, BootstrapStage::Formed(_));
         if !formed_here_or_there && self.configured != report.members {
             return Err(ClusterMismatch::Members { here: self.configured.clone(), there: report.members.clone() });
         }
@@ -397,7 +397,7 @@ impl Formation {
             Some(_) => return Err(ClusterMismatch::Identity(me)),
             None => {}
         }
-        if !matches!(self.stage, FormationStage::Formed(_)) {
+        if !matches!(self.stage, BootstrapStage::Formed(_)) {
             return Err(if theirs.retired.contains(me) {
                 ClusterMismatch::Removed(me)
             } else {
@@ -424,7 +424,7 @@ impl Formation {
     }
 
     /// Checks a peer against the members of this formed node.
-    fn check_peer(&self, peer: NodeId, report: &FormationReport) -> Result<(), ClusterMismatch> {
+    fn check_peer(&self, peer: NodeId, report: &BootstrapReport) -> Result<(), ClusterMismatch> {
         let ours = &self.membership;
         // A peer is superseded if the cluster was recovered without it (`aioraft recover`). A peer that knows of fewer
         // recoveries is superseded only if it was a member. Otherwise it may be a new member that has yet to catch up.
@@ -457,8 +457,8 @@ impl Formation {
     pub fn handle_report(
         &mut self,
         peer: NodeId,
-        report: FormationReport,
-    ) -> Result<Option<FormationStage>, ClusterMismatch> {
+        report: BootstrapReport,
+    ) -> Result<Option<BootstrapStage>, ClusterMismatch> {
         self.check(peer, &report)?;
         self.reports.insert(peer, report);
         Ok(self.next_stage())
@@ -467,13 +467,13 @@ impl Formation {
     /// The connection to a peer has ended. If the peer has stored no set of identities, it may return with another data
     /// directory.
     pub fn handle_disconnected(&mut self, peer: NodeId) {
-        if self.reports.get(&peer).is_some_and(|report| report.stage == FormationStage::Unformed) {
+        if self.reports.get(&peer).is_some_and(|report| report.stage == BootstrapStage::Unformed) {
             self.reports.remove(&peer);
         }
     }
 
     /// The next stage, if the reports allow it.
-    pub fn next_stage(&self) -> Option<FormationStage> {
+    pub fn next_stage(&self) -> Option<BootstrapStage> {
         let reports = || self.members.keys().filter_map(|id| self.reports.get(id));
         // A formed peer knows this node as a member, with this data directory.
         let confirmed = self.reports.values().find_map(|report| {
@@ -481,23 +481,23 @@ impl Formation {
             (own.identity == self.identity).then(|| report.stage.identities().cloned()).flatten()
         });
         match &self.stage {
-            FormationStage::Formed(_) => None,
-            _ if confirmed.is_some() => confirmed.map(FormationStage::Formed),
-            FormationStage::Prepared(stored) => {
+            BootstrapStage::Formed(_) => None,
+            _ if confirmed.is_some() => confirmed.map(BootstrapStage::Formed),
+            BootstrapStage::Prepared(stored) => {
                 let all_stored = reports().filter(|report| report.stage.identities() == Some(stored)).count();
-                let any_formed = reports().any(|report| report.stage == FormationStage::Formed(stored.clone()));
-                (all_stored == self.members.len() || any_formed).then(|| FormationStage::Formed(stored.clone()))
+                let any_formed = reports().any(|report| report.stage == BootstrapStage::Formed(stored.clone()));
+                (all_stored == self.members.len() || any_formed).then(|| BootstrapStage::Formed(stored.clone()))
             }
             // There is a cluster that this node will join, so it does not bootstrap another.
-            FormationStage::Unformed if self.reports.values().any(|report| report.membership.is_some()) => None,
+            BootstrapStage::Unformed if self.reports.values().any(|report| report.membership.is_some()) => None,
             // The other initial members wait too: with a stored set, they could not join the cluster that one of them
             // finds.
-            FormationStage::Unformed if self.holds_back || reports().any(|report| report.holds_back) => None,
-            FormationStage::Unformed => {
+            BootstrapStage::Unformed if self.holds_back || reports().any(|report| report.holds_back) => None,
+            BootstrapStage::Unformed => {
                 // A peer that has stored a set has connected to all initial members. `check` has made sure that this
                 // node is in the set.
                 if let Some(stored) = reports().find_map(|report| report.stage.identities()) {
-                    return Some(FormationStage::Prepared(stored.clone()));
+                    return Some(BootstrapStage::Prepared(stored.clone()));
                 }
                 let identities: Identities = self
                     .members
@@ -506,16 +506,16 @@ impl Formation {
                     .collect();
                 let all = identities.len() == self.members.len();
                 if all && mutants::on(Mutant::FormInOneStep) {
-                    return Some(FormationStage::Formed(identities));
+                    return Some(BootstrapStage::Formed(identities));
                 }
-                all.then_some(FormationStage::Prepared(identities))
+                all.then_some(BootstrapStage::Prepared(identities))
             }
         }
     }
 
     /// `stage` is durable. Returns the next one, if the reports allow it.
-    pub fn handle_stage_stored(&mut self, stage: FormationStage) -> Option<FormationStage> {
-        self.membership = founded(&stage);
+    pub fn handle_stage_stored(&mut self, stage: BootstrapStage) -> Option<BootstrapStage> {
+        self.membership = initial_membership(&stage);
         self.is_voter = self.membership.members.contains_key(&self.id);
         self.stage = stage;
         self.reports.insert(self.id, self.report());
@@ -523,14 +523,14 @@ impl Formation {
     }
 }
 
-fn is_formed(report: &FormationReport) -> bool {
-    matches!(report.stage, FormationStage::Formed(_))
+fn is_formed(report: &BootstrapReport) -> bool {
+    matches!(report.stage, BootstrapStage::Formed(_))
 }
 
 /// The membership that consists of the initial members in `stage`.
-fn founded(stage: &FormationStage) -> Membership {
+fn initial_membership(stage: &BootstrapStage) -> Membership {
     let identities = stage.identities().cloned().unwrap_or_default();
-    Membership::from_founders(&identities.keys().copied().collect::<Vec<_>>(), &identities)
+    Membership::from_initial_members(&identities.keys().copied().collect::<Vec<_>>(), &identities)
 }
 
 #[cfg(test)]

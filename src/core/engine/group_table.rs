@@ -47,7 +47,7 @@ pub struct Group {
     pub name: String,
     /// Its initial voters. With a placement, these are its first hosts. Without one, they are the voters of the main
     /// log at the entry that created this group.
-    pub founders: Vec<NodeId>,
+    pub initial_members: Vec<NodeId>,
     /// The members that have replicas; `None` if all have.
     pub placement: Option<Placement>,
     /// How its log and its state begin.
@@ -98,9 +98,9 @@ pub enum Presence {
 
 impl Group {
     /// A group with a replica on every member, and the default start.
-    pub fn new(kind: &str, name: &str, founders: Vec<NodeId>) -> Self {
+    pub fn new(kind: &str, name: &str, initial_members: Vec<NodeId>) -> Self {
         let (kind, name) = (kind.to_owned(), name.to_owned());
-        Self { kind, name, founders, placement: None, start: GroupStart::default(), is_being_removed: false }
+        Self { kind, name, initial_members, placement: None, start: GroupStart::default(), is_being_removed: false }
     }
 
     /// Its kind and name, as operators write them.
@@ -133,7 +133,7 @@ pub struct StoredGroup {
     #[prost(string, tag = "3")]
     name: String,
     #[prost(uint64, repeated, tag = "4")]
-    founders: Vec<u64>,
+    initial_members: Vec<u64>,
     #[prost(message, optional, tag = "5")]
     placement: Option<Placement>,
     #[prost(message, optional, tag = "6")]
@@ -261,13 +261,18 @@ impl GroupTable {
             let mut placement = Placement { replicas, version: epoch::plain(index), ..Placement::default() };
             choices.iter().for_each(|members| add_missing_hosts(&mut placement, members, zones, &mut self.loads));
             // If every voter is absent or about to leave, choose among all voters, which the caller has passed as
-            // `founders`. Otherwise the group would have no initial voters: it could never start, and `from_stored`
+            // `initial_members`. Otherwise the group would have no initial voters: it could never start, and `from_stored`
             // would refuse a snapshot that contains it.
             if placement.hosts.is_empty() {
-                add_missing_hosts(&mut placement, &group.founders.iter().copied().collect(), zones, &mut self.loads);
+                add_missing_hosts(
+                    &mut placement,
+                    &group.initial_members.iter().copied().collect(),
+                    zones,
+                    &mut self.loads,
+                );
             }
             *self.sizes.entry(replicas).or_default() += 1;
-            group.founders.clone_from(&placement.hosts);
+            group.initial_members.clone_from(&placement.hosts);
             group.placement = Some(placement);
         }
         self.ids.insert(key, index);
@@ -351,9 +356,9 @@ impl GroupTable {
     /// Encodes it for a snapshot.
     pub fn to_stored(&self) -> Vec<StoredGroup> {
         let stored = self.groups.iter().map(|(id, group)| {
-            let Group { kind, name, founders, placement, start, is_being_removed } = group.clone();
+            let Group { kind, name, initial_members, placement, start, is_being_removed } = group.clone();
             let start = Some(start).filter(|start| *start != GroupStart::default());
-            StoredGroup { id: *id, kind, name, founders, placement, start, is_being_removed }
+            StoredGroup { id: *id, kind, name, initial_members, placement, start, is_being_removed }
         });
         stored.collect()
     }
@@ -361,14 +366,15 @@ impl GroupTable {
     /// Decodes [`Self::to_stored`]; `None` if it is invalid.
     pub fn from_stored(stored: Vec<StoredGroup>, absent: Vec<NodeId>) -> Option<Self> {
         let mut table = Self { absent: absent.into_iter().collect(), ..Self::default() };
-        for StoredGroup { id, kind, name, founders, placement, start, is_being_removed } in stored {
+        for StoredGroup { id, kind, name, initial_members, placement, start, is_being_removed } in stored {
             for host in placement.iter().flat_map(|placement| &placement.hosts) {
                 *table.loads.entry(*host).or_default() += 1;
             }
             placement.iter().for_each(|it| *table.sizes.entry(it.replicas).or_default() += 1);
             let is_new = table.ids.insert((kind.clone(), name.clone()), id).is_none();
-            let is_valid = is_new && !founders.is_empty();
-            let group = Group { kind, name, founders, placement, start: start.unwrap_or_default(), is_being_removed };
+            let is_valid = is_new && !initial_members.is_empty();
+            let group =
+                Group { kind, name, initial_members, placement, start: start.unwrap_or_default(), is_being_removed };
             if !is_valid || table.groups.insert(id, group).is_some() {
                 return None;
             }
@@ -524,7 +530,7 @@ mod tests {
         table.absent.insert(1);
         for (replicas, hosts) in [(3, vec![3, 4, 5]), (4, vec![2, 3, 4, 5]), (5, vec![1, 2, 3, 4, 5])] {
             table.create_avoiding(replicas, room(&replicas.to_string()), replicas, &(1..=5).collect(), &[2]);
-            assert_eq!(table.get(replicas).unwrap().founders, hosts);
+            assert_eq!(table.get(replicas).unwrap().initial_members, hosts);
         }
         assert!(table.has_spare_among(4) && table.remove(3) && !table.has_spare_among(4));
     }

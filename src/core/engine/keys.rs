@@ -80,9 +80,9 @@ impl Keys {
     /// Remembers the key of a command that takes effect.
     pub fn insert(&mut self, key: &Key, now_ns: u64) {
         let ttl_class = key.ttl_ns.max(1).ilog2();
-        let has_room =
+        let has_capacity =
             |bucket: &Arc<Bucket>| bucket.ttl_class == ttl_class && bucket.expiries_ns.len() < BUCKET_KEYS_MAX;
-        let at = self.buckets.iter().rposition(has_room).unwrap_or_else(|| {
+        let at = self.buckets.iter().rposition(has_capacity).unwrap_or_else(|| {
             self.buckets.push(Arc::new(Bucket { ttl_class, ..Bucket::default() }));
             self.buckets.len() - 1
         });

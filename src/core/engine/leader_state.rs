@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::appended::AppendedCommands;
 use super::applier::Origin;
-use super::changes::HeldChanges;
+use super::changes::DeferredChanges;
 use super::commit_broadcast::CommitBroadcast;
 use super::lag::Lag;
 use super::time::Timestamper;
@@ -14,7 +14,7 @@ use super::{EngineSettings, NodeId};
 /// changes, each node sends the next leader its commands that were not appended.
 #[derive(Debug)]
 pub struct LeaderState {
-    pub stamper: Timestamper,
+    pub timestamper: Timestamper,
     /// The last entry that was appended only to advance cluster time.
     pub time_entry: Option<TimeEntry>,
     /// The node has begun to close, and the next poll may have to append a time entry.
@@ -22,11 +22,11 @@ pub struct LeaderState {
     /// A follower has asked for a time entry.
     pub is_time_requested: bool,
     /// Bytes of the commands that were refused for lack of capacity, by the follower that forwarded them.
-    pub waiting_for_room: BTreeMap<NodeId, u64>,
+    pub waiting_for_capacity: BTreeMap<NodeId, u64>,
     /// The forwarded commands that are in the log.
     pub appended: AppendedCommands,
     /// Membership changes that wait for their turn.
-    pub changes: HeldChanges,
+    pub changes: DeferredChanges,
     /// Sends the commit index to the followers.
     pub broadcast: CommitBroadcast,
     /// The last index of the newest appended batch that contains a command about groups.
@@ -62,13 +62,13 @@ pub struct TimeEntry {
 impl LeaderState {
     pub fn new(settings: &EngineSettings) -> Self {
         Self {
-            stamper: Timestamper::default(),
+            timestamper: Timestamper::default(),
             time_entry: None,
             must_save_time: false,
             is_time_requested: false,
-            waiting_for_room: BTreeMap::new(),
+            waiting_for_capacity: BTreeMap::new(),
             appended: AppendedCommands::default(),
-            changes: HeldChanges::new(settings.election_ticks),
+            changes: DeferredChanges::new(settings.election_ticks),
             broadcast: CommitBroadcast::new(settings.id),
             last_group_index: 0,
             last_upgrade_index: 0,

@@ -131,8 +131,8 @@ mod tests {
     #[test]
     fn r1_the_latest_run_of_a_node_counts_even_if_it_went_back_to_an_older_release() {
         let mut known = KnownLevels::from_words(&[1, 5, EPOCHS, 2, 5, EPOCHS]);
-        let heard = KnownLevels::from_words(&[1, 4, FIRST, 2, 6, GROUPS, 3, 1, EPOCHS]);
-        assert!(known.merge(&heard) && !known.merge(&heard));
+        let received = KnownLevels::from_words(&[1, 4, FIRST, 2, 6, GROUPS, 3, 1, EPOCHS]);
+        assert!(known.merge(&received) && !known.merge(&received));
         assert_eq!([1, 2, 3, 4].map(|node| known.of(node)), [Some(EPOCHS), Some(GROUPS), Some(EPOCHS), None]);
         assert_eq!(KnownLevels::from_words(&known.to_words()), known);
     }

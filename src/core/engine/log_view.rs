@@ -58,7 +58,7 @@ pub struct LogView {
     /// The snapshot for followers that need entries which were compacted, with its voters and learners.
     pub snapshot: Option<(SnapshotName, ConfState)>,
     /// The newest snapshot is a metadata snapshot, so followers need an export.
-    pub has_bookmark: bool,
+    pub has_metadata_snapshot: bool,
     /// Whether a new member gets the snapshot even if the log still has all entries. The member may run a newer version
     /// of the application, which can no longer apply the commands from before the snapshot.
     pub new_members_get_snapshot: bool,
@@ -92,7 +92,7 @@ impl LogView {
             cache: EntryCache::new(cache_bytes_max),
             committed: Cell::new(None),
             snapshot: None,
-            has_bookmark: false,
+            has_metadata_snapshot: false,
             new_members_get_snapshot: true,
             failed_upgrade: 0,
             needs_newer_snapshot: Cell::new(false),
@@ -264,7 +264,7 @@ impl Storage for LogView {
         // Only a new member needs the log from its very first entry. `Compacted` makes raft-rs send it the snapshot
         // instead.
         let is_in_snapshot = low <= self.origin + 1
-            && (self.has_bookmark || self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low));
+            && (self.has_metadata_snapshot || self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low));
         let (is_for_follower, max_bytes) = (context.can_async(), max_size.into());
         if is_for_follower && low <= self.truncated_index() {
             let entries = self.entries_to_resend(low, max_bytes.unwrap_or(u64::MAX));

@@ -343,7 +343,7 @@ impl Membership {
     }
 
     /// The initial membership of a cluster, which consists of its initial members.
-    pub fn from_founders(voters: &[NodeId], identities: &Identities) -> Self {
+    pub fn from_initial_members(voters: &[NodeId], identities: &Identities) -> Self {
         let member = |id: &NodeId| Member { identity: identities.get(id).copied().unwrap_or(0), ..Default::default() };
         let members = voters.iter().map(|id| (*id, member(id))).collect();
         Self { members, version: BOOTSTRAP.0, ..Default::default() }

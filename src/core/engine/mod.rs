@@ -85,8 +85,9 @@ pub use self::applier::Origin;
 pub use self::calls::Waiter as Reader;
 pub use self::coordination::LOCK_LOST_REASON;
 pub use self::core::{
-    lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, ImpairedMember, InitialState, LogRoom,
-    PeerProgress, Recovery, ReplicaUsage, UpgradeStep, HUNG_WRITE_ELECTION_TIMEOUTS, SEEKING_ELECTION_TIMEOUTS,
+    lets_leader_hibernate, preferred_leader, Engine, EngineSettings, EngineStatus, ImpairedMember, InitialState,
+    LogCapacity, PeerProgress, Recovery, ReplicaUsage, UpgradeStep, HUNG_WRITE_ELECTION_TIMEOUTS,
+    SEEKING_ELECTION_TIMEOUTS,
 };
 #[cfg(feature = "sim")]
 pub use self::core::{EngineProgress, EngineSizes, FollowerIndexes};
@@ -98,7 +99,7 @@ pub use self::session::{SessionStatus, WINDOW};
 pub use self::snapshots::SnapshotPolicy;
 pub use self::time::Now;
 pub use self::watches::WatchUntil;
-pub use crate::ids::{GroupId, NodeId, Token, FIRST_GROUP};
+pub use crate::ids::{GroupId, NodeId, Token, MAIN_LOG};
 
 /// The engine's part of a snapshot, which is its replicated state.
 pub mod snapshot {

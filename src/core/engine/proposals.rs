@@ -22,8 +22,8 @@ mod silence;
 mod term_fence;
 mod window;
 
-use given_up::GivenUp;
-use silence::Silence;
+use given_up::Abandoned;
+use silence::Retransmitter;
 pub use term_fence::TERM_ENDED_REASON;
 use window::{Attempt, NumberedProposal, Terms, Window};
 
@@ -52,12 +52,12 @@ pub struct Proposals {
     /// The term in which this node leads, as of the last call of [`Self::set_own_term`].
     own_term: Option<u64>,
     budget: SendBudget,
-    given_up: GivenUp,
+    abandoned: Abandoned,
     /// The tick at which a command that counts against the budget was last sent.
     last_sent: u64,
     /// Whether the budget has delayed a command since a command was last sent without a wait.
     is_held_back: bool,
-    silence: Silence,
+    retransmitter: Retransmitter,
     /// The time of the engine's last poll, in nanoseconds of boottime.
     now_ns: u64,
     /// The lowest number that was given out since that poll.
@@ -86,8 +86,8 @@ pub struct Proposals {
 
 impl Proposals {
     pub fn new(own: Origin, election_ticks: usize, budget: SendBudget) -> Self {
-        let (election_ticks, silence) = (election_ticks as u64, Silence::new(2 * election_ticks as u64));
-        Self { own, budget, silence, next_deadline_ns: u64::MAX, election_ticks, ..Self::default() }
+        let (election_ticks, retransmitter) = (election_ticks as u64, Retransmitter::new(2 * election_ticks as u64));
+        Self { own, budget, retransmitter, next_deadline_ns: u64::MAX, election_ticks, ..Self::default() }
     }
 
     /// A poll begins at `now_ns`. That is also the time of the proposals that were added since the last poll.
@@ -197,13 +197,13 @@ impl Proposals {
         self.ticks += 1;
         if self.ticks >= self.window.next_retry {
             let now = self.ticks;
-            let is_pause_over = |attempt| matches!(attempt, Attempt::Refused { retry, .. } if retry <= now);
-            for number in self.window.numbers_where(is_pause_over) {
+            let is_backoff_over = |attempt| matches!(attempt, Attempt::Refused { retry, .. } if retry <= now);
+            for number in self.window.numbers_where(is_backoff_over) {
                 self.window.replace(number, Attempt::Due);
             }
-            self.repeat_overdue();
-            let is_given_up = |attempt| matches!(attempt, Attempt::RefusedPermanently { until } if until <= now);
-            for number in self.window.numbers_where(is_given_up) {
+            self.resend_overdue();
+            let is_abandoned = |attempt| matches!(attempt, Attempt::RefusedPermanently { until } if until <= now);
+            for number in self.window.numbers_where(is_abandoned) {
                 self.fail_refused(number);
             }
             self.raise_floor();
@@ -213,8 +213,8 @@ impl Proposals {
     }
 
     /// An attempt can be lost, for example on a connection that was replaced. An unanswered attempt is overdue after
-    /// two election timeouts, then after four, and so on. [`Silence`] chooses which overdue commands are sent again.
-    fn repeat_overdue(&mut self) {
+    /// two election timeouts, then after four, and so on. [`Retransmitter`] chooses which overdue commands are sent again.
+    fn resend_overdue(&mut self) {
         let (now, mut lost, mut overdue) = (self.ticks, Vec::new(), Vec::new());
         let is_overdue = |attempt| matches!(attempt, Attempt::Forwarded { retry, .. } if retry <= now);
         for number in self.window.numbers_where(is_overdue) {
@@ -225,10 +225,10 @@ impl Proposals {
                 None => {}
             }
         }
-        if mutants::on(Mutant::RepeatOverdue) {
+        if mutants::on(Mutant::ResendOverdue) {
             lost.extend(overdue.drain(..).map(|(number, _)| number));
         }
-        lost.extend(self.silence.choose_lost(&overdue, now));
+        lost.extend(self.retransmitter.choose_lost(&overdue, now));
         self.window.make_numbers_due(lost, |unanswered| unanswered + 1);
     }
 
@@ -242,7 +242,7 @@ impl Proposals {
         }
         self.full_leader = None;
         let bytes_max = self.budget.bytes(self.now_ns).min(to.map_or(usize::MAX, |_| FORWARDED_BYTES_MAX));
-        while self.has_room(bytes_max) {
+        while self.has_capacity(bytes_max) {
             let Some((number, pending)) = self.window.next_due() else { return };
             let made_ns = pending.times.made_ns;
             let may_skip = pending.attempts == 0 && !pending.is_urgent;
@@ -263,9 +263,9 @@ impl Proposals {
         self.is_held_back |= self.window.due > 0;
     }
 
-    fn has_room(&self, bytes_max: usize) -> bool {
+    fn has_capacity(&self, bytes_max: usize) -> bool {
         let is_blocked_for_long = || self.ticks >= self.last_sent + BLOCKED_ELECTION_TIMEOUTS_MAX * self.election_ticks;
-        self.window.in_flight_bytes + self.given_up.bytes() <= bytes_max
+        self.window.in_flight_bytes + self.abandoned.bytes() <= bytes_max
             || self.window.in_flight_bytes == 0 && is_blocked_for_long()
             || mutants::on(Mutant::IgnoreSendBudget)
     }
@@ -333,8 +333,8 @@ impl Proposals {
     /// The leader has changed. The new leader may accept commands that the old one refused.
     pub fn handle_leader_change(&mut self) {
         (self.is_paused, self.full_leader, self.full_count) = (false, None, 0);
-        self.silence.reset();
-        self.given_up = GivenUp::default();
+        self.retransmitter.reset();
+        self.abandoned = Abandoned::default();
         self.window.make_due(
             |attempt| matches!(attempt, Attempt::Refused { .. } | Attempt::RefusedPermanently { .. }),
             |unanswered| unanswered,
@@ -360,8 +360,8 @@ impl Proposals {
             }
         }
         self.full_leader.take_if(|full| full.leader == peer);
-        self.given_up = GivenUp::default();
-        self.silence.reset();
+        self.abandoned = Abandoned::default();
+        self.retransmitter.reset();
         let is_lost = |attempt| match attempt {
             Attempt::Forwarded { to: other, .. } | Attempt::Refused { by: other, .. } => other == peer,
             Attempt::Due | Attempt::Appended { .. } | Attempt::RefusedPermanently { .. } | Attempt::TooLate => false,
@@ -375,8 +375,8 @@ impl Proposals {
         if boot != self.own.boot {
             return;
         }
-        let (now, pause_max) = (self.ticks, 8 * self.election_ticks);
-        self.given_up.take_refused(number);
+        let (now, backoff_max) = (self.ticks, 8 * self.election_ticks);
+        self.abandoned.take_refused(number);
         let Some(pending) = self.window.get(number) else { return };
         pending.refused_attempts = (pending.refused_attempts + 1).min(pending.attempts);
         match pending.attempt {
@@ -388,20 +388,20 @@ impl Proposals {
             _ => return,
         }
         pending.unanswered_in_a_row = 0;
-        self.silence.reset();
+        self.retransmitter.reset();
         match advice {
             RetryAdvice::Never => {
                 self.refuse_permanently(number);
                 self.raise_floor();
             }
             // `full_leader` stops all attempts to this leader.
-            RetryAdvice::WhenRoom => self.window.replace(number, Attempt::Due),
+            RetryAdvice::WhenCapacity => self.window.replace(number, Attempt::Due),
             RetryAdvice::Later | RetryAdvice::Now => {
-                let pause = (1_u64 << pending.refusals_in_a_row.min(16)).min(pause_max);
+                let backoff = (1_u64 << pending.refusals_in_a_row.min(16)).min(backoff_max);
                 // The backoff does not grow for a membership change that the leader defers and then refuses: that
                 // attempt becomes overdue first, and the retry resets the count.
                 pending.refusals_in_a_row += 1;
-                self.window.replace(number, Attempt::Refused { by, retry: now + pause });
+                self.window.replace(number, Attempt::Refused { by, retry: now + backoff });
             }
         }
     }
@@ -422,7 +422,7 @@ impl Proposals {
     }
 
     /// `leader` has capacity again.
-    pub fn set_leader_has_room(&mut self, leader: NodeId) {
+    pub fn set_leader_has_capacity(&mut self, leader: NodeId) {
         if self.full_leader.take_if(|full| full.leader == leader).is_some() {
             self.full_count = 0;
         }
@@ -451,15 +451,15 @@ impl Proposals {
         if origin != self.own {
             return None;
         }
-        if let Some((bytes, times)) = self.given_up.take_applied(header.number) {
+        if let Some((bytes, times)) = self.abandoned.take_applied(header.number) {
             self.budget.record_answer(bytes, times, self.now_ns);
         }
         let pending = self.window.take(header.number)?;
         if !pending.is_urgent {
             self.budget.record_answer(pending.counted_bytes(), pending.times, self.now_ns);
         }
-        let was_repeated = pending.attempts - pending.refused_attempts > 1;
-        self.silence.record_applied(pending.times.sent_ns, was_repeated, self.ticks);
+        let was_resent = pending.attempts - pending.refused_attempts > 1;
+        self.retransmitter.record_applied(pending.times.sent_ns, was_resent, self.ticks);
         self.raise_floor();
         Some((pending.token, pending.deadline_ns))
     }
@@ -468,7 +468,7 @@ impl Proposals {
     /// apply their entries (rule S5). The leader refuses the proposals of a follower that waits for a snapshot, so
     /// refused proposals get another attempt.
     pub fn handle_snapshot_installed(&mut self, sessions: &Sessions, mut ended: impl FnMut(Token, u64, &Command)) {
-        self.given_up = GivenUp::default();
+        self.abandoned = Abandoned::default();
         if sessions.start_of(self.own.id) != Some((self.own.boot, self.own.nonce)) {
             return;
         }
@@ -544,7 +544,7 @@ impl Proposals {
             if self.window.get(number).is_some_and(|pending| should_fail(pending.token, pending.deadline_ns)) {
                 if let Some(pending) = self.window.take(number) {
                     if pending.attempt.is_in_flight() {
-                        self.given_up.insert(number, pending.counted_bytes(), pending.times);
+                        self.abandoned.insert(number, pending.counted_bytes(), pending.times);
                     }
                     failed(pending.token, failure(pending.may_be_in_a_log(), &pending.command));
                 }

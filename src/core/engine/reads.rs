@@ -53,7 +53,7 @@ impl Reads {
     /// this barrier.
     pub fn add(&mut self, reader: Waiter) {
         self.next_deadline_ns = self.next_deadline_ns.min(reader.deadline_ns);
-        if let Some(round) = self.rounds.back_mut().filter(|_| mutants::on(Mutant::JoinRoundUnderWay)) {
+        if let Some(round) = self.rounds.back_mut().filter(|_| mutants::on(Mutant::JoinRoundInFlight)) {
             round.readers.push(reader);
             return;
         }
@@ -73,7 +73,7 @@ impl Reads {
             return None;
         }
         self.last_round_ns = now_ns;
-        self.sequence += u64::from(!mutants::on(Mutant::RepeatContext));
+        self.sequence += u64::from(!mutants::on(Mutant::ReuseContext));
         let readers = std::mem::take(&mut self.waiting);
         self.rounds.push_back(Round { sequence: self.sequence, readers, ticks: 0 });
         Some(context(self.node, self.boot, self.sequence))

@@ -4,7 +4,7 @@
 use prost::Message;
 use raft::eraftpb::{ConfState, Entry, EntryType};
 
-use super::bookmark::Bookmark;
+use super::bookmark::MetadataSnapshot;
 use super::clients::{ClientSessions, StoredClient};
 use super::command::{Command, CommandKind};
 use super::coordination::{Coordination, LogPosition, StoredCoordination};
@@ -16,7 +16,7 @@ use super::membership::{Membership, StoredMembership};
 use super::session::{Sessions, StoredSession};
 use super::versions::VersionHistory;
 use super::{AppliedCommand, Fault};
-use crate::former::{self, VERSION_OF_FOUNDERS};
+use crate::former::{self, VERSION_OF_INITIAL_MEMBERS};
 use crate::mutants::{self, Mutant};
 
 /// The format that adds dated fencing tokens, and what is remembered of removed and lost groups. An older
@@ -25,7 +25,7 @@ const VERSION: u32 = 8;
 
 /// The newest format, which only metadata snapshots have. An older build would take one for the snapshot of an empty
 /// state.
-const VERSION_OF_BOOKMARKS: u32 = 9;
+const VERSION_OF_METADATA_SNAPSHOTS: u32 = 9;
 
 /// The replicated state after one entry.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -61,7 +61,7 @@ pub struct ReplicatedState {
     /// replaces this field in each snapshot that it takes.
     pub versions: VersionHistory,
     /// Set only in a snapshot that lacks the application's state. It is this node's own, and not replicated.
-    pub bookmark: Option<Bookmark>,
+    pub metadata_snapshot: Option<MetadataSnapshot>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -99,7 +99,7 @@ struct StoredState {
     #[prost(bytes = "vec", tag = "15")]
     versions: Vec<u8>,
     #[prost(message, optional, tag = "20")]
-    bookmark: Option<Bookmark>,
+    metadata_snapshot: Option<MetadataSnapshot>,
 }
 
 /// Why a replicated state cannot be decoded.
@@ -110,7 +110,7 @@ pub enum MetaError {
     Damaged,
     /// Written by a newer build.
     #[error(
-        "the snapshot has format {0}, which a newer aioraft wrote (this one reads format {VERSION_OF_BOOKMARKS}): \
+        "the snapshot has format {0}, which a newer aioraft wrote (this one reads format {VERSION_OF_METADATA_SNAPSHOTS}): \
          upgrade this node"
     )]
     Version(u32),
@@ -147,8 +147,8 @@ impl ReplicatedState {
         let membership = (!self.membership.members.is_empty()).then(|| self.membership.to_stored());
         let coordination = (!self.coordination.is_empty()).then(|| self.coordination.to_stored());
         let stored = StoredState {
-            version: match self.bookmark {
-                Some(_) => VERSION_OF_BOOKMARKS,
+            version: match self.metadata_snapshot {
+                Some(_) => VERSION_OF_METADATA_SNAPSHOTS,
                 None => former::oldest_state_format(self).unwrap_or(VERSION),
             },
             conf_state: Some(self.conf_state.clone()),
@@ -165,7 +165,7 @@ impl ReplicatedState {
             dated_offset: self.dated_offset,
             gate_level: self.gate_level,
             versions: self.versions.encode_to_vec(),
-            bookmark: self.bookmark,
+            metadata_snapshot: self.metadata_snapshot,
         };
         stored.encode_to_vec()
     }
@@ -173,7 +173,7 @@ impl ReplicatedState {
     /// Reads what [`Self::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
         let stored = StoredState::decode(bytes).map_err(|_| MetaError::Damaged)?;
-        if !(VERSION_OF_FOUNDERS..=VERSION_OF_BOOKMARKS).contains(&stored.version) {
+        if !(VERSION_OF_INITIAL_MEMBERS..=VERSION_OF_METADATA_SNAPSHOTS).contains(&stored.version) {
             return Err(MetaError::Version(stored.version));
         }
         if stored.gate_level > level::OWN {
@@ -185,7 +185,7 @@ impl ReplicatedState {
             return Err(MetaError::Damaged);
         }
         let membership = match stored.membership {
-            None if stored.version == VERSION_OF_FOUNDERS => Membership::default(),
+            None if stored.version == VERSION_OF_INITIAL_MEMBERS => Membership::default(),
             None => return Err(MetaError::Damaged),
             Some(membership) => Membership::from_stored(membership).ok_or(MetaError::Damaged)?,
         };
@@ -210,7 +210,7 @@ impl ReplicatedState {
             dated_offset: stored.dated_offset,
             gate_level: stored.gate_level,
             versions: VersionHistory::decode(stored.versions.as_slice()).map_err(|_| MetaError::Damaged)?,
-            bookmark: stored.bookmark,
+            metadata_snapshot: stored.metadata_snapshot,
         })
     }
 
@@ -317,7 +317,7 @@ mod tests {
             sessions.admit(&command.header());
         }
         let conf_state = conf(&[1, 2, 4], &[5], &[1, 2, 3], &[3]);
-        let membership = Membership::from_founders(&[1, 2, 4], &[(2, 7)].into());
+        let membership = Membership::from_initial_members(&[1, 2, 4], &[(2, 7)].into());
         let mut coordination = Coordination::default();
         let acquire = CoordinationAction::Acquire {
             claim: 8,
@@ -350,14 +350,14 @@ mod tests {
             dated_offset: 1 << 52,
             gate_level: level::OWN,
             versions,
-            bookmark: Some(Bookmark { index: 7, term: 2 }),
+            metadata_snapshot: Some(MetadataSnapshot { index: 7, term: 2 }),
         };
         assert_eq!(ReplicatedState::decode(&state.encode()), Ok(state));
     }
 
     #[test]
     fn an_invalid_state_and_a_newer_format_are_refused() {
-        let membership = Membership::from_founders(&[1, 2], &[].into());
+        let membership = Membership::from_initial_members(&[1, 2], &[].into());
         let good = ReplicatedState { conf_state: conf(&[1, 2], &[3], &[], &[]), membership, ..Default::default() };
         assert!(ReplicatedState::decode(&good.encode()).is_ok());
         for bad in [

@@ -38,7 +38,7 @@ pub enum Verdict {
     Skip,
     /// Skip it, and report that: a client's command that was applied before, or one whose idempotency key was used
     /// before.
-    Repeated,
+    Duplicate,
     /// Skip it, and report that: the client's session has ended.
     SessionEnded,
     /// Skip it, and report that: there is no capacity for its idempotency key.
@@ -330,14 +330,14 @@ mod tests {
 
     #[test]
     fn s2_of_two_starts_with_one_boot_the_first_in_the_log_counts() {
-        let copy = |boot, number| Header { nonce: 9, ..header(boot, number, 1) };
+        let of_clone = |boot, number| Header { nonce: 9, ..header(boot, number, 1) };
         let mut sessions = Sessions::default();
         assert_eq!(sessions.admit(&header(2, 1, 1)), Verdict::Apply);
-        assert_eq!(sessions.admit(&copy(2, 2)), Verdict::Skip, "though its number is new");
-        assert_eq!(sessions.admit(&Header { floor: 50, ..copy(2, 60) }), Verdict::Skip);
+        assert_eq!(sessions.admit(&of_clone(2, 2)), Verdict::Skip, "though its number is new");
+        assert_eq!(sessions.admit(&Header { floor: 50, ..of_clone(2, 60) }), Verdict::Skip);
         assert_eq!(sessions.boot_and_floor(1), Some((2, 1)), "nor does it move the floor");
         assert_eq!(sessions.admit(&header(2, 2, 1)), Verdict::Apply);
-        assert_eq!(sessions.admit(&copy(3, 1)), Verdict::Apply, "a higher boot number replaces the session");
+        assert_eq!(sessions.admit(&of_clone(3, 1)), Verdict::Apply, "a higher boot number replaces the session");
         assert_eq!(sessions.admit(&header(3, 2, 1)), Verdict::Skip);
     }
 

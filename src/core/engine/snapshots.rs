@@ -35,11 +35,11 @@ pub struct SnapshotPolicy {
 
 /// Ticks from a failed snapshot to the next attempt, unless a call asks for one. Each failure doubles the backoff, up
 /// to 16 times this value.
-const RETRY_PAUSE_TICKS: u64 = 40;
+const RETRY_BACKOFF_TICKS: u64 = 40;
 
 /// The backoff after a failed snapshot that followed this many other failures.
-pub fn retry_pause_ticks(failures: u32) -> u64 {
-    RETRY_PAUSE_TICKS << failures.min(4)
+pub fn retry_backoff_ticks(failures: u32) -> u64 {
+    RETRY_BACKOFF_TICKS << failures.min(4)
 }
 
 /// A new member waits for a snapshot. If a wanted one is still missing after this many election timeouts, the member
@@ -52,9 +52,9 @@ pub struct Snapshots {
     /// The newest complete snapshot on this node's disk, with its voters and learners.
     pub newest: Option<(SnapshotName, ConfState)>,
     /// This node's own snapshots are metadata snapshots (rule D5).
-    pub takes_bookmarks: bool,
+    pub takes_metadata_snapshots: bool,
     /// `newest` is a metadata snapshot.
-    pub is_bookmark: bool,
+    pub is_metadata_snapshot: bool,
     /// The snapshot that the log names durably.
     pub recorded: Option<SnapshotName>,
     /// Snapshots that are newer than `recorded`, oldest first. The writes that name them are in progress: after a
@@ -67,7 +67,7 @@ pub struct Snapshots {
     /// The snapshot that is being taken is a checkpoint: the log is not compacted after it (`core/replays.rs`).
     pub is_checkpoint: bool,
     /// The snapshot that is being taken is a metadata snapshot.
-    is_taking_bookmark: bool,
+    is_taking_metadata_snapshot: bool,
     /// A checkpoint is wanted, with this index or a higher one.
     checkpoint_from: Option<u64>,
     /// Once this index is applied, a snapshot is taken without a trail.
@@ -89,9 +89,9 @@ pub struct Snapshots {
     /// The disk is almost full, and everything committed is applied: a snapshot is taken now, without a trail.
     pub must_free_space: bool,
     /// The node wants the log compacted through this index, whatever the trail is (`core/shortening.rs`).
-    pub shortened_through: u64,
+    pub forced_through: u64,
     /// The log has no snapshot for that yet, or was not compacted since.
-    pub is_shortening: bool,
+    pub is_forcing_compaction: bool,
     /// The largest state for which the disk has enough free space to postpone a snapshot.
     pub spare_disk_bytes: u64,
     pub catch_up: SnapshotCatchUp,
@@ -190,11 +190,11 @@ impl Snapshots {
 
     /// Where the log may begin after a snapshot of `index`. The trail is limited to about [`SnapshotPolicy::bytes`].
     pub fn trail_start(&mut self, index: u64) -> u64 {
-        self.is_shortening &= index < self.shortened_through;
+        self.is_forcing_compaction &= index < self.forced_through;
         if std::mem::take(&mut self.must_free_space) {
             return index;
         }
-        let by_entries = index.saturating_sub(self.policy.trail).max(self.shortened_through.min(index));
+        let by_entries = index.saturating_sub(self.policy.trail).max(self.forced_through.min(index));
         while self.earlier_positions.front().is_some_and(|point| point.0 <= by_entries) {
             self.earlier_positions.pop_front();
         }
@@ -246,7 +246,7 @@ impl Snapshots {
     /// Whether the newest snapshot is whole although this node takes metadata snapshots, or the reverse. It is then
     /// replaced at once, even at the same index: a whole one takes space, and a restart might restore it again.
     fn is_of_other_kind(&self) -> bool {
-        self.newest.is_some() && self.is_bookmark != self.takes_bookmarks
+        self.newest.is_some() && self.is_metadata_snapshot != self.takes_metadata_snapshots
     }
 
     /// Whether a snapshot is due at index `applied` without a call for it. `bytes` counts the commands applied so far.
@@ -255,7 +255,7 @@ impl Snapshots {
             return false;
         }
         let has_log_grown = self.has_log_grown(applied, bytes);
-        let is_too_old = self.is_shortening && self.newest_index() < self.shortened_through;
+        let is_too_old = self.is_forcing_compaction && self.newest_index() < self.forced_through;
         let is_wanted = self.is_wanted || self.is_of_other_kind();
         (has_log_grown || is_wanted || self.must_free_space || is_too_old) && self.may_attempt()
     }
@@ -301,15 +301,15 @@ impl Snapshots {
 
     /// Whether the application supports snapshots, and none has just failed.
     pub fn may_attempt(&self) -> bool {
-        self.policy.is_supported && self.pause_ticks() == 0
+        self.policy.is_supported && self.backoff_ticks() == 0
     }
 
     /// Ticks until a failed snapshot is tried again.
-    pub fn pause_ticks(&self) -> u32 {
+    pub fn backoff_ticks(&self) -> u32 {
         u32::try_from(self.attempts.retry_tick.saturating_sub(self.attempts.ticks)).unwrap_or(u32::MAX)
     }
 
-    pub fn end_pause(&mut self) {
+    pub fn end_backoff(&mut self) {
         self.attempts.retry_tick = 0;
     }
 
@@ -320,19 +320,19 @@ impl Snapshots {
         self.last_position = (applied, bytes);
         (self.is_wanted, self.is_checkpoint) = (false, false);
         self.in_progress = Some((applied, conf_state));
-        self.is_taking_bookmark = self.takes_bookmarks;
+        self.is_taking_metadata_snapshot = self.takes_metadata_snapshots;
     }
 
     /// A checkpoint begins at index `applied`. It does not postpone the next snapshot.
     pub fn begin_checkpoint(&mut self, applied: u64, conf_state: ConfState) {
         (self.in_progress, self.is_checkpoint) = (Some((applied, conf_state)), true);
-        self.is_taking_bookmark = self.takes_bookmarks;
+        self.is_taking_metadata_snapshot = self.takes_metadata_snapshots;
     }
 
     /// A checkpoint with the application's state begins at `index`, although this node takes metadata snapshots.
     pub fn begin_whole_checkpoint(&mut self, index: u64, conf_state: ConfState) {
         self.begin_checkpoint(index, conf_state);
-        self.is_taking_bookmark = false;
+        self.is_taking_metadata_snapshot = false;
     }
 
     /// The snapshot is complete. Returns false if it will not be used, because it was discarded or there is a newer
@@ -343,9 +343,9 @@ impl Snapshots {
         (self.attempts.failures, self.is_wanted, self.attempts.outstanding_ticks) = (0, false, 0);
         self.attempts.retry_tick = 0;
         let is_newer = self.newest.as_ref().is_none_or(|(newest, _)| newest.index < name.index)
-            || name.index == self.newest_index() && self.is_bookmark != self.is_taking_bookmark;
+            || name.index == self.newest_index() && self.is_metadata_snapshot != self.is_taking_metadata_snapshot;
         if is_newer {
-            self.is_bookmark = self.is_taking_bookmark;
+            self.is_metadata_snapshot = self.is_taking_metadata_snapshot;
             self.being_recorded.push_back(name);
             self.newest = Some((name, conf_state));
         }
@@ -357,7 +357,7 @@ impl Snapshots {
         if self.end(index).is_none() {
             return false;
         }
-        self.attempts.retry_tick = self.attempts.ticks + retry_pause_ticks(self.attempts.failures);
+        self.attempts.retry_tick = self.attempts.ticks + retry_backoff_ticks(self.attempts.failures);
         self.attempts.failures += 1;
         // The next attempt does not wait until the log has grown again. A checkpoint is not retried.
         self.is_wanted |= !self.is_checkpoint;
@@ -383,7 +383,7 @@ impl Snapshots {
     pub fn handle_installed(&mut self, name: SnapshotName, conf_state: ConfState, bytes: u64) {
         self.being_recorded.push_back(name);
         self.newest = Some((name, conf_state));
-        (self.in_progress, self.is_discarded, self.is_bookmark) = (None, false, false);
+        (self.in_progress, self.is_discarded, self.is_metadata_snapshot) = (None, false, false);
         (self.last_position, self.is_in_phase) = ((name.index, bytes), false);
         self.earlier_positions.clear();
         (self.is_wanted, self.attempts.retry_tick, self.attempts.failures) = (false, 0, 0);
@@ -407,7 +407,7 @@ mod tests {
         let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, ..Default::default() };
         let mut snapshots = Snapshots::new(policy, 1, None);
         assert!(snapshots.is_due(150, 1500));
-        let mut pauses = Vec::new();
+        let mut backoffs = Vec::new();
         for _ in 0..9 {
             snapshots.begin(150, 1500, ConfState::default());
             assert!(snapshots.handle_failed(150));
@@ -415,9 +415,9 @@ mod tests {
             while !snapshots.is_due(150, 1500) {
                 snapshots.tick();
             }
-            pauses.push((snapshots.attempts.ticks - before) / RETRY_PAUSE_TICKS);
+            backoffs.push((snapshots.attempts.ticks - before) / RETRY_BACKOFF_TICKS);
         }
-        assert_eq!(pauses, [1, 2, 4, 8, 16, 16, 16, 16, 16]);
+        assert_eq!(backoffs, [1, 2, 4, 8, 16, 16, 16, 16, 16]);
         snapshots.begin(150, 1500, ConfState::default());
         assert!(snapshots.handle_taken(SnapshotName { group: 1, index: 150, term: 1, bytes: 0, checksum: 0 }));
         assert!(!snapshots.is_due(150, 1500));
@@ -429,7 +429,7 @@ mod tests {
         let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 100, ..Default::default() };
         let mut snapshots = Snapshots::new(policy, 1, None);
         let mut attempts = 0;
-        for tick in 1..=14 * RETRY_PAUSE_TICKS {
+        for tick in 1..=14 * RETRY_BACKOFF_TICKS {
             if snapshots.is_due(10 * tick, 1000 * tick) {
                 snapshots.begin(10 * tick, 1000 * tick, ConfState::default());
                 attempts += u32::from(snapshots.handle_failed(10 * tick));

@@ -11,7 +11,7 @@ use fastrand::Rng;
 
 /// The delay between two followers' first attempts is an election timeout divided by this. In a local network, an
 /// election takes less time than that delay.
-const PAUSES_PER_ELECTION_TIMEOUT: u64 = 20;
+const DELAYS_PER_ELECTION_TIMEOUT: u64 = 20;
 
 /// The most early campaigns of one follower after a leader's process has ended.
 const ATTEMPTS_MAX: u32 = 4;
@@ -28,9 +28,9 @@ enum Stage {
     /// The election timeout decides.
     Idle,
     /// The length of the follower's next delay is not chosen yet.
-    NeedsPause,
+    NeedsDelay,
     /// The follower campaigns after a delay.
-    Pausing { until_ns: u64 },
+    Waiting { until_ns: u64 },
 }
 
 /// Decides when a follower campaigns before its election timeout. The delays vary at random, based on a seed.
@@ -38,7 +38,7 @@ enum Stage {
 pub struct EarlyCampaign {
     rng: Rng,
     /// The delay between the first attempts of two followers.
-    pause_ns: u64,
+    delay_ns: u64,
     stage: Stage,
     /// How many other followers have their turn before this one.
     followers_ahead: u64,
@@ -49,15 +49,15 @@ pub struct EarlyCampaign {
 
 impl EarlyCampaign {
     pub fn new(seed: u64, election_timeout_ns: u64) -> Self {
-        let pause_ns = election_timeout_ns.min(ELECTION_TIMEOUT_MAX_NS) / PAUSES_PER_ELECTION_TIMEOUT;
+        let delay_ns = election_timeout_ns.min(ELECTION_TIMEOUT_MAX_NS) / DELAYS_PER_ELECTION_TIMEOUT;
         let rng = Rng::with_seed(seed ^ 0x5eed);
-        Self { rng, pause_ns, stage: Stage::Idle, followers_ahead: 0, attempts: 0, has_other_candidate: false }
+        Self { rng, delay_ns, stage: Stage::Idle, followers_ahead: 0, attempts: 0, has_other_candidate: false }
     }
 
     /// The leader's process has ended, and `followers_ahead` other followers have their turn before this one.
     pub fn begin(&mut self, followers_ahead: u64) {
         (self.stage, self.followers_ahead, self.attempts, self.has_other_candidate) =
-            (Stage::NeedsPause, followers_ahead, 0, false);
+            (Stage::NeedsDelay, followers_ahead, 0, false);
     }
 
     pub fn end(&mut self) {
@@ -67,7 +67,7 @@ impl EarlyCampaign {
     /// Postpones this node's campaign, because another candidate that can win has requested its vote.
     pub fn yield_to_candidate(&mut self) {
         if self.stage != Stage::Idle {
-            (self.stage, self.has_other_candidate) = (Stage::NeedsPause, true);
+            (self.stage, self.has_other_candidate) = (Stage::NeedsDelay, true);
         }
     }
 
@@ -76,33 +76,33 @@ impl EarlyCampaign {
     pub fn advance_turn(&mut self) {
         match &mut self.stage {
             Stage::Idle => {}
-            Stage::NeedsPause => self.followers_ahead = self.followers_ahead.saturating_sub(1),
-            Stage::Pausing { until_ns } => *until_ns = until_ns.saturating_sub(self.pause_ns),
+            Stage::NeedsDelay => self.followers_ahead = self.followers_ahead.saturating_sub(1),
+            Stage::Waiting { until_ns } => *until_ns = until_ns.saturating_sub(self.delay_ns),
         }
     }
 
     pub fn record_attempt(&mut self) {
         self.attempts += 1;
-        self.stage = if self.attempts < ATTEMPTS_MAX { Stage::NeedsPause } else { Stage::Idle };
+        self.stage = if self.attempts < ATTEMPTS_MAX { Stage::NeedsDelay } else { Stage::Idle };
     }
 
     /// The delay is over, but the node cannot campaign yet.
     pub fn recheck_later(&mut self, now_ns: u64) {
-        self.stage = Stage::Pausing { until_ns: now_ns.saturating_add(RECHECK_NS) };
+        self.stage = Stage::Waiting { until_ns: now_ns.saturating_add(RECHECK_NS) };
     }
 
     /// Whether this node is to campaign now.
     pub fn is_due(&mut self, now_ns: u64) -> bool {
-        if self.stage == Stage::NeedsPause {
+        if self.stage == Stage::NeedsDelay {
             // If another candidate can win, this node gives it time: it waits at least as long as after two attempts.
-            let pause_ns = match self.attempts.max(2 * u32::from(self.has_other_candidate)) {
-                0 => self.pause_ns.saturating_mul(self.followers_ahead),
+            let delay_ns = match self.attempts.max(2 * u32::from(self.has_other_candidate)) {
+                0 => self.delay_ns.saturating_mul(self.followers_ahead),
                 times => {
-                    let min_ns = self.pause_ns << (times - 1);
+                    let min_ns = self.delay_ns << (times - 1);
                     min_ns.saturating_mul(self.followers_ahead + 1).saturating_add(self.rng.u64(0..=min_ns / 2))
                 }
             };
-            self.stage = Stage::Pausing { until_ns: now_ns.saturating_add(pause_ns) };
+            self.stage = Stage::Waiting { until_ns: now_ns.saturating_add(delay_ns) };
         }
         self.due_ns() <= now_ns
     }
@@ -110,8 +110,8 @@ impl EarlyCampaign {
     /// When [`Self::is_due`] becomes true, or `u64::MAX`.
     pub fn due_ns(&self) -> u64 {
         match self.stage {
-            Stage::Pausing { until_ns } => until_ns,
-            Stage::Idle | Stage::NeedsPause => u64::MAX,
+            Stage::Waiting { until_ns } => until_ns,
+            Stage::Idle | Stage::NeedsDelay => u64::MAX,
         }
     }
 }
@@ -123,49 +123,49 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     /// How long a node waits before each attempt.
-    fn pauses_ns(seed: u64, followers_ahead: u64, mut before_each: impl FnMut(&mut EarlyCampaign)) -> Vec<u64> {
+    fn delays_ns(seed: u64, followers_ahead: u64, mut before_each: impl FnMut(&mut EarlyCampaign)) -> Vec<u64> {
         let mut succession = EarlyCampaign::new(seed, 1000 * MS);
         assert!(!succession.is_due(u64::MAX - 1), "no leader has ended");
         succession.begin(followers_ahead);
-        let (mut now_ns, mut pauses) = (0, Vec::new());
+        let (mut now_ns, mut delays) = (0, Vec::new());
         loop {
             succession.is_due(now_ns);
             before_each(&mut succession);
             succession.is_due(now_ns);
             let due_ns = succession.due_ns();
             if due_ns == u64::MAX {
-                return pauses;
+                return delays;
             }
             assert!(due_ns == now_ns || !succession.is_due(due_ns - 1));
             assert!(succession.is_due(due_ns));
-            pauses.push(due_ns - now_ns);
+            delays.push(due_ns - now_ns);
             now_ns = due_ns;
             succession.record_attempt();
         }
     }
 
-    fn assert_between(pauses_ns: &[u64], bounds_ms: [(u64, u64); 4]) {
-        let is_within = |(pause, (least, most)): (&u64, (u64, u64))| (least * MS..=most * MS).contains(pause);
-        assert!(pauses_ns.len() == 4 && pauses_ns.iter().zip(bounds_ms).all(is_within), "{pauses_ns:?}");
+    fn assert_between(delays_ns: &[u64], bounds_ms: [(u64, u64); 4]) {
+        let is_within = |(delay, (least, most)): (&u64, (u64, u64))| (least * MS..=most * MS).contains(delay);
+        assert!(delays_ns.len() == 4 && delays_ns.iter().zip(bounds_ms).all(is_within), "{delays_ns:?}");
     }
 
     #[test]
     fn delays_double_until_only_the_election_timeout_is_left() {
-        let drawn = pauses_ns(7, 0, |_| {});
+        let drawn = delays_ns(7, 0, |_| {});
         assert_between(&drawn, [(0, 0), (50, 75), (100, 150), (200, 300)]);
-        assert_eq!(drawn, pauses_ns(7, 0, |_| {}));
-        assert_ne!(drawn, pauses_ns(8, 0, |_| {}));
+        assert_eq!(drawn, delays_ns(7, 0, |_| {}));
+        assert_ne!(drawn, delays_ns(8, 0, |_| {}));
     }
 
     #[test]
     fn followers_have_their_turns_one_after_the_other() {
-        assert_between(&pauses_ns(7, 1, |_| {}), [(50, 50), (100, 125), (200, 250), (400, 500)]);
-        assert_between(&pauses_ns(7, 2, |_| {}), [(100, 100), (150, 175), (300, 350), (600, 700)]);
+        assert_between(&delays_ns(7, 1, |_| {}), [(50, 50), (100, 125), (200, 250), (400, 500)]);
+        assert_between(&delays_ns(7, 2, |_| {}), [(100, 100), (150, 175), (300, 350), (600, 700)]);
     }
 
     #[test]
     fn another_candidate_gets_its_time_however_often_it_asks() {
-        let drawn = pauses_ns(7, 0, |succession| (0..9).for_each(|_| succession.yield_to_candidate()));
+        let drawn = delays_ns(7, 0, |succession| (0..9).for_each(|_| succession.yield_to_candidate()));
         assert_between(&drawn, [(100, 150), (100, 150), (100, 150), (200, 300)]);
     }
 

@@ -60,23 +60,23 @@ impl Timestamper {
         self.0 = Some(LeaderTerm { term, base_ns: log_ns, since_ns: now.boottime_ns, newest_ns: log_ns });
     }
 
-    /// The boottime at which this node's timestamps reach `stamp_ns` in `term`; `u64::MAX` if `term` is not the
+    /// The boottime at which this node's timestamps reach `timestamp_ns` in `term`; `u64::MAX` if `term` is not the
     /// term of the last [`Self::begin_term`].
-    pub fn boottime_at_stamp_ns(&self, term: u64, stamp_ns: u64) -> u64 {
+    pub fn boottime_at_timestamp_ns(&self, term: u64, timestamp_ns: u64) -> u64 {
         let last = self.0.as_ref().filter(|last| last.term == term);
-        last.map_or(u64::MAX, |last| last.since_ns.saturating_add(stamp_ns.saturating_sub(last.base_ns)))
+        last.map_or(u64::MAX, |last| last.since_ns.saturating_add(timestamp_ns.saturating_sub(last.base_ns)))
     }
 
-    /// Continues from `stamp_ns`, if that is later than the newest timestamp.
-    pub fn raise_to(&mut self, stamp_ns: u64) {
-        if let Some(last) = self.0.as_mut().filter(|last| last.newest_ns < stamp_ns) {
-            last.base_ns = last.base_ns.saturating_add(stamp_ns - last.newest_ns);
-            last.newest_ns = stamp_ns;
+    /// Continues from `timestamp_ns`, if that is later than the newest timestamp.
+    pub fn raise_to(&mut self, timestamp_ns: u64) {
+        if let Some(last) = self.0.as_mut().filter(|last| last.newest_ns < timestamp_ns) {
+            last.base_ns = last.base_ns.saturating_add(timestamp_ns - last.newest_ns);
+            last.newest_ns = timestamp_ns;
         }
     }
 
     /// The timestamp for an entry that this node appends now, in the term of the last [`Self::begin_term`].
-    pub fn stamp(&mut self, now: Now) -> u64 {
+    pub fn timestamp(&mut self, now: Now) -> u64 {
         let Some(last) = &mut self.0 else { return 0 };
         let passed_ns = now.boottime_ns.saturating_sub(last.since_ns);
         last.newest_ns = last.newest_ns.max(last.base_ns.saturating_add(passed_ns));
@@ -105,22 +105,22 @@ mod tests {
 
     #[test]
     fn a_new_leader_goes_on_from_the_last_timestamp_in_its_log_whatever_its_own_clock_says() {
-        let mut stamper = Timestamper::default();
-        stamper.begin_term(2, 5_000, at(100));
-        assert_eq!(stamper.stamp(at(100)), 5_000);
-        assert_eq!(stamper.stamp(at(150)), 5_050);
-        assert_eq!(stamper.boottime_at_stamp_ns(2, 5_060), 160);
-        stamper.begin_term(4, 9_000, at(1_000_000));
-        assert_eq!(stamper.stamp(at(1_000_000)), 9_000, "time spent as a follower does not count twice");
-        assert_eq!(stamper.stamp(at(1_000_001)), 9_001);
-        assert_eq!(stamper.boottime_at_stamp_ns(2, 10_000), u64::MAX, "the node no longer leads in term 2");
+        let mut timestamper = Timestamper::default();
+        timestamper.begin_term(2, 5_000, at(100));
+        assert_eq!(timestamper.timestamp(at(100)), 5_000);
+        assert_eq!(timestamper.timestamp(at(150)), 5_050);
+        assert_eq!(timestamper.boottime_at_timestamp_ns(2, 5_060), 160);
+        timestamper.begin_term(4, 9_000, at(1_000_000));
+        assert_eq!(timestamper.timestamp(at(1_000_000)), 9_000, "time spent as a follower does not count twice");
+        assert_eq!(timestamper.timestamp(at(1_000_001)), 9_001);
+        assert_eq!(timestamper.boottime_at_timestamp_ns(2, 10_000), u64::MAX, "the node no longer leads in term 2");
     }
 
     #[test]
     fn timestamps_do_not_decrease_when_the_clock_jumps_back() {
-        let mut stamper = Timestamper::default();
-        stamper.begin_term(1, 0, at(1_000));
-        assert_eq!(stamper.stamp(at(3_000)), 2_000);
-        assert_eq!(stamper.stamp(at(500)), 2_000);
+        let mut timestamper = Timestamper::default();
+        timestamper.begin_term(1, 0, at(1_000));
+        assert_eq!(timestamper.timestamp(at(3_000)), 2_000);
+        assert_eq!(timestamper.timestamp(at(500)), 2_000);
     }
 }

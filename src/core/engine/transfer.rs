@@ -47,7 +47,7 @@ pub struct Transfers {
     election_ticks: usize,
     /// Ticks until this node may start another transfer to `step_down_targets`. Without this backoff, two nodes that
     /// are both about to stop being voters could pass leadership back and forth.
-    step_down_pause_ticks: usize,
+    step_down_backoff_ticks: usize,
 }
 
 impl Transfers {
@@ -57,7 +57,7 @@ impl Transfers {
 
     pub fn tick(&mut self, committed: u64) {
         self.committed = committed;
-        self.step_down_pause_ticks = self.step_down_pause_ticks.saturating_sub(1);
+        self.step_down_backoff_ticks = self.step_down_backoff_ticks.saturating_sub(1);
     }
 
     /// Handles a call to make `to` the leader; `None` means any other voter. Returns the answer if it is known at once.
@@ -102,11 +102,11 @@ impl Transfers {
                 if to == self.id {
                     return Ok(());
                 }
-                let under_way = match self.stage {
+                let in_flight = match self.stage {
                     TransferStage::Started { to, .. } => Some(to),
                     TransferStage::Idle | TransferStage::Waiting { .. } => self.requested_target,
                 };
-                match under_way.filter(|other| *other != to) {
+                match in_flight.filter(|other| *other != to) {
                     Some(other) => {
                         Err(format!("a leadership transfer to node {other} is in progress: wait for it to finish"))
                     }
@@ -186,8 +186,8 @@ impl Transfers {
         }
         let raft = &raw.raft;
         let is_leader = raft.state == StateRole::Leader;
-        let should_start =
-            self.closing_until_ns.is_some() || (!self.step_down_targets.is_empty() && self.step_down_pause_ticks == 0);
+        let should_start = self.closing_until_ns.is_some()
+            || (!self.step_down_targets.is_empty() && self.step_down_backoff_ticks == 0);
         let should_start = should_start && is_leader && self.stage == TransferStage::Idle;
         if should_start && self.check_any_target(raw, connected).is_ok() {
             self.stage = TransferStage::Waiting { term: raw.raft.term };
@@ -209,7 +209,7 @@ impl Transfers {
         };
         raw.transfer_leader(to);
         if !self.step_down_targets.is_empty() {
-            self.step_down_pause_ticks = self.election_ticks;
+            self.step_down_backoff_ticks = self.election_ticks;
         }
         self.stage = TransferStage::Started { term, to };
     }

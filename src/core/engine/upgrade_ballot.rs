@@ -229,10 +229,10 @@ mod tests {
     }
 
     /// Nodes 1 to 3 vote. Those without a report are down.
-    fn ask<T>(reports: &[Report], is_overdue: bool, question: impl Fn(&Ballot<'_>) -> T) -> T {
+    fn ask<T>(reports: &[Report], is_overdue: bool, query: impl Fn(&Ballot<'_>) -> T) -> T {
         let reports = (1..).zip(reports.iter().cloned()).collect::<BTreeMap<_, _>>();
         let conf = ConfState { voters: vec![1, 2, 3], ..ConfState::default() };
-        question(&Ballot { conf, connected: reports.keys().copied().collect(), reports: &reports, is_overdue })
+        query(&Ballot { conf, connected: reports.keys().copied().collect(), reports: &reports, is_overdue })
     }
 
     fn outcome(reports: &[Report], is_overdue: bool) -> Option<bool> {

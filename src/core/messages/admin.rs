@@ -18,7 +18,8 @@ use crate::engine::coordination::{HeldClaim, Holder};
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::clients::ClientList;
 use crate::messages::admin::groups::{
-    GroupCounts, GroupHealth, GroupList, GroupLockList, InGroup, ListGroups, RemoveGroup, Revival, ReviveGroup,
+    GroupCounts, GroupHealth, GroupList, GroupLockList, InGroup, ListGroups, QuorumRecovery, RecoverGroupQuorum,
+    RemoveGroup,
 };
 use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog};
 use crate::messages::wire::checked::{put_checksum, reserve_checksum, verify_checksum};
@@ -109,7 +110,7 @@ pub enum AdminOperation {
     Drain(bool),
     /// Continue a group that has lost its majority for good.
     #[prost(message, tag = "19")]
-    ReviveGroup(ReviveGroup),
+    RecoverGroupQuorum(RecoverGroupQuorum),
     /// Take a snapshot that this connection can download. The value says whether it may be stale. With `false`, it
     /// contains everything that was committed before the request. With `true`, it contains what this node has applied.
     #[prost(bool, tag = "21")]
@@ -293,9 +294,9 @@ pub enum Answer {
     /// Answers [`AdminOperation::Drain`].
     #[prost(message, tag = "18")]
     Drain(Drain),
-    /// Answers [`AdminOperation::ReviveGroup`].
+    /// Answers [`AdminOperation::RecoverGroupQuorum`].
     #[prost(message, tag = "19")]
-    Revival(Revival),
+    QuorumRecovery(QuorumRecovery),
     /// Answers [`AdminOperation::Backup`]: the name of the snapshot's file, which includes its length and checksum.
     #[prost(message, tag = "21")]
     Backup(SnapshotName),
@@ -338,7 +339,7 @@ pub struct LockList {
     pub locks: Vec<ListedLock>,
     /// Whether there may be more holders.
     #[prost(bool, tag = "3")]
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 
 /// A holder of a lock.
@@ -370,7 +371,7 @@ impl LockList {
     pub fn new(held: Vec<HeldClaim>, most: usize, now_ns: u64) -> Self {
         let count = held.len();
         let locks = take_fitting(held.into_iter().map(ListedLock::from));
-        Self { now_ns, is_cut: locks.len() < count || count >= most, locks }
+        Self { now_ns, is_truncated: locks.len() < count || count >= most, locks }
     }
 
     /// The holders that were passed to [`Self::new`]. `Holder::claim` is not sent, so it is 0.
@@ -511,7 +512,7 @@ crate::counter_table!(message_with_counters {
         pub stall: Option<String>,
         /// Its state machines; `None` without any, and from older builds.
         #[prost(message, optional, tag = "54")]
-        pub machine: Option<super::MachineReport>,
+        pub machine: Option<super::StateMachineReport>,
         /// Only in the answer to a client's heartbeat: a query that the application is running now (rule H5).
         #[prost(oneof = "RunningQuery", tags = "55, 56")]
         pub running_query: Option<RunningQuery>,
@@ -731,7 +732,7 @@ mod tests {
 
     use super::*;
     use crate::messages::admin::clients::{ClientConnection, ListedClient};
-    use crate::messages::admin::groups::{GroupCopy, GroupOperation, ListedGroup};
+    use crate::messages::admin::groups::{GroupOperation, ListedGroup, ListedReplica};
     use crate::messages::wire::HEADER_LEN;
 
     fn with_checksum(bytes: &[u8]) -> Vec<u8> {
@@ -850,13 +851,13 @@ mod tests {
             }),
             (any::<[u64; 4]>(), ".{0,20}").prop_map(|([now_ns, holder, token, since_ns], name)| {
                 let lock = ListedLock { note: name.clone(), name, holder, token, since_ns, waiting: 1 };
-                Some(Answer::Locks(LockList { now_ns, locks: vec![lock], is_cut: true }))
+                Some(Answer::Locks(LockList { now_ns, locks: vec![lock], is_truncated: true }))
             }),
             (any::<[u64; 4]>(), ".{0,20}", any::<Vec<u64>>(), 0.0..1e9).prop_map(
                 |([id, leader, log_bytes, snapshot_bytes], kind, members, commands_per_s)| {
-                    let copy = GroupCopy { leader, log_bytes, snapshot_bytes, commands_per_s, has_failed: true };
-                    let group = ListedGroup { id, name: kind.clone(), kind, copy: Some(copy), members };
-                    Some(Answer::Groups(GroupList { groups: vec![group], is_cut: true }))
+                    let replica = ListedReplica { leader, log_bytes, snapshot_bytes, commands_per_s, has_failed: true };
+                    let group = ListedGroup { id, name: kind.clone(), kind, replica: Some(replica), members };
+                    Some(Answer::Groups(GroupList { groups: vec![group], is_truncated: true }))
                 }
             ),
             (any::<u64>(), any::<Vec<u64>>()).prop_map(|(index, ids)| Some(Answer::Changed(Changed { index, ids }))),
@@ -919,10 +920,10 @@ mod tests {
         };
         let few = (1..4).map(held).collect::<Vec<_>>();
         let all = LockList::new(few.clone(), 4, 9);
-        assert!(!all.is_cut && LockList::new(few.clone(), 3, 9).is_cut);
+        assert!(!all.is_truncated && LockList::new(few.clone(), 3, 9).is_truncated);
         assert_eq!(all.held(), few);
         let locks = LockList::new((0..10_000).map(held).collect(), usize::MAX, 9);
-        assert!(locks.locks.len() > 200 && locks.is_cut);
+        assert!(locks.locks.len() > 200 && locks.is_truncated);
         encode_response(&Response { number: 1, answer: Some(Answer::Locks(locks)) }).unwrap();
     }
 

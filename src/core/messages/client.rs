@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use crate::engine::command;
 use crate::engine::coordination::ClaimId;
-use crate::engine::{GroupId, NodeId, WatchUntil, FIRST_GROUP};
+use crate::engine::{GroupId, NodeId, WatchUntil, MAIN_LOG};
 use crate::messages::wire::{put_each, put_string, put_words, Fields, FrameKind, WireError};
 
 /// After a frame has reached this size, another one is started, so that the receiver can already handle the first.
@@ -96,7 +96,7 @@ pub enum ClientRequest<'a> {
         seen: u64,
     },
     /// Closes the session, and leaves the client as after [`Self::Attach`].
-    Rest,
+    Hibernation,
     /// The client has an outcome for every proposal below this number.
     AnsweredBelow(u64),
     /// Proposes a command. It is applied once, even if it is sent several times.
@@ -115,7 +115,7 @@ pub enum ClientRequest<'a> {
         /// The kind of the command.
         kind: command::CommandKind,
         /// Whether it was sent on an earlier connection.
-        is_repeated: bool,
+        is_retry: bool,
         /// The command without its header.
         payload: &'a [u8],
     },
@@ -321,7 +321,7 @@ mod tag {
     pub const FOLLOW: u8 = 6;
     pub const OPEN_GROUP: u8 = 7;
     pub const ATTACH: u8 = 8;
-    pub const REST: u8 = 9;
+    pub const HIBERNATION: u8 = 9;
     pub const PROPOSE_UNCHECKED: u8 = 10;
     pub const PROPOSE_UNCHECKED_AGAIN: u8 = 11;
     pub const BARRIER: u8 = 16;
@@ -369,14 +369,14 @@ impl ClientRequest<'_> {
     pub fn put(&self, buffer: &mut Vec<u8>) {
         match self {
             // Every release knows this form.
-            Self::Open { session, ttl_ns, group: FIRST_GROUP } => put(buffer, tag::OPEN, &[*session, *ttl_ns]),
+            Self::Open { session, ttl_ns, group: MAIN_LOG } => put(buffer, tag::OPEN, &[*session, *ttl_ns]),
             Self::Open { session, ttl_ns, group } => put(buffer, tag::OPEN_GROUP, &[*session, *ttl_ns, *group]),
             Self::Attach { group, seen } => put(buffer, tag::ATTACH, &[*group, *seen]),
-            Self::Rest => buffer.push(tag::REST),
+            Self::Hibernation => buffer.push(tag::HIBERNATION),
             Self::AnsweredBelow(floor) => put(buffer, tag::ANSWERED_BELOW, &[*floor]),
             Self::Propose { number, kind, payload } | Self::ProposeUnchecked { number, kind, payload, .. } => {
                 let tag = match self {
-                    Self::ProposeUnchecked { is_repeated: true, .. } => tag::PROPOSE_UNCHECKED_AGAIN,
+                    Self::ProposeUnchecked { is_retry: true, .. } => tag::PROPOSE_UNCHECKED_AGAIN,
                     Self::ProposeUnchecked { .. } => tag::PROPOSE_UNCHECKED,
                     _ => tag::PROPOSE,
                 };
@@ -519,22 +519,22 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
     let tag = fields.u8()?;
     let (call, timeout_ms) = match tag {
         tag::OPEN => {
-            return Some(ClientRequest::Open { session: fields.u64()?, ttl_ns: fields.u64()?, group: FIRST_GROUP })
+            return Some(ClientRequest::Open { session: fields.u64()?, ttl_ns: fields.u64()?, group: MAIN_LOG })
         }
         tag::OPEN_GROUP => {
             return Some(ClientRequest::Open { session: fields.u64()?, ttl_ns: fields.u64()?, group: fields.u64()? });
         }
         tag::ATTACH => return Some(ClientRequest::Attach { group: fields.u64()?, seen: fields.u64()? }),
-        tag::REST => return Some(ClientRequest::Rest),
+        tag::HIBERNATION => return Some(ClientRequest::Hibernation),
         tag::ANSWERED_BELOW => return Some(ClientRequest::AnsweredBelow(fields.u64()?)),
         tag::PROPOSE | tag::PROPOSE_UNCHECKED | tag::PROPOSE_UNCHECKED_AGAIN => {
             let (number, kind) = (fields.u64()?, proposable_kind(fields.u8()?)?);
             let payload = fields.string()?;
             let is_complete = payload.len() >= kind.prefix_len();
-            let is_repeated = tag == tag::PROPOSE_UNCHECKED_AGAIN;
+            let is_retry = tag == tag::PROPOSE_UNCHECKED_AGAIN;
             return is_complete.then_some(match tag {
                 tag::PROPOSE => ClientRequest::Propose { number, kind, payload },
-                _ => ClientRequest::ProposeUnchecked { number, kind, is_repeated, payload },
+                _ => ClientRequest::ProposeUnchecked { number, kind, is_retry, payload },
             });
         }
         tag::CANCEL => {
@@ -676,7 +676,7 @@ mod tests {
     ) -> ClientRequest<'a> {
         let ([a, b, c, d], (payload, name, seen)) = (words, backing);
         let ask = match which {
-            0 => return ClientRequest::Open { session: a, ttl_ns: b, group: FIRST_GROUP },
+            0 => return ClientRequest::Open { session: a, ttl_ns: b, group: MAIN_LOG },
             1 => return ClientRequest::AnsweredBelow(a),
             2 => return ClientRequest::Propose { number: a, kind, payload },
             3 if a & GIVE_UP_BIT == 0 => return ClientRequest::Cancel { call: a },
@@ -691,8 +691,8 @@ mod tests {
             11 => return ClientRequest::Open { session: a, ttl_ns: b, group: c },
             12 => ClientRead::Locks { most: c, name },
             13 => return ClientRequest::Attach { group: a, seen: b },
-            14 => return ClientRequest::Rest,
-            15 => return ClientRequest::ProposeUnchecked { number: a, kind, is_repeated: flag, payload },
+            14 => return ClientRequest::Hibernation,
+            15 => return ClientRequest::ProposeUnchecked { number: a, kind, is_retry: flag, payload },
             16 => ClientRead::Wait { payload },
             _ => ClientRead::Status,
         };

@@ -14,7 +14,7 @@ use crate::messages::admin::AdminRequest;
 use crate::messages::client::Requests;
 use crate::storage::snapshot::SnapshotFile;
 
-/// An event. If it names a peer as the sender, the [`Gate`](super::Gate) has accepted that peer's handshake.
+/// An event. If it names a peer as the sender, the [`PeerAdmission`](super::PeerAdmission) has accepted that peer's handshake.
 #[derive(Debug)]
 pub enum NetworkEvent {
     /// `peer` is connected, and was not before.
@@ -103,8 +103,8 @@ pub enum NetworkEvent {
         /// The index.
         index: u64,
     },
-    /// A message with which nodes form a new cluster (`engine::formation`). The network does not decode it.
-    Formation {
+    /// A message with which nodes form a new cluster (`engine::bootstrap`). The network does not decode it.
+    Bootstrap {
         /// The sender.
         from: NodeId,
         /// The data.

@@ -48,7 +48,7 @@ pub struct GroupReport {
     pub admitted: Vec<AdmittedStart>,
     /// The members of which different clones are known to have been admitted.
     #[prost(uint64, repeated, tag = "12")]
-    pub twins: Vec<NodeId>,
+    pub clones: Vec<NodeId>,
     /// Why scheduled commands fail in a log that the sender leads.
     #[prost(string, optional, tag = "13")]
     pub schedule_trouble: Option<String>,
@@ -111,7 +111,7 @@ pub struct LogEnd {
     pub commit_term: u64,
     /// Whether the log belongs to a replica that has arrived, and has not moved away.
     #[prost(bool, tag = "6")]
-    pub is_copy: bool,
+    pub is_replica: bool,
     /// Whether the node reaches a majority of the voters in that log.
     #[prost(bool, tag = "7")]
     pub has_majority: bool,
@@ -182,7 +182,7 @@ impl GroupReport {
         let ids = failed.len() + leaderless.len() + empty.len() + growing.len() + lagging.len() + storing_peers.len();
         let builds = self.builds.len() * size_of::<(String, Build)>();
         let members =
-            size_of_val(&*self.admitted) + (self.health.unreached.len() + self.twins.len()) * size_of::<NodeId>();
+            size_of_val(&*self.admitted) + (self.health.unreached.len() + self.clones.len()) * size_of::<NodeId>();
         members + size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>() + builds
     }
 

@@ -104,8 +104,8 @@ pub struct Hello {
     pub role: Role,
     /// The address at which the sender can be dialled.
     pub advertise: String,
-    /// The sender's progress in forming the cluster, and the members that it knows: an encoded `FormationReport`.
-    pub formation: Vec<u8>,
+    /// The sender's progress in forming the cluster, and the members that it knows: an encoded `BootstrapReport`.
+    pub bootstrap: Vec<u8>,
     /// What the sender's disk contained when it started (rule S2).
     pub durable_state: DurableState,
     /// The sender sends at least one frame in each interval of this length (`transport::peer::idle`). With 0 it
@@ -277,7 +277,7 @@ pub struct ProcessMark {
 /// Decides which connections are accepted. The driver (the loop that runs a node) implements this trait. The network
 /// calls it on both sides of every connection, on the driver's thread, and never while the driver itself calls the
 /// network.
-pub trait Gate {
+pub trait PeerAdmission {
     /// This node's Hello for `to`. For an incoming connection this is called before the other side is admitted, and
     /// `to` is only the id that it claims to have.
     fn hello(&self, to: NodeId) -> Hello;
@@ -292,7 +292,7 @@ pub trait Gate {
     fn admit(&self, hello: &Hello) -> Result<(), Refusal>;
 
     /// Whether an operator's tool or a client may use this node. `is_local` says whether it runs on this machine.
-    /// Called instead of [`Gate::admit`]: a tool has no identity, and nothing about it is stored.
+    /// Called instead of [`PeerAdmission::admit`]: a tool has no identity, and nothing about it is stored.
     ///
     /// # Errors
     /// The reason, which is sent to the tool.
@@ -368,7 +368,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         put_each(buffer, &[hello.incarnation, hello.from, hello.to, hello.boot, hello.nonce]);
         put_string(buffer, hello.cluster.as_bytes());
         put_string(buffer, hello.advertise.as_bytes());
-        put_string(buffer, &hello.formation);
+        put_string(buffer, &hello.bootstrap);
         put_each(buffer, &[hello.durable_state.term, hello.durable_state.vote, hello.durable_state.last_index]);
         put_words(buffer, &hello.earlier_nonces);
         buffer.extend_from_slice(&hello.keepalive_interval_ms.to_le_bytes());
@@ -418,7 +418,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
             nonce: fields.u64()?,
             cluster: fields.text()?.to_owned(),
             advertise: fields.text()?.to_owned(),
-            formation: fields.string()?.to_vec(),
+            bootstrap: fields.string()?.to_vec(),
             durable_state: DurableState { term: fields.u64()?, vote: fields.u64()?, last_index: fields.u64()? },
             earlier_nonces: former::added(&mut fields, Fields::words)?,
             keepalive_interval_ms: former::added(&mut fields, Fields::u32)?,
@@ -492,11 +492,11 @@ pub fn decode_answer(kind: FrameKind, body: &[u8]) -> Result<Result<HandshakeOff
 ///
 /// # Errors
 /// The reason, which is sent to the other node.
-pub fn check_peer(ours: &Hello, theirs: &HandshakeOffer, gate: &dyn Gate) -> Result<u8, Refusal> {
-    gate.notice(&theirs.hello);
+pub fn check_peer(ours: &Hello, theirs: &HandshakeOffer, peer_admission: &dyn PeerAdmission) -> Result<u8, Refusal> {
+    peer_admission.notice(&theirs.hello);
     let version = theirs.common_version()?;
     check_peer_hello(ours, &theirs.hello)?;
-    gate.admit(&theirs.hello)?;
+    peer_admission.admit(&theirs.hello)?;
     Ok(version)
 }
 
@@ -504,10 +504,15 @@ pub fn check_peer(ours: &Hello, theirs: &HandshakeOffer, gate: &dyn Gate) -> Res
 ///
 /// # Errors
 /// The reason, which is sent to the other side.
-pub fn check_non_node(ours: &Hello, theirs: &HandshakeOffer, is_local: bool, gate: &dyn Gate) -> Result<u8, Refusal> {
+pub fn check_non_node(
+    ours: &Hello,
+    theirs: &HandshakeOffer,
+    is_local: bool,
+    peer_admission: &dyn PeerAdmission,
+) -> Result<u8, Refusal> {
     let version = theirs.common_version()?;
     check_non_node_hello(ours.from, &theirs.hello)?;
-    gate.admit_non_node(&theirs.hello, is_local)?;
+    peer_admission.admit_non_node(&theirs.hello, is_local)?;
     Ok(version)
 }
 
@@ -583,7 +588,7 @@ mod tests {
                 role,
                 cluster,
                 advertise,
-                (formation, earlier_nonces),
+                (bootstrap, earlier_nonces),
                 keepalive_interval_ms,
             )| Hello {
                 cluster,
@@ -597,7 +602,7 @@ mod tests {
                 earlier_nonces,
                 role,
                 advertise,
-                formation,
+                bootstrap,
                 durable_state: DurableState { term, vote, last_index },
                 keepalive_interval_ms,
                 max_entry_bytes,
@@ -729,7 +734,7 @@ mod tests {
 
     #[test]
     fn an_offer_that_is_too_large_is_not_sent() {
-        let hello = Hello { formation: vec![0; HANDSHAKE_BYTES_MAX], ..peer_hello(1, 2) };
+        let hello = Hello { bootstrap: vec![0; HANDSHAKE_BYTES_MAX], ..peer_hello(1, 2) };
         assert!(encode_offer(FrameKind::Hello, &HandshakeOffer::new(hello)).is_err());
     }
 }

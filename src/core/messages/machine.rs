@@ -8,7 +8,7 @@ use crate::ids::NodeId;
 
 /// The fields of `aioraft.MachineStatus`. No text contains a payload.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct MachineReport {
+pub struct StateMachineReport {
     /// The size of the state machine's folder; `None` without one.
     #[prost(uint64, optional, tag = "1")]
     pub folder_bytes: Option<u64>,

@@ -3,7 +3,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | [`wire`] | the frame format, and the frames between peers |
-//! | [`handshake`] | what both sides check before anything else: [`Hello`], [`Refusal`], and the node's [`Gate`] |
+//! | [`handshake`] | what both sides check before anything else: [`Hello`], [`Refusal`], and the node's [`PeerAdmission`] |
 //! | [`client`] | calls of clients, and their answers |
 //! | [`admin`] | requests of operators' tools, and their answers |
 //! | [`addresses`] | the known addresses of a peer |
@@ -25,7 +25,7 @@ pub use self::addresses::{Addresses, Source};
 pub use self::client::Address;
 pub use self::events::NetworkEvent;
 pub use self::group_report::{AdmittedStart, GroupReport, Inquiry, LogEnd, ReplicaHealth};
-pub use self::handshake::{DurableState, Gate, Hello, Refusal, RefusalCode, Role};
-pub use self::machine::{MachineReport, MigrationReport};
+pub use self::handshake::{DurableState, Hello, PeerAdmission, Refusal, RefusalCode, Role};
+pub use self::machine::{MigrationReport, StateMachineReport};
 pub use self::memory::MemoryReport;
 pub use self::wire::Rejected;

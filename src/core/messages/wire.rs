@@ -446,7 +446,7 @@ const RETRY_ADVICE_MARKER: u64 = u64::MAX << 8;
 fn retry_advice_byte(advice: RetryAdvice) -> Option<u8> {
     match advice {
         RetryAdvice::Later => None,
-        RetryAdvice::WhenRoom => Some(1),
+        RetryAdvice::WhenCapacity => Some(1),
         RetryAdvice::Now => Some(2),
         RetryAdvice::Never => Some(3),
     }
@@ -454,7 +454,7 @@ fn retry_advice_byte(advice: RetryAdvice) -> Option<u8> {
 
 /// An unknown value of a newer build counts as the default.
 fn retry_advice_of(byte: u8) -> RetryAdvice {
-    let known = [RetryAdvice::WhenRoom, RetryAdvice::Now, RetryAdvice::Never];
+    let known = [RetryAdvice::WhenCapacity, RetryAdvice::Now, RetryAdvice::Never];
     known.into_iter().find(|advice| retry_advice_byte(*advice) == Some(byte)).unwrap_or_default()
 }
 
@@ -745,7 +745,7 @@ mod tests {
             words in any::<[u64; 3]>(),
             numbers in proptest::collection::vec(0..RETRY_ADVICE_MARKER, 0..9),
             reason in ".{0,300}",
-            advice in prop::sample::select(vec![RetryAdvice::Later, RetryAdvice::WhenRoom, RetryAdvice::Now, RetryAdvice::Never]),
+            advice in prop::sample::select(vec![RetryAdvice::Later, RetryAdvice::WhenCapacity, RetryAdvice::Now, RetryAdvice::Never]),
         ) {
             let [boot, leader, term] = words;
             let rejected = Rejected { boot, numbers, leader, term, reason, advice };

@@ -21,11 +21,11 @@ mod revival;
 use std::collections::BTreeMap;
 
 use self::backup::BackupRequest;
-use self::revival::PendingRevival;
+use self::revival::PendingQuorumRecovery;
 use super::replica::LISTED_HOLDERS_MAX;
 use super::{Node, Output, Routes};
 use crate::engine::coordination::ClaimAnswer;
-use crate::engine::{CallEnd, Failure, GroupId, Token, FIRST_GROUP};
+use crate::engine::{CallEnd, Failure, GroupId, Token, MAIN_LOG};
 use crate::messages::admin::groups::{Filter, GroupList, GroupOperation, ListGroups};
 use crate::messages::admin::{
     AdminOperation, AdminRequest, Answer, Changed, GroupBackup, GroupPiece, Problem, ProblemKind,
@@ -89,7 +89,7 @@ pub(super) struct AdminCalls {
     pub ended: Vec<(Token, CallEnd)>,
     /// Whether an engine has got a call after its poll, so that another round must follow.
     pub has_more: bool,
-    revival: Option<PendingRevival>,
+    quorum_recovery: Option<PendingQuorumRecovery>,
 }
 
 impl AdminCalls {
@@ -134,13 +134,13 @@ impl Node {
         if self.is_closing() {
             return Err(Problem::new(ProblemKind::Closed, "this node is closing: ask another one"));
         }
-        let in_first = |node: &mut Self, ask| node.operate_on_group(request, FIRST_GROUP, ask, routes);
+        let in_main_log = |node: &mut Self, ask| node.operate_on_group(request, MAIN_LOG, ask, routes);
         let answer = |answer| ToTool::Answer(Box::new(answer));
         let answer = match ask.ok_or_else(|| self.unsupported_request_problem())? {
             AdminOperation::Status(()) => ToTool::Status,
             AdminOperation::Members(()) => answer(Answer::Members(self.members_for_operators(routes))),
             AdminOperation::Clients(()) => {
-                answer(Answer::Clients(self.clients_for_operators([FIRST_GROUP].into_iter(), routes)))
+                answer(Answer::Clients(self.clients_for_operators([MAIN_LOG].into_iter(), routes)))
             }
             AdminOperation::GroupClients(()) => {
                 answer(Answer::Clients(self.clients_for_operators(self.groups.iter().map(|it| it.group), routes)))
@@ -149,7 +149,7 @@ impl Node {
                 answer(Answer::GroupLocks(self.group_locks(LISTED_HOLDERS_MAX, &text).fitting()))
             }
             AdminOperation::RemoveGroup(group) => return self.remove_for_operator(request, group),
-            AdminOperation::ReviveGroup(group) => return self.begin_revival(request, &group),
+            AdminOperation::RecoverGroupQuorum(group) => return self.begin_quorum_recovery(request, &group),
             AdminOperation::Drain(leaves) => answer(Answer::Drain(self.drain(leaves, routes))),
             AdminOperation::CancelDrain(()) => answer(Answer::Drain(self.cancel_drain())),
             AdminOperation::Groups(ListGroups { after, kind, name }) => {
@@ -157,11 +157,11 @@ impl Node {
             }
             AdminOperation::Change(changes) => return self.change_for_operator(request, &changes.encoded, routes),
             AdminOperation::Join(join) => return self.join(request, &join, routes),
-            AdminOperation::Locks(query) => return in_first(self, GroupOperation::Locks(query)),
-            AdminOperation::Release(release) => return in_first(self, GroupOperation::Release(release)),
-            AdminOperation::TransferLeader(to) => return in_first(self, GroupOperation::TransferLeader(to)),
-            AdminOperation::Snapshot(()) => return in_first(self, GroupOperation::Snapshot(())),
-            AdminOperation::Repair(repair) => return in_first(self, GroupOperation::Repair(repair)),
+            AdminOperation::Locks(query) => return in_main_log(self, GroupOperation::Locks(query)),
+            AdminOperation::Release(release) => return in_main_log(self, GroupOperation::Release(release)),
+            AdminOperation::TransferLeader(to) => return in_main_log(self, GroupOperation::TransferLeader(to)),
+            AdminOperation::Snapshot(()) => return in_main_log(self, GroupOperation::Snapshot(())),
+            AdminOperation::Repair(repair) => return in_main_log(self, GroupOperation::Repair(repair)),
             AdminOperation::InGroup(in_group) => {
                 let group = self.find_group(&in_group, routes)?;
                 let ask = in_group.ask.ok_or_else(|| self.unsupported_request_problem())?;
@@ -169,14 +169,14 @@ impl Node {
             }
             AdminOperation::Backup(is_stale) => {
                 tracing::info!(node = self.id, "an operator requested a backup");
-                return self.back_up(request, FIRST_GROUP, is_stale);
+                return self.back_up(request, MAIN_LOG, is_stale);
             }
             AdminOperation::GroupBackup(GroupBackup { group, is_stale }) => {
                 return self.back_up(request, group, is_stale)
             }
             AdminOperation::FindLog(find) => return self.find_log(request, find),
             AdminOperation::ReadLog(read) => answer(Answer::LogPage(self.log_page(read)?)),
-            AdminOperation::Piece(offset) => ToTool::Piece { group: FIRST_GROUP, offset },
+            AdminOperation::Piece(offset) => ToTool::Piece { group: MAIN_LOG, offset },
             AdminOperation::GroupPiece(GroupPiece { group, offset }) => ToTool::Piece { group, offset },
         };
         self.push_output(Output::AnswerTool(request.caller, answer));

@@ -90,32 +90,32 @@ impl Node {
     }
 
     fn handle_request(&mut self, group: GroupId, request: Request, routes: &dyn Routes) -> Result<(), Fault> {
-        let is_first = group == self.replica.group;
+        let is_main_log = group == self.replica.group;
         match request {
-            Request::Change { token, changes, is_guarded, deadline_ns } if is_first => {
+            Request::Change { token, changes, is_guarded, deadline_ns } if is_main_log => {
                 if changes == [Change::Remove(self.id)] {
                     self.changes.self_removals.insert(token);
                 }
                 self.change_members(token, &changes, is_guarded, deadline_ns.unwrap_or(u64::MAX), routes);
             }
-            Request::OfferGroups { kind, replicas } if is_first => self.offer_groups(kind, replicas),
-            Request::StateBuild { kind, build } if is_first => {
-                self.groups.survey.set_build(kind, build);
+            Request::OfferGroups { kind, replicas } if is_main_log => self.offer_groups(kind, replicas),
+            Request::StateBuild { kind, build } if is_main_log => {
+                self.groups.status_reports.set_build(kind, build);
                 self.reporting.is_status_changed = true;
             }
-            Request::WatchDrain { token, recorded } if is_first => self.watch_drain(token, recorded),
-            Request::HandOver { token, departure, deadline_ns, goes_on, lends_vote } if is_first => {
+            Request::WatchDrain { token, recorded } if is_main_log => self.watch_drain(token, recorded),
+            Request::HandOver { token, departure, deadline_ns, goes_on, lends_vote } if is_main_log => {
                 self.roles.lends_vote |= lends_vote;
                 self.begin_hand_over(token, departure, deadline_ns.unwrap_or(u64::MAX), goes_on);
             }
-            Request::ReportAccepted if is_first => self.handle_application_accepted(),
-            Request::ReportRefusal { is_refused } if is_first => self.handle_refusal_in_groups(is_refused),
-            Request::ReportFailedJobs { in_common_logs, in_led_groups } if is_first => {
-                self.groups.survey.set_failed_jobs(in_common_logs, in_led_groups);
+            Request::ReportAccepted if is_main_log => self.handle_application_accepted(),
+            Request::ReportRefusal { is_refused } if is_main_log => self.handle_refusal_in_groups(is_refused),
+            Request::ReportFailedJobs { in_common_logs, in_led_groups } if is_main_log => {
+                self.groups.status_reports.set_failed_jobs(in_common_logs, in_led_groups);
                 self.reporting.is_status_changed = true;
             }
-            Request::PrepareToClose if is_first => self.closing.is_announced = true,
-            Request::Close { drain } if is_first => self.handle_close(drain),
+            Request::PrepareToClose if is_main_log => self.closing.is_announced = true,
+            Request::Close { drain } if is_main_log => self.handle_close(drain),
             Request::Close { .. } => {
                 self.end_calls(group, |_| true, routes);
                 self.begin_failure(group);
@@ -189,25 +189,25 @@ impl Node {
         queued: usize,
         queued_total: &mut usize,
     ) -> Result<bool, Fault> {
-        let is_first = group == self.replica.group;
-        let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(true) };
+        let is_main_log = group == self.replica.group;
+        let Some(replica) = self.groups.get_or_main_log(&mut self.replica, group) else { return Ok(true) };
         let Application::Open(_) = replica.application else { return Ok(true) };
         let whole @ DeliveryLimits { queue_bytes_max, batch_bytes } = replica.delivery_limits(&self.settings.tuning);
-        let room = match *queued_total < queue_bytes_max {
-            _ if is_first => whole,
+        let limits = match *queued_total < queue_bytes_max {
+            _ if is_main_log => whole,
             true => DeliveryLimits {
                 queue_bytes_max: (queue_bytes_max / QUEUE_DIVISOR).max(1),
                 batch_bytes: batch_bytes.min(queue_bytes_max / QUEUE_DIVISOR),
             },
             false => DeliveryLimits { queue_bytes_max: 1, batch_bytes: batch_bytes.min(SMALL_BATCH_BYTES) },
         };
-        let waiting = replica.deliver_entries(queued, room, &mut self.outputs)?;
-        if !is_first {
+        let waiting = replica.deliver_entries(queued, limits, &mut self.outputs)?;
+        if !is_main_log {
             *queued_total += waiting - queued;
         }
         if replica.has_more {
             self.groups.poll_soon(group);
         }
-        Ok(waiting < room.queue_bytes_max)
+        Ok(waiting < limits.queue_bytes_max)
     }
 }

@@ -57,8 +57,8 @@ impl AutoChanges<'_> {
         if self.engine.leader().0 != Some(self.id()) {
             return None;
         }
-        let Members { formation, record, .. } = self.members;
-        let unbound = formation.peer_ids().into_iter().filter(|id| formation.lacks_identity(*id));
+        let Members { bootstrap, record, .. } = self.members;
+        let unbound = bootstrap.peer_ids().into_iter().filter(|id| bootstrap.lacks_identity(*id));
         let mut bindings = unbound.filter(|id| (self.is_connected)(*id)).filter_map(|id| {
             let identity = record.peers.get(&id)?.identity;
             Some(Change::Update { id, identity, address: String::new(), metadata: None })

@@ -17,7 +17,7 @@ use super::output::ToClient;
 use super::{ClockReading, NodeSettings, Output, Replica, Routes, APPLY_BATCH_BYTES};
 use crate::engine::clients::{SessionAction, CLIENTS_MAX};
 use crate::engine::command::{ClientHeader, Command, CommandKind};
-use crate::engine::{coordination, group_table, CallEnd, Failure, NodeId, Reader, Token, FIRST_GROUP};
+use crate::engine::{coordination, group_table, CallEnd, Failure, NodeId, Reader, Token, MAIN_LOG};
 use crate::ids::CLIENT_TOKEN;
 use crate::messages::client::answers::{encode_claims, encode_range, WANTS_VERSIONS};
 use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Requests, DEFERRED_BIT};
@@ -308,7 +308,7 @@ impl HostedClients {
             match request {
                 // `Node::handle_client_requests` has handled it.
                 ClientRequest::Open { .. } | ClientRequest::Attach { .. } => {}
-                ClientRequest::Rest => self.handle_rest(context, connection),
+                ClientRequest::Hibernation => self.handle_hibernate(context, connection),
                 ClientRequest::AnsweredBelow(floor) => {
                     if let Some(client) = self.connected.get_mut(&connection) {
                         client.floor = client.floor.max(floor);
@@ -317,8 +317,8 @@ impl HostedClients {
                 ClientRequest::Propose { number, kind, payload } => {
                     self.handle_propose(context, connection, number, kind, payload, Need::Nothing);
                 }
-                ClientRequest::ProposeUnchecked { number, kind, is_repeated, payload } => {
-                    let need = if is_repeated { Need::CheckAgain } else { Need::Check };
+                ClientRequest::ProposeUnchecked { number, kind, is_retry, payload } => {
+                    let need = if is_retry { Need::CheckAgain } else { Need::Check };
                     self.handle_propose(context, connection, number, kind, payload, need);
                 }
                 ClientRequest::Ask { call, timeout_ms, ask } => {
@@ -399,7 +399,7 @@ impl HostedClients {
     ) {
         let ttl = Duration::from_nanos(ttl_ns).clamp(context.settings.session_ttl_min, TTL_MAX);
         let now = context.now.uptime;
-        if context.replica.group != FIRST_GROUP && session == 0 && !self.needs_ticks() {
+        if context.replica.group != MAIN_LOG && session == 0 && !self.needs_ticks() {
             // The only session is new. It may well end before it needs a renewal.
             self.renewed_at = Some(now);
         }
@@ -554,7 +554,7 @@ impl HostedClients {
         } else if bytes as u64 > bytes_max {
             context.put(Output::LimitReached(Limit::MaxEntryBytes));
             Some(format!("the command has {bytes} bytes, more than the node's Config.max_entry_bytes, {bytes_max}"))
-        } else if kind == CommandKind::Group && context.replica.group != FIRST_GROUP {
+        } else if kind == CommandKind::Group && context.replica.group != MAIN_LOG {
             Some("only the first group accepts commands about groups".to_owned())
         } else if kind == CommandKind::Coordination {
             self.why_lock_refused(context, client, payload)
@@ -657,7 +657,7 @@ impl HostedClients {
             }
             ClientRead::Status => {
                 let group = context.replica.group;
-                if let Some(client) = self.connected.get_mut(&connection).filter(|_| group != FIRST_GROUP) {
+                if let Some(client) = self.connected.get_mut(&connection).filter(|_| group != MAIN_LOG) {
                     client.status_index = Some(context.replica.engine.applied());
                 }
                 if self.connected.get(&connection).is_some_and(|client| !client.checks.is_empty()) {

@@ -12,14 +12,14 @@ use crate::messages::ReplicaHealth;
 
 /// Since when each link has been reported as broken, keyed by its two ends, the lower id first.
 #[derive(Default)]
-pub(super) struct CutLinks {
+pub(super) struct PartialPartitions {
     since: BTreeMap<(NodeId, NodeId), Duration>,
     /// The links that have stayed broken. After a node starts or ends, its peers do not all notice that at the same
     /// time.
     lasting: Vec<(NodeId, NodeId)>,
 }
 
-impl CutLinks {
+impl PartialPartitions {
     /// Notes the links between the `running` nodes. One counts after `grace`; returns when the next one will.
     pub fn note(
         &mut self,
@@ -38,7 +38,7 @@ impl CutLinks {
 
     /// Chooses the voters that do not count, besides those that are `impaired` anyway: first the one with the most
     /// broken links.
-    pub fn cut_off(&self, impaired: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+    pub fn partitioned(&self, impaired: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
         let mut links = self.lasting.clone();
         links.retain(|(one, other)| !impaired(*one) && !impaired(*other));
         let mut chosen = BTreeSet::new();
@@ -67,11 +67,11 @@ mod tests {
     fn h3_few_voters_are_left_out_so_that_the_others_all_reach_each_other() {
         let report = ReplicaHealth { unreached: vec![3, 4, 9], ..ReplicaHealth::default() };
         let running = [(1, None), (2, Some(&report)), (3, None), (4, None), (5, None)].into();
-        let (mut links, second) = (CutLinks::default(), Duration::from_secs(1));
+        let (mut links, second) = (PartialPartitions::default(), Duration::from_secs(1));
         assert_eq!(links.note(&running, Duration::ZERO, second), Some(second));
-        assert_eq!(links.cut_off(|_| false), [].into());
+        assert_eq!(links.partitioned(|_| false), [].into());
         assert_eq!(links.note(&running, second, second), None);
-        assert_eq!((links.cut_off(|_| false), links.cut_off(|id| id == 2)), ([2].into(), [].into()));
+        assert_eq!((links.partitioned(|_| false), links.partitioned(|id| id == 2)), ([2].into(), [].into()));
         assert_eq!(links.unreached_by(2).collect::<Vec<_>>(), [3, 4]);
     }
 }

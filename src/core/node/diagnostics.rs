@@ -9,7 +9,7 @@ impl Node {
         if let Some(restraint) = self.restraint() {
             return format!("the cluster is not formed yet: {restraint}");
         }
-        let missing = self.members.borrow().formation.missing_founders();
+        let missing = self.members.borrow().bootstrap.missing_initial_members();
         let missing = missing.into_iter().filter(|peer| *peer != self.id).map(|peer| {
             let reason = self
                 .why_not_connected(peer, routes)
@@ -41,7 +41,7 @@ impl Node {
 
     /// Why there is no leader, or no connection to it.
     pub fn obstacle(&self, routes: &dyn Routes) -> Option<String> {
-        if !self.members.borrow().formation.is_formed() {
+        if !self.members.borrow().bootstrap.is_formed() {
             return Some(self.why_not_formed(routes));
         }
         let missing = self.describe_disconnected_members(routes)?;

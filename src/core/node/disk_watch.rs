@@ -72,8 +72,8 @@ impl Node {
     pub(super) fn tick_disks(&mut self) {
         self.disk.tick(self.ticks(), self.hung_write_ticks());
         let (me, own) = (self.id, self.disk.is_hung.then_some(self.id));
-        let nodes = self.groups.survey.peers_with_hung_disks().chain(own).collect::<Vec<_>>();
-        let reached = if nodes.is_empty() { Vec::new() } else { self.groups.survey.reached_by_peers() };
+        let nodes = self.groups.status_reports.peers_with_hung_disks().chain(own).collect::<Vec<_>>();
+        let reached = if nodes.is_empty() { Vec::new() } else { self.groups.status_reports.reached_by_peers() };
         if nodes == self.disk.hung_nodes && reached == self.disk.reached_by_peers {
             return;
         }
@@ -82,7 +82,7 @@ impl Node {
         }
         (self.disk.hung_nodes, self.disk.reached_by_peers) = (nodes, reached);
         self.groups.iter_mut().chain([&mut self.replica]).for_each(|replica| self.disk.inform(&mut replica.engine));
-        self.groups.survey.request();
+        self.groups.status_reports.request();
     }
 
     /// Says whose disk hangs; `None` if none is known to.

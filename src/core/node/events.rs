@@ -4,9 +4,9 @@ use raft::eraftpb::Message;
 
 use super::{Node, Output, Packet, Routes};
 use crate::engine::command::Command;
-use crate::engine::formation::{FormationReport, FormationStage};
+use crate::engine::formation::{BootstrapReport, BootstrapStage};
 use crate::engine::snapshot::Meta;
-use crate::engine::{lets_leader_rest, DropReason, Fault, GroupId, NodeId, Rejection, FIRST_GROUP};
+use crate::engine::{lets_leader_hibernate, DropReason, Fault, GroupId, NodeId, Rejection, MAIN_LOG};
 use crate::ids::{LED_GROUPS, WHOLE_LOG};
 use crate::messages::{NetworkEvent, RefusalCode, Rejected, Source};
 use crate::node::peer_record::DiskClaim;
@@ -17,7 +17,7 @@ impl Node {
     /// Handles an event of the network.
     pub fn handle(&mut self, event: NetworkEvent, routes: &dyn Routes) {
         self.reporting.is_status_changed |= !event.is_routine();
-        let formed = self.members.borrow().formation.is_formed();
+        let formed = self.members.borrow().bootstrap.is_formed();
         if let NetworkEvent::Refused { peer, by_us: false, code, .. } = &event {
             // Any process that dials in can name any id, so only members are kept.
             if code.denies_membership() && self.replica.engine.membership().members.contains_key(peer) {
@@ -28,7 +28,7 @@ impl Node {
             NetworkEvent::Up { peer, hello, .. } => {
                 self.reporting.refusing_peers.remove(&peer);
                 self.closing.closed_peers.remove(&peer);
-                self.groups.survey.reset_peer(peer);
+                self.groups.status_reports.reset_peer(peer);
                 self.await_first_reports(peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
@@ -39,10 +39,10 @@ impl Node {
                 });
                 self.note_connected(peer);
                 self.warn_of_other_schema(peer, hello.upgrades);
-                self.check_peer_machine(peer, hello.upgrades);
+                self.check_peer_state_machine(peer, hello.upgrades);
                 self.learn_advertised_address(peer, &hello.advertise, routes);
                 self.remember_dialled_address(peer, routes);
-                self.handle_report(peer, &hello.formation);
+                self.handle_report(peer, &hello.bootstrap);
                 // This node's stage of forming the cluster may have advanced since it sent its handshake.
                 self.send_reports(peer);
             }
@@ -71,10 +71,10 @@ impl Node {
                     tracing::warn!(node = self.id, peer, "connection to node {peer} lost: {reason}");
                 }
                 self.groups.balance.forget_peer(peer);
-                self.groups.survey.reset_peer(peer);
+                self.groups.status_reports.reset_peer(peer);
                 self.inform_each(|replica| replica.engine.handle_disconnected(peer));
                 self.note_disconnected(peer);
-                self.members.borrow_mut().formation.handle_disconnected(peer);
+                self.members.borrow_mut().bootstrap.handle_disconnected(peer);
             }
             NetworkEvent::ProcessEnded { peer } => {
                 if self.replica.engine.handle_peer_process_ended(peer) {
@@ -93,11 +93,11 @@ impl Node {
                 );
                 self.inform_each(|replica| replica.engine.handle_exited(start));
             }
-            NetworkEvent::Formation { from, body } => {
+            NetworkEvent::Bootstrap { from, body } => {
                 self.handle_report(from, &body);
                 // A peer whose cluster is not formed yet needs this node's report to continue.
-                let is_formed = FormationReport::decode(&body)
-                    .is_some_and(|report| matches!(report.stage, FormationStage::Formed(_)));
+                let is_formed = BootstrapReport::decode(&body)
+                    .is_some_and(|report| matches!(report.stage, BootstrapStage::Formed(_)));
                 if formed && !is_formed {
                     self.send_reports(from);
                 }
@@ -111,7 +111,7 @@ impl Node {
             NetworkEvent::Groups { from, report } => {
                 let stated = self.builds(from);
                 self.reporting.is_status_changed |= stated.is_none_or(|stated| *stated != report.builds);
-                self.groups.survey.handle_report(from, *report, self.now.uptime);
+                self.groups.status_reports.handle_report(from, *report, self.now.uptime);
                 self.note_first_reports(from);
             }
             NetworkEvent::Durable { group, .. } if group != self.replica.group => {}
@@ -194,7 +194,7 @@ impl Node {
             }
             // The network has logged refusals.
             NetworkEvent::Refused { .. } | NetworkEvent::Raft { .. } => {}
-            // This does not occur: `Gate`, which admits connections, refuses all snapshots before the cluster is
+            // This does not occur: `PeerAdmission`, which admits connections, refuses all snapshots before the cluster is
             // formed.
             NetworkEvent::SnapshotReceived { .. } => {}
             NetworkEvent::ClientRequests { connection, requests } => {
@@ -209,12 +209,12 @@ impl Node {
 
     fn handle_raft_message(&mut self, from: NodeId, group: GroupId, message: Message) {
         let (kind, claim) = (message.msg_type, DiskClaim::of(&message));
-        if group != FIRST_GROUP && lets_leader_rest(&message, !self.groups.is_awake(group)) {
+        if group != MAIN_LOG && lets_leader_hibernate(&message, !self.groups.is_awake(group)) {
             return;
         }
         let Some(replica) = self.replica_of(group) else { return self.log_unknown_group(from, group) };
         match replica.engine.handle_message(from, message) {
-            Ok(()) if group == FIRST_GROUP => {
+            Ok(()) if group == MAIN_LOG => {
                 self.members.borrow_mut().update_peer_record(from, |peer| peer.note_claim(claim));
             }
             Ok(()) => {}
@@ -275,7 +275,7 @@ impl Node {
                     bytes,
                     "received a snapshot of entry {index} from node {from}"
                 );
-                if group == FIRST_GROUP {
+                if group == MAIN_LOG {
                     self.members.borrow_mut().update_peer_record(from, |peer| peer.note_claim(claim));
                 }
             }
@@ -302,8 +302,7 @@ impl Node {
             Err(_) => self.replica.snapshots.failed += 1,
         }
         let has_failed = outcome.is_err();
-        if let Some(replica) = if group == FIRST_GROUP { Some(&mut self.replica) } else { self.groups.poll_soon(group) }
-        {
+        if let Some(replica) = if group == MAIN_LOG { Some(&mut self.replica) } else { self.groups.poll_soon(group) } {
             replica.engine.handle_captured(index, outcome);
         }
         if has_failed {
@@ -316,7 +315,7 @@ impl Node {
     fn log_refused(&mut self, peer: NodeId, group: GroupId, kind: i32, refused: DropReason) {
         // A member that is removed from the cluster is first removed from the other groups (rule G2). It keeps sending
         // their messages until it learns of that.
-        let is_leaving = group != FIRST_GROUP && refused == DropReason::NotAMember;
+        let is_leaving = group != MAIN_LOG && refused == DropReason::NotAMember;
         if refused.is_benign() || is_leaving {
             tracing::debug!(node = self.id, peer, group, kind, "ignored an outdated message: {refused}");
         } else {

@@ -31,7 +31,7 @@ impl Node {
         let tuning = &self.settings.tuning;
         let listens = self.settings.name.is_some()
             && self.now.uptime < self.started_at + tuning.redial_max() * 5 / 4
-            && !mutants::on(Mutant::FoundWithoutListening);
+            && !mutants::on(Mutant::BootstrapWithoutListening);
         match self.living_member() {
             Some((_, address)) => Some(Restraint::ClusterExists(address)),
             None if tuning.join_only => Some(Restraint::JoinOnly),
@@ -41,16 +41,16 @@ impl Node {
 
     /// A node without a name cannot ask to join, so it has no use for one.
     fn living_member(&self) -> Option<(NodeId, String)> {
-        let is_used = self.settings.name.is_some() && !mutants::on(Mutant::FoundBesideCluster);
+        let is_used = self.settings.name.is_some() && !mutants::on(Mutant::BootstrapBesideCluster);
         self.members.borrow().living_member.clone().filter(|_| is_used)
     }
 
     /// Applies [`Self::restraint`], and takes the next bootstrap step that it allows.
-    pub(super) fn continue_founding(&mut self) {
+    pub(super) fn continue_bootstrap(&mut self) {
         let holds_back = self.restraint().is_some();
-        if self.members.borrow_mut().formation.hold_back(holds_back) {
-            self.report_formation(self.other_members());
-            let next = self.members.borrow().formation.next_stage();
+        if self.members.borrow_mut().bootstrap.hold_back(holds_back) {
+            self.report_bootstrap(self.other_members());
+            let next = self.members.borrow().bootstrap.next_stage();
             self.store_stage(next);
         }
     }

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use super::identity::NodeRecord;
 use super::peer_record::PeerRecord;
-use crate::engine::formation::{ClusterMismatch, Formation, FormationReport, Identities};
+use crate::engine::formation::{Bootstrap, BootstrapReport, ClusterMismatch, Identities};
 use crate::engine::level::{self, Level};
 use crate::engine::membership::Membership;
 use crate::engine::versions::{self, OlderBuild, Version};
@@ -51,7 +51,7 @@ pub struct Members {
     /// The nonces of each peer's earlier starts, from its last handshake with this run (rule M9).
     pub(super) earlier_nonces: BTreeMap<NodeId, Vec<u64>>,
     /// The stage of forming the cluster, and the members.
-    pub formation: Formation,
+    pub bootstrap: Bootstrap,
     /// The id and address of the last member of a formed cluster that has reached this node (rule M5).
     pub(super) living_member: Option<(NodeId, String)>,
     /// What this node's disk held when it started.
@@ -82,7 +82,7 @@ impl Members {
         members: BTreeMap<NodeId, String>,
     ) -> Self {
         Self {
-            formation: Formation::new(record.id, record.identity, members, record.stage.clone()),
+            bootstrap: Bootstrap::new(record.id, record.identity, members, record.stage.clone()),
             record,
             advertise,
             max_entry_bytes: u64::MAX,
@@ -110,8 +110,8 @@ impl Members {
 
     /// The number that identifies the cluster; 0 until that has formed.
     pub fn lineage(&self) -> u128 {
-        if self.formation.is_formed() {
-            lineage(self.formation.stage().identities())
+        if self.bootstrap.is_formed() {
+            lineage(self.bootstrap.stage().identities())
         } else {
             0
         }
@@ -122,7 +122,7 @@ impl Members {
     /// only in `listed` are dialled too, until this node [has a leader](Self::extra_peers): all members in its log may
     /// have been replaced.
     pub fn peers_to_dial(&self, listed: &BTreeMap<NodeId, String>) -> BTreeMap<NodeId, Addresses> {
-        let membership = self.formation.membership();
+        let membership = self.bootstrap.membership();
         let non_members = self.listed_non_members(listed);
         // An address that is now this node's own is not dialled.
         let is_dialable = |address: &&String| !address.is_empty() && **address != self.advertise;
@@ -130,7 +130,7 @@ impl Members {
         // non-members are tried for every peer.
         let guesses =
             non_members.iter().filter_map(|peer| listed.get(peer)).filter(is_dialable).cloned().collect::<Vec<_>>();
-        let all = self.formation.peer_ids().into_iter().chain(non_members);
+        let all = self.bootstrap.peer_ids().into_iter().chain(non_members);
         let addresses = all.filter_map(|peer| {
             let mut addresses = Addresses::default();
             let logged = membership.members.get(&peer).map(|member| &member.address);
@@ -155,8 +155,8 @@ impl Members {
     /// Returns the nodes in `listed` that are neither known members nor known to be removed. Empty before the cluster
     /// is formed.
     pub fn listed_non_members(&self, listed: &BTreeMap<NodeId, String>) -> Vec<NodeId> {
-        let membership = self.formation.membership();
-        if !self.formation.is_formed() {
+        let membership = self.bootstrap.membership();
+        if !self.bootstrap.is_formed() {
             return Vec::new();
         }
         let is_other = |id: &NodeId| *id != self.record.id && !membership.members.contains_key(id);
@@ -167,13 +167,13 @@ impl Members {
     /// Returns the nodes that are only in `listed` (the configured `members=`), and need not be dialled any more now
     /// that this node has a leader. `None` if this node is not a member yet: it dials them until it is.
     pub fn extra_peers(&self, listed: &BTreeMap<NodeId, String>) -> Option<Vec<NodeId>> {
-        let is_member = self.formation.membership().members.contains_key(&self.record.id);
+        let is_member = self.bootstrap.membership().members.contains_key(&self.record.id);
         is_member.then(|| self.listed_non_members(listed))
     }
 
     /// Describes how the configured list differs from the cluster's log about `peer`; `None` if they agree.
     pub fn describe_address_mismatch(&self, peer: NodeId, listed: &BTreeMap<NodeId, String>) -> Option<String> {
-        let member = self.formation.membership().members.get(&peer).filter(|_| self.formation.is_formed())?;
+        let member = self.bootstrap.membership().members.get(&peer).filter(|_| self.bootstrap.is_formed())?;
         match listed.get(&peer) {
             None => Some(format!("members= does not list node {peer}, which the cluster knows as a member")),
             Some(address) if member.address.is_empty() || member.address == *address => None,
@@ -192,9 +192,9 @@ impl Members {
     /// Returns the addresses of members in a peer's report that this node does not know, because its log lags behind.
     /// This node must dial them: one of them may be the leader, and lack this node's address. Each address is returned
     /// once.
-    pub fn learn_addresses(&mut self, report: &FormationReport) -> Vec<(NodeId, String)> {
-        let ours = self.formation.membership();
-        let is_newer = |theirs: &&Membership| self.formation.is_formed() && theirs.version > ours.version;
+    pub fn learn_addresses(&mut self, report: &BootstrapReport) -> Vec<(NodeId, String)> {
+        let ours = self.bootstrap.membership();
+        let is_newer = |theirs: &&Membership| self.bootstrap.is_formed() && theirs.version > ours.version;
         let theirs = report.membership.as_ref().filter(is_newer);
         let new_addresses = theirs.into_iter().flat_map(|theirs| &theirs.members).filter(|(id, member)| {
             let is_dialable = !member.address.is_empty() && member.address != self.advertise;
@@ -216,7 +216,7 @@ impl Members {
         listed: &BTreeMap<NodeId, String>,
         connected: &[NodeId],
     ) -> BTreeSet<NodeId> {
-        let (me, after) = (self.record.id, self.formation.membership());
+        let (me, after) = (self.record.id, self.bootstrap.membership());
         let has_joined = after.members.contains_key(&me) && !before.members.contains_key(&me);
         let known = before.members.keys().chain(listed.keys().filter(|_| has_joined));
         let known = known
@@ -355,10 +355,10 @@ impl Members {
         peer_record.check(self.record.id, hello)?;
         self.stated_versions.insert(hello.from, (known_version, hello.upgrades));
         self.earlier_nonces.insert(hello.from, hello.earlier_nonces.clone());
-        let (levels, retired) = (&mut self.record.levels, &self.formation.membership().retired);
-        let mut heard = hello.levels.clone();
-        heard.retain(|id| !retired.contains(id));
-        self.is_changed |= levels.merge(&heard) | levels.set(hello.from, hello.boot, hello.level());
+        let (levels, retired) = (&mut self.record.levels, &self.bootstrap.membership().retired);
+        let mut reported = hello.levels.clone();
+        reported.retain(|id| !retired.contains(id));
+        self.is_changed |= levels.merge(&reported) | levels.set(hello.from, hello.boot, hello.level());
         if peer_record.admit(hello) {
             // The next record is the first that contains this start.
             self.admitted_at.insert(hello.from, self.last_submitted_write + 1);
@@ -375,7 +375,7 @@ fn lineage(identities: Option<&Identities>) -> u128 {
 }
 
 /// Decides which nodes and tools may connect, based on [`Members`]. The network calls it in each handshake.
-pub struct Gate {
+pub struct PeerAdmission {
     members: Rc<RefCell<Members>>,
     /// Wakes the driver when there is a record to write.
     wake_driver: Box<dyn Fn()>,
@@ -383,14 +383,14 @@ pub struct Gate {
     admin_from: AdminFrom,
 }
 
-impl Gate {
+impl PeerAdmission {
     /// `wake_driver` is called when there is a record to write.
     pub fn new(members: Rc<RefCell<Members>>, wake_driver: impl Fn() + 'static, admin_from: AdminFrom) -> Self {
         Self { members, wake_driver: Box::new(wake_driver), admin_from }
     }
 }
 
-impl messages::Gate for Gate {
+impl messages::PeerAdmission for PeerAdmission {
     fn hello(&self, to: NodeId) -> Hello {
         let members = self.members.borrow();
         let record = &members.record;
@@ -399,7 +399,7 @@ impl messages::Gate for Gate {
         Hello {
             cluster: record.cluster.clone(),
             lineage: members.lineage(),
-            incarnation: members.formation.membership().incarnation,
+            incarnation: members.bootstrap.membership().incarnation,
             from: record.id,
             to,
             identity: record.identity,
@@ -408,7 +408,7 @@ impl messages::Gate for Gate {
             earlier_nonces: record.earlier_nonces.clone(),
             role: Role::Peer,
             advertise: members.advertise.clone(),
-            formation: members.formation.report().encode(),
+            bootstrap: members.bootstrap.report().encode(),
             durable_state: members.durable_state,
             keepalive_interval_ms: u32::try_from(members.keepalive_interval.as_millis()).unwrap_or(u32::MAX),
             max_entry_bytes: members.max_entry_bytes,
@@ -438,7 +438,7 @@ impl messages::Gate for Gate {
         }
         // This comes before anything that the Hello says is believed or recorded.
         hello.check_release()?;
-        let Some(report) = FormationReport::decode(&hello.formation) else {
+        let Some(report) = BootstrapReport::decode(&hello.bootstrap) else {
             let reason =
                 "the handshake's cluster formation report is damaged or from a newer version: upgrade this node";
             return Err(Refusal::new(RefusalCode::Malformed, reason));
@@ -449,11 +449,11 @@ impl messages::Gate for Gate {
                 "malformed handshake: it names two identities for one data directory",
             ));
         }
-        let ours = lineage(members.formation.stage().identities());
-        if members.formation.is_formed() && hello.lineage != 0 && hello.lineage != ours {
+        let ours = lineage(members.bootstrap.stage().identities());
+        if members.bootstrap.is_formed() && hello.lineage != 0 && hello.lineage != ours {
             return Err(Refusal::new(RefusalCode::Lineage, ClusterMismatch::DifferentCluster.to_string()));
         }
-        members.formation.check(hello.from, &report).map_err(|mismatch| {
+        members.bootstrap.check(hello.from, &report).map_err(|mismatch| {
             members.note_mismatch(&mismatch);
             if members.ended.is_some() {
                 (self.wake_driver)();
@@ -505,7 +505,7 @@ impl messages::Gate for Gate {
 
     fn is_replaced(&self, peer: NodeId) -> bool {
         let members = self.members.borrow();
-        let all = &members.formation.membership().members;
+        let all = &members.bootstrap.membership().members;
         let Some(address) = all.get(&peer).map(|member| &member.address) else { return false };
         !address.is_empty() && all.iter().any(|(id, member)| *id != peer && member.address == *address)
     }
@@ -514,7 +514,7 @@ impl messages::Gate for Gate {
     fn admit_snapshot(&self, from: NodeId, name: &SnapshotName) -> Result<(), Refusal> {
         let members = self.members.borrow();
         let me = members.record.id;
-        if !members.formation.is_formed() {
+        if !members.bootstrap.is_formed() {
             let reason = format!("node {me} has not formed its cluster yet, so it refuses node {from}'s snapshot");
             return Err(Refusal::new(RefusalCode::Formation, reason));
         }
@@ -535,10 +535,10 @@ mod tests {
     use raft::eraftpb::ConfState;
 
     use super::*;
-    use crate::engine::formation::{FormationStage, Identity};
+    use crate::engine::formation::{BootstrapStage, Identity};
     use crate::engine::membership::Member;
-    use crate::engine::FIRST_GROUP;
-    use crate::messages::Gate as _;
+    use crate::engine::MAIN_LOG;
+    use crate::messages::PeerAdmission as _;
     use crate::node::identity::StartNonces;
     use crate::node::peer_record::DiskClaim;
 
@@ -548,7 +548,7 @@ mod tests {
 
     #[test]
     fn r1_levels_are_passed_on_and_a_release_that_cannot_read_the_log_is_refused() {
-        let new = |id| gate(id, 1, id, FormationStage::Unformed);
+        let new = |id| peer_admission(id, 1, id, BootstrapStage::Unformed);
         let (one, two, three) = (new(1), new(2), new(3));
         let next = level::OWN + 1;
         let newer = Hello { levels: level::KnownLevels::from_words(&[3, 1, next]), ..three.hello(2) };
@@ -564,15 +564,17 @@ mod tests {
     /// Both sides of a connection run peer admission, so this holds whichever node has dialled.
     #[test]
     fn r1_a_peer_before_the_previous_release_is_refused_and_not_recorded() {
-        let gate = formed();
+        let peer_admission = formed();
         let with_levels = |words: &[u64]| Hello { levels: level::KnownLevels::from_words(words), ..hello(1, 1) };
         for older in [with_levels(&[]), with_levels(&[2, 1, level::OLDEST_PEER - 1, 3, 1, level::OWN])] {
-            let (code, reason) = refused(&gate, &older);
+            let (code, reason) = refused(&peer_admission, &older);
             assert_eq!(code, RefusalCode::Version);
             assert!(reason.contains("to 0.1.0") && reason.contains("whole cluster"), "{reason}");
         }
-        assert!(!gate.members.borrow().is_changed() && gate.members.borrow().record.peers.is_empty());
-        assert_eq!(gate.admit(&with_levels(&[2, 1, level::OLDEST_PEER])), Ok(()));
+        assert!(
+            !peer_admission.members.borrow().is_changed() && peer_admission.members.borrow().record.peers.is_empty()
+        );
+        assert_eq!(peer_admission.admit(&with_levels(&[2, 1, level::OLDEST_PEER])), Ok(()));
     }
 
     #[test]
@@ -583,15 +585,15 @@ mod tests {
     }
 
     /// Returns the peer admission of a node whose identity is its id times 10.
-    fn gate(id: NodeId, boot: u64, nonce: u64, stage: FormationStage) -> Gate {
+    fn peer_admission(id: NodeId, boot: u64, nonce: u64, stage: BootstrapStage) -> PeerAdmission {
         let (cluster, identity) = ("shop".to_string(), Identity::from(id) * 10);
         let nonces = StartNonces { identity, nonce, seed: 0 };
         let record =
             NodeRecord { stage, boot, identity, ..NodeRecord::for_this_start(None, id, &cluster, &nonces, 0).unwrap() };
         let durable_state = DurableState { term: 1, vote: 0, last_index: 1 };
         let mut members = Members::new(record, durable_state, format!("host:{id}"), members());
-        members.groups.insert(FIRST_GROUP);
-        Gate::new(Rc::new(RefCell::new(members)), || (), AdminFrom::Localhost)
+        members.groups.insert(MAIN_LOG);
+        PeerAdmission::new(Rc::new(RefCell::new(members)), || (), AdminFrom::Localhost)
     }
 
     fn all() -> Identities {
@@ -600,38 +602,38 @@ mod tests {
 
     /// The handshake of node 2 to node 1.
     fn hello(boot: u64, nonce: u64) -> Hello {
-        gate(2, boot, nonce, FormationStage::Formed(all())).hello(1)
+        peer_admission(2, boot, nonce, BootstrapStage::Formed(all())).hello(1)
     }
 
-    fn formed() -> Gate {
-        gate(1, 1, 1, FormationStage::Formed(all()))
+    fn formed() -> PeerAdmission {
+        peer_admission(1, 1, 1, BootstrapStage::Formed(all()))
     }
 
-    fn refused(gate: &Gate, hello: &Hello) -> (RefusalCode, String) {
-        let refusal = gate.admit(hello).unwrap_err();
+    fn refused(peer_admission: &PeerAdmission, hello: &Hello) -> (RefusalCode, String) {
+        let refusal = peer_admission.admit(hello).unwrap_err();
         (refusal.code, refusal.reason)
     }
 
     #[test]
     fn a_new_node_dials_all_listed_nodes_until_it_knows_the_members() {
-        let new_node = gate(9, 2, 1, FormationStage::Formed(all()));
+        let new_node = peer_admission(9, 2, 1, BootstrapStage::Formed(all()));
         let listed =
             BTreeMap::from([(1, "host:1".into()), (7, "host:7".into()), (8, "host:8".into()), (9, "x".into())]);
         let mut members = new_node.members.borrow_mut();
         assert_eq!(members.peers_to_dial(&listed).into_keys().collect::<Vec<_>>(), [1, 7, 8]);
-        let before = members.formation.membership().clone();
+        let before = members.bootstrap.membership().clone();
         let mut after = before.clone();
         for (id, address) in [(7, "there:7"), (9, "host:9")] {
             after.members.insert(id, Member { address: address.into(), ..Default::default() });
         }
         after.members.remove(&1);
-        members.formation.set_membership(after.clone(), true);
+        members.bootstrap.set_membership(after.clone(), true);
         assert_eq!(members.take_departed_peers(&before, &listed, &[]), [1, 8].into());
         assert_eq!(members.take_departed_peers(&after, &listed, &[4, 7]), [].into(), "node 9 was a member already");
         after.apply_conf_state(&ConfState { voters: vec![2, 3, 7, 9], ..Default::default() }, 8);
         after.members.insert(5, Member::default());
         after.apply_conf_state(&ConfState { voters: vec![2, 3, 7, 9], ..Default::default() }, 9);
-        members.formation.set_membership(after.clone(), true);
+        members.bootstrap.set_membership(after.clone(), true);
         assert_eq!(
             members.take_departed_peers(&before, &BTreeMap::new(), &[4, 5]),
             [1, 5].into(),
@@ -645,13 +647,13 @@ mod tests {
 
     #[test]
     fn a_node_starts_with_all_addresses_that_it_knows_and_the_newest_list_comes_first() {
-        let gate = gate(1, 2, 1, FormationStage::Formed(all()));
-        let mut members = gate.members.borrow_mut();
-        let mut known = members.formation.membership().clone();
+        let peer_admission = peer_admission(1, 2, 1, BootstrapStage::Formed(all()));
+        let mut members = peer_admission.members.borrow_mut();
+        let mut known = members.bootstrap.membership().clone();
         for (id, address) in [(2, "logged:2"), (3, "host:1")] {
             known.members.insert(id, Member { address: address.into(), ..Default::default() });
         }
-        members.formation.set_membership(known, true);
+        members.bootstrap.set_membership(known, true);
         members.record_reached_address(2, "reached:2");
         let listed = [(1, "host:1"), (2, "listed:2"), (3, "listed:3"), (7, "listed:7")];
         let listed = listed.map(|(id, address)| (id, address.to_string())).into();
@@ -670,10 +672,10 @@ mod tests {
 
     #[test]
     fn a_lagging_node_dials_members_its_peers_know() {
-        let member = gate(2, 2, 1, FormationStage::Formed(all()));
+        let member = peer_admission(2, 2, 1, BootstrapStage::Formed(all()));
         let mut members = member.members.borrow_mut();
-        let before = members.formation.membership().clone();
-        let mut report = members.formation.report();
+        let before = members.bootstrap.membership().clone();
+        let mut report = members.bootstrap.report();
         let mut theirs = before.clone();
         for (id, address) in [(4, "host:4"), (5, ""), (6, "host:2")] {
             theirs.members.insert(id, Member { address: address.into(), ..Default::default() });
@@ -691,7 +693,7 @@ mod tests {
         assert_eq!(members.learn_addresses(&report), [(4, "there:4".into())], "it has moved");
         let mut after = theirs.clone();
         after.apply_conf_state(&ConfState { voters: vec![1, 2, 3], ..Default::default() }, 12);
-        members.formation.set_membership(after, true);
+        members.bootstrap.set_membership(after, true);
         assert_eq!(
             members.take_departed_peers(&before, &BTreeMap::new(), &[]),
             [4].into(),
@@ -703,130 +705,140 @@ mod tests {
 
     #[test]
     fn s2_an_earlier_boot_is_refused() {
-        let gate = formed();
-        assert_eq!(gate.admit(&hello(5, 1)), Ok(()));
-        let (code, reason) = refused(&gate, &hello(4, 1));
+        let peer_admission = formed();
+        assert_eq!(peer_admission.admit(&hello(5, 1)), Ok(()));
+        let (code, reason) = refused(&peer_admission, &hello(4, 1));
         assert_eq!(code, RefusalCode::Boot);
         assert!(reason.contains("start 4") && reason.contains("start 5") && reason.contains("rolled back"), "{reason}");
-        assert_eq!(gate.admit(&hello(5, 1)), Ok(()), "the same start connects as often as it likes");
-        assert_eq!(gate.admit(&hello(6, 2)), Ok(()), "a restart");
-        assert_eq!(refused(&gate, &hello(5, 1)).0, RefusalCode::Boot, "the boot before the restart");
+        assert_eq!(peer_admission.admit(&hello(5, 1)), Ok(()), "the same start connects as often as it likes");
+        assert_eq!(peer_admission.admit(&hello(6, 2)), Ok(()), "a restart");
+        assert_eq!(refused(&peer_admission, &hello(5, 1)).0, RefusalCode::Boot, "the boot before the restart");
     }
 
     #[test]
     fn s2_a_second_start_with_the_same_boot_is_refused() {
-        let gate = formed();
-        assert_eq!(gate.admit(&hello(5, 1)), Ok(()));
-        let (code, reason) = refused(&gate, &hello(5, 2));
+        let peer_admission = formed();
+        assert_eq!(peer_admission.admit(&hello(5, 1)), Ok(()));
+        let (code, reason) = refused(&peer_admission, &hello(5, 2));
         assert_eq!(code, RefusalCode::Boot);
         assert!(reason.contains("two processes run as node 2"), "{reason}");
-        assert_eq!(gate.admit(&hello(5, 1)), Ok(()), "the copy did not take the place of the first");
+        assert_eq!(peer_admission.admit(&hello(5, 1)), Ok(()), "the copy did not take the place of the first");
     }
 
     #[test]
     fn s2_the_boot_number_of_a_refused_node_is_not_recorded() {
-        let gate = formed();
+        let peer_admission = formed();
         let foreign = Hello { cluster: "other".into(), ..hello(9, 9) };
-        assert_eq!(refused(&gate, &foreign).0, RefusalCode::Cluster);
-        let wiped = FormationReport { identity: 21, ..FormationReport::decode(&hello(9, 9).formation).unwrap() };
-        let wiped = Hello { identity: 21, formation: wiped.encode(), ..hello(9, 9) };
-        assert_eq!(refused(&gate, &wiped).0, RefusalCode::Identity);
-        assert_eq!(gate.admit(&hello(1, 1)), Ok(()));
+        assert_eq!(refused(&peer_admission, &foreign).0, RefusalCode::Cluster);
+        let wiped = BootstrapReport { identity: 21, ..BootstrapReport::decode(&hello(9, 9).bootstrap).unwrap() };
+        let wiped = Hello { identity: 21, bootstrap: wiped.encode(), ..hello(9, 9) };
+        assert_eq!(refused(&peer_admission, &wiped).0, RefusalCode::Identity);
+        assert_eq!(peer_admission.admit(&hello(1, 1)), Ok(()));
     }
 
     /// The same node, restarted from its disk.
-    fn restarted(gate: &Gate) -> Gate {
-        let Members { record, durable_state, advertise, .. } = &*gate.members.borrow();
+    fn restarted(peer_admission: &PeerAdmission) -> PeerAdmission {
+        let Members { record, durable_state, advertise, .. } = &*peer_admission.members.borrow();
         let members = Members::new(record.clone(), *durable_state, advertise.clone(), members());
-        Gate::new(Rc::new(RefCell::new(members)), || (), AdminFrom::Localhost)
+        PeerAdmission::new(Rc::new(RefCell::new(members)), || (), AdminFrom::Localhost)
     }
 
     #[test]
     fn s2_a_peer_record_survives_a_restart() {
-        let gate = formed();
-        assert_eq!(gate.admit(&hello(5, 1)), Ok(()));
-        gate.members.borrow_mut().update_peer_record(2, |peer| peer.note_claim(DiskClaim { term: 9, is_vote: false }));
-        let gate = restarted(&gate);
-        assert_eq!(refused(&gate, &hello(4, 1)).0, RefusalCode::Boot);
-        assert_eq!(refused(&gate, &hello(5, 2)).0, RefusalCode::Boot);
-        assert_eq!(refused(&gate, &hello(6, 6)).0, RefusalCode::Forgotten);
-        assert_eq!(gate.admit(&hello(5, 1)), Ok(()));
-        assert!(gate.members.borrow().is_start_durable(2), "start 5 was durable before the restart");
+        let peer_admission = formed();
+        assert_eq!(peer_admission.admit(&hello(5, 1)), Ok(()));
+        peer_admission
+            .members
+            .borrow_mut()
+            .update_peer_record(2, |peer| peer.note_claim(DiskClaim { term: 9, is_vote: false }));
+        let peer_admission = restarted(&peer_admission);
+        assert_eq!(refused(&peer_admission, &hello(4, 1)).0, RefusalCode::Boot);
+        assert_eq!(refused(&peer_admission, &hello(5, 2)).0, RefusalCode::Boot);
+        assert_eq!(refused(&peer_admission, &hello(6, 6)).0, RefusalCode::Forgotten);
+        assert_eq!(peer_admission.admit(&hello(5, 1)), Ok(()));
+        assert!(peer_admission.members.borrow().is_start_durable(2), "start 5 was durable before the restart");
         let durable_state = DurableState { term: 9, vote: 3, last_index: 1 };
-        assert_eq!(gate.admit(&Hello { durable_state, ..hello(6, 6) }), Ok(()));
-        assert!(!gate.members.borrow().is_start_durable(2), "start 6 is not durable yet");
+        assert_eq!(peer_admission.admit(&Hello { durable_state, ..hello(6, 6) }), Ok(()));
+        assert!(!peer_admission.members.borrow().is_start_durable(2), "start 6 is not durable yet");
     }
 
     #[test]
     fn s2_a_start_is_remembered_only_when_the_record_that_names_it_is_durable() {
-        let gate = formed();
+        let peer_admission = formed();
         let theirs = hello(5, 1);
-        assert!(!gate.members.borrow().is_write_due());
-        gate.admit(&theirs).unwrap();
-        assert!(gate.members.borrow().is_write_due());
-        let is_ready = || gate.has_recorded(&theirs);
+        assert!(!peer_admission.members.borrow().is_write_due());
+        peer_admission.admit(&theirs).unwrap();
+        assert!(peer_admission.members.borrow().is_write_due());
+        let is_ready = || peer_admission.has_recorded(&theirs);
         assert!(!is_ready());
-        let (number, (_, bytes)) = gate.members.borrow_mut().next_record();
-        assert!(!gate.members.borrow().is_write_due() && !is_ready(), "submitted, but not durable yet");
+        let (number, (_, bytes)) = peer_admission.members.borrow_mut().next_record();
+        assert!(!peer_admission.members.borrow().is_write_due() && !is_ready(), "submitted, but not durable yet");
         let stored = NodeRecord::for_this_start(Some(&bytes), 1, "shop", &StartNonces::random(), 0).unwrap();
         assert_eq!((stored.peers[&2].boot, stored.peers[&2].nonce), (5, 1));
-        gate.members.borrow_mut().set_record_durable(number);
+        peer_admission.members.borrow_mut().set_record_durable(number);
         assert!(is_ready());
-        gate.admit(&theirs).unwrap();
-        assert!(!gate.members.borrow().is_write_due(), "nothing new");
+        peer_admission.admit(&theirs).unwrap();
+        assert!(!peer_admission.members.borrow().is_write_due(), "nothing new");
     }
 
     #[test]
     fn m1_a_peer_whose_directory_was_replaced_before_the_bootstrap_is_admitted() {
-        let list = Formation::members_text(&members());
+        let list = Bootstrap::members_text(&members());
         let theirs = |identity, nonce| {
-            let formation = FormationReport::new(identity, list.clone(), FormationStage::Unformed).encode();
-            Hello { from: 2, identity, formation, lineage: 0, ..hello(1, nonce) }
+            let bootstrap = BootstrapReport::new(identity, list.clone(), BootstrapStage::Unformed).encode();
+            Hello { from: 2, identity, bootstrap, lineage: 0, ..hello(1, nonce) }
         };
-        let gate = gate(1, 1, 1, FormationStage::Unformed);
-        assert_eq!(gate.admit(&theirs(20, 1)), Ok(()));
-        assert_eq!(refused(&gate, &theirs(20, 2)).0, RefusalCode::Boot);
-        assert_eq!(gate.admit(&theirs(21, 3)), Ok(()));
+        let peer_admission = peer_admission(1, 1, 1, BootstrapStage::Unformed);
+        assert_eq!(peer_admission.admit(&theirs(20, 1)), Ok(()));
+        assert_eq!(refused(&peer_admission, &theirs(20, 2)).0, RefusalCode::Boot);
+        assert_eq!(peer_admission.admit(&theirs(21, 3)), Ok(()));
     }
 
     #[test]
     fn m1_an_unformed_node_takes_no_snapshot() {
         let name = |group| SnapshotName { group, index: 70, term: 3, bytes: 500, checksum: 0 };
-        let code = |gate: Gate, group| gate.admit_snapshot(2, &name(group)).map_err(|refusal| refusal.code);
-        assert_eq!(code(gate(1, 1, 1, FormationStage::Unformed), FIRST_GROUP), Err(RefusalCode::Formation));
-        assert_eq!(code(gate(1, 1, 1, FormationStage::Prepared(all())), FIRST_GROUP), Err(RefusalCode::Formation));
-        assert_eq!(code(formed(), FIRST_GROUP), Ok(()));
-        assert_eq!(code(formed(), FIRST_GROUP + 1), Err(RefusalCode::Snapshot));
+        let code = |peer_admission: PeerAdmission, group| {
+            peer_admission.admit_snapshot(2, &name(group)).map_err(|refusal| refusal.code)
+        };
+        assert_eq!(code(peer_admission(1, 1, 1, BootstrapStage::Unformed), MAIN_LOG), Err(RefusalCode::Formation));
+        assert_eq!(
+            code(peer_admission(1, 1, 1, BootstrapStage::Prepared(all())), MAIN_LOG),
+            Err(RefusalCode::Formation)
+        );
+        assert_eq!(code(formed(), MAIN_LOG), Ok(()));
+        assert_eq!(code(formed(), MAIN_LOG + 1), Err(RefusalCode::Snapshot));
     }
 
     #[test]
     fn operators_tools_may_connect_only_from_this_machine_by_default() {
         let tool = Hello { role: Role::Admin, from: 0, to: 0, ..hello(1, 1) };
-        let code =
-            |gate: &Gate, tool: &Hello, is_local| gate.admit_non_node(tool, is_local).map_err(|refusal| refusal.code);
-        let mut gate = formed();
-        assert_eq!(code(&gate, &tool, true), Ok(()));
-        assert_eq!(code(&gate, &tool, false), Err(RefusalCode::Role));
-        let refusal = gate.admit_non_node(&tool, false).err().unwrap();
+        let code = |peer_admission: &PeerAdmission, tool: &Hello, is_local| {
+            peer_admission.admit_non_node(tool, is_local).map_err(|refusal| refusal.code)
+        };
+        let mut peer_admission = formed();
+        assert_eq!(code(&peer_admission, &tool, true), Ok(()));
+        assert_eq!(code(&peer_admission, &tool, false), Err(RefusalCode::Role));
+        let refusal = peer_admission.admit_non_node(&tool, false).err().unwrap();
         assert!(refusal.reason.contains("SSH tunnel") && refusal.reason.contains("admin_from"), "{refusal}");
         // The refusal must not reveal the cluster's name to another machine.
         let other = Hello { cluster: "other".into(), ..tool.clone() };
-        assert_eq!(code(&gate, &other, true), Err(RefusalCode::Cluster));
-        assert_eq!(code(&gate, &other, false), Err(RefusalCode::Role));
-        gate.admin_from = AdminFrom::Anywhere;
-        assert_eq!(code(&gate, &tool, false), Ok(()));
-        assert_eq!(code(&gate, &other, false), Err(RefusalCode::Cluster));
+        assert_eq!(code(&peer_admission, &other, true), Err(RefusalCode::Cluster));
+        assert_eq!(code(&peer_admission, &other, false), Err(RefusalCode::Role));
+        peer_admission.admin_from = AdminFrom::Anywhere;
+        assert_eq!(code(&peer_admission, &tool, false), Ok(()));
+        assert_eq!(code(&peer_admission, &other, false), Err(RefusalCode::Cluster));
     }
 
     #[test]
     fn a_member_whose_address_another_one_has_is_replaced() {
-        let gate = formed();
-        let mut membership = gate.members.borrow().formation.membership().clone();
+        let peer_admission = formed();
+        let mut membership = peer_admission.members.borrow().bootstrap.membership().clone();
         for (id, address) in [(2, "host:2"), (3, ""), (4, "host:2"), (5, "")] {
             membership.members.entry(id).or_default().address = address.into();
         }
-        gate.members.borrow_mut().formation.set_membership(membership, true);
-        let replaced = (1..=6).filter(|id| messages::Gate::is_replaced(&gate, *id)).collect::<Vec<_>>();
+        peer_admission.members.borrow_mut().bootstrap.set_membership(membership, true);
+        let replaced =
+            (1..=6).filter(|id| messages::PeerAdmission::is_replaced(&peer_admission, *id)).collect::<Vec<_>>();
         assert_eq!(replaced, [2, 4], "empty addresses do not count as equal");
     }
 
@@ -842,24 +854,28 @@ mod tests {
         assert_ne!(hello(1, 1).lineage, 0);
         let other = Hello { lineage: hello(1, 1).lineage + 1, ..hello(1, 1) };
         assert_eq!(refused(&formed(), &other).0, RefusalCode::Lineage);
-        let unformed = gate(2, 1, 1, FormationStage::Unformed).hello(1);
+        let unformed = peer_admission(2, 1, 1, BootstrapStage::Unformed).hello(1);
         assert_eq!(unformed.lineage, 0);
         assert_eq!(formed().admit(&unformed), Ok(()), "a formed node admits an unformed one");
-        assert_eq!(gate(1, 1, 1, FormationStage::Unformed).admit(&hello(1, 1)), Ok(()), "and the other way round");
+        assert_eq!(
+            peer_admission(1, 1, 1, BootstrapStage::Unformed).admit(&hello(1, 1)),
+            Ok(()),
+            "and the other way round"
+        );
     }
 
     #[test]
     fn m1_a_handshake_that_names_two_identities_is_refused() {
-        let gate = formed();
-        let (code, reason) = refused(&gate, &Hello { identity: 21, ..hello(1, 1) });
+        let peer_admission = formed();
+        let (code, reason) = refused(&peer_admission, &Hello { identity: 21, ..hello(1, 1) });
         assert_eq!(code, RefusalCode::Malformed);
         assert!(reason.contains("two identities"), "{reason}");
     }
 
     #[test]
     fn m1_a_report_that_cannot_be_read_is_refused() {
-        for formation in [vec![], b"\xff\xff\xff".to_vec(), hello(1, 1).formation[1..].to_vec()] {
-            let (code, reason) = refused(&formed(), &Hello { formation, ..hello(1, 1) });
+        for bootstrap in [vec![], b"\xff\xff\xff".to_vec(), hello(1, 1).bootstrap[1..].to_vec()] {
+            let (code, reason) = refused(&formed(), &Hello { bootstrap, ..hello(1, 1) });
             assert_eq!(code, RefusalCode::Malformed);
             assert!(reason.contains("upgrade"), "{reason}");
         }
@@ -867,20 +883,20 @@ mod tests {
 
     #[test]
     fn m1_each_mismatch_with_the_bootstrap_has_its_own_refusal_code() {
-        let report = |identity, members: &str, stage| FormationReport::new(identity, members.into(), stage).encode();
-        let from = |from, identity, formation| {
+        let report = |identity, members: &str, stage| BootstrapReport::new(identity, members.into(), stage).encode();
+        let from = |from, identity, bootstrap| {
             let levels = level::KnownLevels::from_words(&[from, 1, level::OWN]);
-            Hello { from, identity, formation, levels, lineage: 0, ..hello(1, 1) }
+            Hello { from, identity, bootstrap, levels, lineage: 0, ..hello(1, 1) }
         };
-        let unformed = gate(1, 1, 1, FormationStage::Unformed);
-        let list = Formation::members_text(&members());
-        let foreign = from(9, 90, report(90, &list, FormationStage::Unformed));
+        let unformed = peer_admission(1, 1, 1, BootstrapStage::Unformed);
+        let list = Bootstrap::members_text(&members());
+        let foreign = from(9, 90, report(90, &list, BootstrapStage::Unformed));
         assert_eq!(refused(&unformed, &foreign).0, RefusalCode::NotAMember);
-        let other_list = from(2, 20, report(20, "1=elsewhere:1", FormationStage::Unformed));
+        let other_list = from(2, 20, report(20, "1=elsewhere:1", BootstrapStage::Unformed));
         assert_eq!(refused(&unformed, &other_list).0, RefusalCode::Formation);
-        let wiped = from(2, 21, report(21, &list, FormationStage::Unformed));
+        let wiped = from(2, 21, report(21, &list, BootstrapStage::Unformed));
         assert_eq!(refused(&formed(), &wiped).0, RefusalCode::Identity);
-        let apart = report(20, &list, FormationStage::Prepared([(1, 10), (2, 20), (3, 31)].into()));
+        let apart = report(20, &list, BootstrapStage::Prepared([(1, 10), (2, 20), (3, 31)].into()));
         assert_eq!(refused(&formed(), &from(2, 20, apart)).0, RefusalCode::Lineage);
     }
 }

@@ -20,7 +20,7 @@ pub(super) const GROUP_REMOVED_REASON: &str = "the group was removed, with its s
 const GROUP_STOPPED_REASON: &str = "the node's copy of the group has stopped";
 
 /// After this many election timeouts without a leader of the main log, a node may be partitioned.
-const CUT_OFF_ELECTION_TIMEOUTS: u32 = 3;
+const PARTITION_ELECTION_TIMEOUTS: u32 = 3;
 
 /// How many groups such a node checks in a tick.
 const CHECKS_PER_TICK: usize = 16;
@@ -91,7 +91,9 @@ impl Node {
         // A client sends nothing else before its session is open.
         let GroupClients { groups, pending_opens, .. } = &self.hosting.group_clients;
         let Some(&group) = groups.get(&connection).filter(|_| !pending_opens.contains_key(&connection)) else { return };
-        self.serve_at_rest(group, routes, |clients, context| clients.handle_requests(context, connection, requests));
+        self.serve_while_hibernating(group, routes, |clients, context| {
+            clients.handle_requests(context, connection, requests)
+        });
     }
 
     /// A client has disconnected.
@@ -100,7 +102,7 @@ impl Node {
         let Some(group) = self.hosting.group_clients.groups.remove(&connection) else { return };
         self.hosting.group_clients.connections.remove(&(group, connection));
         let session = self
-            .serve_at_rest(group, routes, |clients, context| clients.handle_disconnect(context, connection))
+            .serve_while_hibernating(group, routes, |clients, context| clients.handle_disconnect(context, connection))
             .flatten();
         let (disconnected, at) = (&mut self.hosting.group_clients.disconnected, self.now.uptime);
         // The transport reports an exit within `EXIT_WAIT`. Its timers can be late, so clients are kept twice as long.
@@ -119,8 +121,8 @@ impl Node {
     /// If this node may be partitioned, lets each group with clients check its leader once. A hibernating replica does
     /// not notice the loss of the leader while its peers look connected, and its idle clients would wait here for
     /// changes that never come.
-    pub(super) fn check_groups_if_cut_off(&mut self, routes: &dyn Routes) {
-        let (now, timeout) = (self.now.uptime, CUT_OFF_ELECTION_TIMEOUTS * self.settings.tuning.election_timeout);
+    pub(super) fn check_groups_if_partitioned(&mut self, routes: &dyn Routes) {
+        let (now, timeout) = (self.now.uptime, PARTITION_ELECTION_TIMEOUTS * self.settings.tuning.election_timeout);
         if self.replica.engine.leader().0.is_some() {
             self.hosting.group_clients.leaderless = None;
             return;
@@ -131,7 +133,7 @@ impl Node {
             let next = connections.range((checked.saturating_add(1), 0)..).next();
             let Some(&(group, _)) = next.filter(|_| now >= *since + timeout) else { return };
             *checked = group;
-            self.serve_at_rest(group, routes, |clients, context| clients.check_leader(context, timeout));
+            self.serve_while_hibernating(group, routes, |clients, context| clients.check_leader(context, timeout));
         }
     }
 
@@ -148,12 +150,12 @@ impl Node {
         match self.access_to(group) {
             GroupAccess::Pending => return,
             GroupAccess::Granted => {
-                if self.hosting.group_clients.groups.get(&connection).is_some_and(|former| *former != group) {
+                if self.hosting.group_clients.groups.get(&connection).is_some_and(|previous| *previous != group) {
                     self.handle_client_disconnect(connection, routes);
                 }
                 self.hosting.group_clients.groups.insert(connection, group);
                 self.hosting.group_clients.connections.insert((group, connection));
-                self.serve_at_rest(group, routes, |clients, context| match request {
+                self.serve_while_hibernating(group, routes, |clients, context| match request {
                     PendingOpen::Open { session, ttl_ns } => clients.open_session(context, connection, session, ttl_ns),
                     PendingOpen::Attach { seen } => clients.attach(context, connection, seen),
                 });
@@ -241,7 +243,7 @@ impl Node {
 
     /// Like [`Self::with_clients`], but wakes the group only if `act` leaves its engine with a proposal or a read (rule
     /// G3). Heartbeats, stale queries, watches, and clients that come or go need no other replica.
-    fn serve_at_rest<T>(
+    fn serve_while_hibernating<T>(
         &mut self,
         group: GroupId,
         routes: &dyn Routes,
@@ -261,7 +263,7 @@ impl Node {
         routes: &dyn Routes,
         act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
     ) -> Option<T> {
-        let replica = self.groups.get_or_first(&mut self.replica, group)?;
+        let replica = self.groups.get_or_main_log(&mut self.replica, group)?;
         let mut clients = replica.clients.take().unwrap_or_default();
         let Self { id, now, settings, outputs, .. } = self;
         let (counts, kinds) = (&mut self.hosting.counts, &self.hosting.group_clients.kinds);

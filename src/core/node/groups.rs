@@ -45,7 +45,7 @@ pub(super) use self::failed::REBUILD_TOKEN;
 use self::load::Load;
 use self::log_budget::{LogBudget, LogSize};
 pub use self::store::{GroupStore, StoredGroup};
-use self::survey::{Observed, Survey};
+use self::survey::{Observed, StatusReports};
 use self::turns::Turns;
 pub use self::turns::TURNS_AT_ONCE;
 use super::replica::Application;
@@ -103,7 +103,7 @@ pub struct GroupReplicas {
     alarms: BTreeSet<(u64, GroupId)>,
     turns: Turns,
     /// The turns in which leaders send the state to new replicas.
-    copy_turns: Turns,
+    transfer_turns: Turns,
     logs: LogBudget,
     /// Into how many parts the memory for entries is divided.
     shares: usize,
@@ -117,7 +117,7 @@ pub struct GroupReplicas {
     counts: GroupCounts,
     /// The load of the groups that each node leads.
     pub(super) balance: LeaderBalancer,
-    pub(super) survey: Survey,
+    pub(super) status_reports: StatusReports,
 }
 
 impl GroupReplicas {
@@ -130,7 +130,7 @@ impl GroupReplicas {
             due: BTreeSet::new(),
             alarms: BTreeSet::new(),
             turns: Turns::default(),
-            copy_turns: Turns::default(),
+            transfer_turns: Turns::default(),
             logs: LogBudget::default(),
             shares: 1,
             disconnected_since: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl GroupReplicas {
             removing: BTreeMap::new(),
             counts: GroupCounts::default(),
             balance: LeaderBalancer::default(),
-            survey: Survey::default(),
+            status_reports: StatusReports::default(),
         }
     }
 
@@ -149,7 +149,7 @@ impl GroupReplicas {
         }
         let found = self.replicas.get_mut(&group)?;
         self.due.insert(group);
-        if !mutants::on(Mutant::RestThroughEvents) && self.awake.insert(group) {
+        if !mutants::on(Mutant::HibernateThroughEvents) && self.awake.insert(group) {
             found.replica.engine.handle_wakeup();
         }
         Some(&mut found.replica)
@@ -180,10 +180,14 @@ impl GroupReplicas {
         self.replicas.get(&group).map(|local| &local.replica)
     }
 
-    /// The replica of any group, without waking it. `first` is the replica of the main log.
-    pub(super) fn get_or_first<'a>(&'a mut self, first: &'a mut Replica, group: GroupId) -> Option<&'a mut Replica> {
-        match group == first.group {
-            true => Some(first),
+    /// The replica of any group, without waking it. `main_log` is the replica of the main log.
+    pub(super) fn get_or_main_log<'a>(
+        &'a mut self,
+        main_log: &'a mut Replica,
+        group: GroupId,
+    ) -> Option<&'a mut Replica> {
+        match group == main_log.group {
+            true => Some(main_log),
             false => self.replicas.get_mut(&group).map(|local| &mut local.replica),
         }
     }
@@ -207,7 +211,7 @@ impl GroupReplicas {
         let Some(local) = self.replicas.get_mut(&group) else { return };
         local.replica.engine.share_send_budget(self.awake.len());
         local.replica.engine.set_groups_in_round(groups_in_round);
-        local.replica.engine.set_log_room(self.logs.room_for(local.log_size));
+        local.replica.engine.set_log_capacity(self.logs.capacity_for(local.log_size));
     }
 
     /// Marks a replica to be polled in the next round, without waking it. Returns the replica.
@@ -224,7 +228,7 @@ impl GroupReplicas {
     }
 
     /// A replica gets no more ticks.
-    fn put_to_rest(&mut self, group: GroupId) {
+    fn hibernate(&mut self, group: GroupId) {
         self.awake.remove(&group);
         self.turns.end(group);
     }
@@ -339,7 +343,7 @@ impl Node {
         if local.load.update(&usage, self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
-        self.groups.survey.observe(local, self.id, self.now.uptime);
+        self.groups.status_reports.observe(local, self.id, self.now.uptime);
         let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
         // A removal needs ticks, but without a leader it cannot begin.
@@ -347,13 +351,13 @@ impl Node {
         let can_end = is_ending && (engine.is_sealed() || engine.leader().0.is_some());
         if engine.has_more() {
             self.groups.due.insert(group);
-        } else if local.has_moved_away() || local.replica.engine.may_rest() && !can_end {
-            local.replica.engine.begin_rest();
+        } else if local.has_moved_away() || local.replica.engine.may_hibernate() && !can_end {
+            local.replica.engine.begin_hibernation();
             if !local.has_moved_away() && local.replica.engine.needs_election() {
                 self.groups.turns.request(group);
             }
-            self.groups.put_to_rest(group);
-        } else if !mutants::on(Mutant::RestThroughEvents) && self.groups.awake.insert(group) {
+            self.groups.hibernate(group);
+        } else if !mutants::on(Mutant::HibernateThroughEvents) && self.groups.awake.insert(group) {
             local.replica.engine.handle_wakeup();
         }
         self.groups.alarms.remove(&(before_ns, group));

@@ -22,7 +22,7 @@ const TICK_GAP_MAX: Duration = Duration::from_millis(500);
 const RESUME_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
-pub(super) struct Hangs {
+pub(super) struct HeartbeatWatchdog {
     /// The time since the last heartbeat; `None` before the first.
     silence: Option<Duration>,
     ticked_at: Duration,
@@ -35,35 +35,36 @@ pub(super) struct Hangs {
 impl Node {
     /// The application's event loop has had a turn.
     pub fn handle_application_heartbeat(&mut self) {
-        self.hangs.silence = Some(Duration::ZERO);
+        self.heartbeat_watchdog.silence = Some(Duration::ZERO);
         self.note_application_progress();
     }
 
     /// The nodes whose application hangs, which may include this one.
     pub(super) fn hung_nodes(&self) -> &[NodeId] {
-        &self.hangs.nodes
+        &self.heartbeat_watchdog.nodes
     }
 
-    pub(super) fn tick_hangs(&mut self) {
-        let (hangs, me, now) = (&mut self.hangs, self.id, self.now.uptime);
-        let passed = now.saturating_sub(std::mem::replace(&mut hangs.ticked_at, now)).min(TICK_GAP_MAX);
-        hangs.silence = hangs.silence.map(|silence| silence + passed).filter(|_| !self.closing.has_begun());
+    pub(super) fn tick_heartbeat_watchdog(&mut self) {
+        let (heartbeat_watchdog, me, now) = (&mut self.heartbeat_watchdog, self.id, self.now.uptime);
+        let passed = now.saturating_sub(std::mem::replace(&mut heartbeat_watchdog.ticked_at, now)).min(TICK_GAP_MAX);
+        heartbeat_watchdog.silence =
+            heartbeat_watchdog.silence.map(|silence| silence + passed).filter(|_| !self.closing.has_begun());
         // An application can stall in its replay, before its first heartbeat.
-        let is_hung = hangs.silence >= Some(SILENCE_MAX) || self.stalls.of(me).is_some();
+        let is_hung = heartbeat_watchdog.silence >= Some(SILENCE_MAX) || self.progress_watchdog.of(me).is_some();
         let has_grace = is_hung && !mutants::on(Mutant::YieldToFirstResumed);
-        hangs.peers.retain(|_, reported_at| has_grace && now < *reported_at + RESUME_GRACE);
-        hangs.peers.extend(self.groups.survey.hung_peers().map(|peer| (peer, now)));
-        let nodes = hangs.peers.keys().copied().chain(is_hung.then_some(me)).collect::<Vec<_>>();
-        if nodes == hangs.nodes {
+        heartbeat_watchdog.peers.retain(|_, reported_at| has_grace && now < *reported_at + RESUME_GRACE);
+        heartbeat_watchdog.peers.extend(self.groups.status_reports.hung_peers().map(|peer| (peer, now)));
+        let nodes = heartbeat_watchdog.peers.keys().copied().chain(is_hung.then_some(me)).collect::<Vec<_>>();
+        if nodes == heartbeat_watchdog.nodes {
             return;
         }
         // The hung node's own log lines would wait for its loop.
-        for peer in nodes.iter().filter(|id| **id != me && !hangs.nodes.contains(id)) {
+        for peer in nodes.iter().filter(|id| **id != me && !heartbeat_watchdog.nodes.contains(id)) {
             tracing::info!(node = me, peer, "the application of node {peer} hangs, so that node gets no new work");
         }
         self.groups.iter_mut().chain([&mut self.replica]).for_each(|replica| replica.engine.set_hung_nodes(&nodes));
-        hangs.nodes = nodes;
-        self.groups.survey.request();
+        heartbeat_watchdog.nodes = nodes;
+        self.groups.status_reports.request();
         self.reporting.is_status_changed = true;
     }
 }

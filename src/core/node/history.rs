@@ -27,11 +27,11 @@ impl Node {
 
     /// See [`Status::retained_since_ns`](crate::port::Status::retained_since_ns).
     pub(super) fn retained_since_ns(&self) -> Option<u64> {
-        let (engine, lost_until_ns) = (&self.replica.engine, self.history.first_since_ns);
+        let (engine, lost_until_ns) = (&self.replica.engine, self.history.main_log_since_ns);
         // A quiet log may have no entry left, or only late ones, and still lack none since its last loss.
         let last_loss = (engine.has_retention() && lost_until_ns > 0).then_some(lost_until_ns);
-        let first = engine.retained_since_ns().into_iter().chain(last_loss).min()?;
-        Some(first.max(self.history.groups_since_ns))
+        let main_log = engine.retained_since_ns().into_iter().chain(last_loss).min()?;
+        Some(main_log.max(self.history.groups_since_ns))
     }
 
     /// This node's reach; `None` without a retention.
@@ -43,11 +43,11 @@ impl Node {
     }
 
     /// Combines the reaches that the peers have reported with this node's. It reads the whole table of groups.
-    pub(super) fn survey_history(&self) -> ClusterHistory {
+    pub(super) fn scan_history(&self) -> ClusterHistory {
         let Some(own) = self.reach_ns() else { return ClusterHistory::default() };
         let (me, engine) = (self.id, &self.replica.engine);
         let peers = engine.membership().members.iter().filter_map(|(id, member)| {
-            Some((*id, self.groups.survey.report_of(*id)?.reach_ns?, member.departure().is_none()))
+            Some((*id, self.groups.status_reports.report_of(*id)?.reach_ns?, member.departure().is_none()))
         });
         let peers = peers.collect::<Vec<_>>();
         let (mut of_all, mut of_staying_peers) = (0, 0);

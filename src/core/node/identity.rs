@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use super::peer_record::PeerRecord;
-use crate::engine::formation::{decode_identity, FormationStage, Identity};
+use crate::engine::formation::{decode_identity, BootstrapStage, Identity};
 use crate::engine::level::KnownLevels;
 use crate::engine::versions::Version;
 use crate::engine::NodeId;
@@ -44,7 +44,7 @@ pub struct NodeRecord {
     /// their starts are missing.
     pub found_batches: Vec<u64>,
     /// The stage of forming the cluster.
-    pub stage: FormationStage,
+    pub stage: BootstrapStage,
     /// What this node remembers of its peers.
     pub peers: BTreeMap<NodeId, PeerRecord>,
     /// The addresses at which this node has last reached its peers.
@@ -55,7 +55,7 @@ pub struct NodeRecord {
     pub lingering_boot: u64,
     /// The lowest version of the state machine among the initial members, when this node agreed to bootstrap the
     /// cluster; 0 if it has not, or an older release has written the record since.
-    pub founding_version: Version,
+    pub bootstrap_version: Version,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -89,7 +89,7 @@ struct WireRecord {
     #[prost(uint64, tag = "14")]
     lingering_boot: u64,
     #[prost(uint64, tag = "15")]
-    founding_version: u64,
+    bootstrap_version: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -162,7 +162,7 @@ pub struct StartNonces {
 
 /// Whether this record's node has neither joined a cluster nor agreed to form one.
 pub fn is_unformed(record: &[u8]) -> bool {
-    NodeRecord::decode(record).is_some_and(|record| record.stage == FormationStage::Unformed)
+    NodeRecord::decode(record).is_some_and(|record| record.stage == BootstrapStage::Unformed)
 }
 
 impl NodeRecord {
@@ -178,7 +178,7 @@ impl NodeRecord {
         let StartNonces { identity, nonce, .. } = *nonces;
         let Some(stored) = stored else {
             let (cluster, stage, peers, reached_addresses) =
-                (cluster.into(), FormationStage::Unformed, BTreeMap::new(), BTreeMap::new());
+                (cluster.into(), BootstrapStage::Unformed, BTreeMap::new(), BTreeMap::new());
             let (earlier_nonces, found_batches) = (Vec::new(), vec![found_batch]);
             return Ok(Self {
                 id,
@@ -193,7 +193,7 @@ impl NodeRecord {
                 reached_addresses,
                 levels: KnownLevels::default(),
                 lingering_boot: 0,
-                founding_version: 0,
+                bootstrap_version: 0,
             });
         };
         let record = Self::read(stored)?;
@@ -241,14 +241,14 @@ impl NodeRecord {
             found_batches: self.found_batches.clone(),
             levels: self.levels.to_words(),
             lingering_boot: self.lingering_boot,
-            founding_version: self.founding_version,
+            bootstrap_version: self.bootstrap_version,
         };
         record.encode_to_vec()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let record = WireRecord::decode(bytes).ok().filter(|record| record.version == VERSION)?;
-        let stage = FormationStage::decode(record.stage, record.identities)?;
+        let stage = BootstrapStage::decode(record.stage, record.identities)?;
         let peers =
             record.peers.into_iter().map(|(id, peer_record)| Some((id, peer_record.read()?))).collect::<Option<_>>()?;
         let WireRecord { id, cluster, boot, nonce, earlier, reached, found_batches, lingering_boot, .. } = record;
@@ -258,7 +258,7 @@ impl NodeRecord {
             cluster,
             levels: KnownLevels::from_words(&record.levels),
             lingering_boot,
-            founding_version: record.founding_version,
+            bootstrap_version: record.bootstrap_version,
             identity,
             boot,
             nonce,
@@ -286,7 +286,7 @@ mod tests {
     fn s2_every_start_increments_the_boot_number_and_keeps_the_identity() {
         let first = NodeRecord::for_this_start(None, 3, "shop", &StartNonces::random(), 7).unwrap();
         assert_eq!(first.boot, 1);
-        let stage = FormationStage::Formed([(3, first.identity)].into());
+        let stage = BootstrapStage::Formed([(3, first.identity)].into());
         let peer = PeerRecord { identity: u128::MAX, boot: 2, nonce: 3, term: 4, voted_term: 5, index: 6, batch: 7 };
         let reached_addresses = BTreeMap::from([(9, "there:9".to_string())]);
         let formed = NodeRecord { stage, peers: [(9, peer)].into(), reached_addresses, ..first.clone() };

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::cut_links::CutLinks;
+use super::cut_links::PartialPartitions;
 use super::{Node, Routes};
 use crate::engine::{Engine, ImpairedMember, NodeId, Recovery};
 use crate::messages::wire::printable;
@@ -20,7 +20,7 @@ use crate::mutants::{self, Mutant};
 
 /// For how many election timeouts a voter that has lagged for long still counts as lagging, once no leader reports it.
 /// The reason may be that its leader has changed, and the next one needs an election and a first round to find the lag.
-const LAG_HELD_ELECTION_TIMEOUTS: u32 = 4;
+const LAG_GRACE_ELECTION_TIMEOUTS: u32 = 4;
 
 /// Why a member could not carry the cluster. If several reasons hold, the first is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Impairment {
         matches!(self, Self::CatchingUp | Self::Starting)
     }
 
-    fn describe(self, member: NodeId, links: &CutLinks) -> String {
+    fn describe(self, member: NodeId, links: &PartialPartitions) -> String {
         let unreached = links.unreached_by(member).map(|other| format!("node {other}")).collect::<Vec<_>>();
         let reason = match self {
             Self::Disconnected => "it is not connected",
@@ -91,7 +91,7 @@ pub(super) struct Impairments {
     pub is_refused: bool,
     /// The running voters that count as lagging.
     lag_periods: BTreeMap<NodeId, LagPeriod>,
-    pub cut_links: CutLinks,
+    pub partial_partitions: PartialPartitions,
     /// The peers that have connected, and whose first reports have yet to arrive.
     unheard: BTreeSet<NodeId>,
     /// The voters that lagged in the main log at the last tick, if this node leads it.
@@ -114,7 +114,7 @@ impl Impairments {
         for id in &reported {
             self.lag_periods.entry(**id).or_insert(LagPeriod { began_at: now, ended_at: None }).ended_at = None;
         }
-        let held_for = election_timeout * LAG_HELD_ELECTION_TIMEOUTS;
+        let grace = election_timeout * LAG_GRACE_ELECTION_TIMEOUTS;
         self.lag_periods.retain(|id, period| {
             if !running.contains_key(id) || reported.contains(id) {
                 return running.contains_key(id);
@@ -122,9 +122,9 @@ impl Impairments {
             let ended_at = *period.ended_at.get_or_insert(now);
             // After an ordinary restart a voter catches up at once, and a deployment need not wait.
             let was_long = ended_at >= period.began_at + election_timeout;
-            was_long && now < ended_at + held_for
+            was_long && now < ended_at + grace
         });
-        self.lag_periods.values().filter_map(|period| Some(period.ended_at? + held_for)).min()
+        self.lag_periods.values().filter_map(|period| Some(period.ended_at? + grace)).min()
     }
 
     /// Judges the `running` nodes, which are this one and its connected peers, each with its report if it has sent one.
@@ -146,9 +146,9 @@ impl Impairments {
         };
         let found = running.iter().filter_map(|(id, report)| Some((*id, impairment_of(id, *report)?)));
         let mut found = found.collect::<BTreeMap<_, _>>();
-        if !mutants::on(Mutant::OverlookCutLinks) {
-            let cut_off = self.cut_links.cut_off(|id| found.contains_key(&id));
-            found.extend(cut_off.into_iter().map(|id| (id, Impairment::CutOff)));
+        if !mutants::on(Mutant::OverlookPartialPartitions) {
+            let partitioned = self.partial_partitions.partitioned(|id| found.contains_key(&id));
+            found.extend(partitioned.into_iter().map(|id| (id, Impairment::CutOff)));
         }
         found
     }
@@ -168,11 +168,14 @@ impl Impairments {
         let mut members = BTreeMap::new();
         for (&id, &impairment) in &self.found {
             let recovery = match impairment {
-                Impairment::CutOff => Recovery::WithoutVoters(self.cut_links.unreached_by(id).collect()),
+                Impairment::CutOff => Recovery::WithoutVoters(self.partial_partitions.unreached_by(id).collect()),
                 _ if impairment.is_passing() => Recovery::Automatic,
                 _ => Recovery::Manual,
             };
-            members.insert(id, ImpairedMember { description: impairment.describe(id, &self.cut_links), recovery });
+            members.insert(
+                id,
+                ImpairedMember { description: impairment.describe(id, &self.partial_partitions), recovery },
+            );
         }
         engine.set_impaired_members(members);
         // The next tick does this for all groups, but the status already shows the stall.
@@ -200,7 +203,7 @@ impl Node {
         members: impl Iterator<Item = NodeId>,
         routes: &dyn Routes,
     ) -> Option<String> {
-        let describe = |id| Some(self.impairment_of(id, routes)?.describe(id, &self.impairments.cut_links));
+        let describe = |id| Some(self.impairment_of(id, routes)?.describe(id, &self.impairments.partial_partitions));
         let sentences = members.filter_map(describe).collect::<Vec<_>>();
         (!sentences.is_empty()).then(|| sentences.join("; "))
     }
@@ -215,13 +218,13 @@ impl Node {
     pub fn handle_application_accepted(&mut self) {
         self.impairments.is_accepted = true;
         self.members.borrow_mut().withholds_clients = false;
-        self.groups.survey.request();
+        self.groups.status_reports.request();
     }
 
     /// See [`Request::ReportRefusal`](crate::port::Request::ReportRefusal).
     pub(super) fn handle_refusal_in_groups(&mut self, is_refused: bool) {
         self.impairments.is_refused = is_refused;
-        self.groups.survey.request();
+        self.groups.status_reports.request();
     }
 
     /// A peer has connected. It does not count as working until its first reports have arrived. Otherwise a starting
@@ -233,7 +236,7 @@ impl Node {
     /// The peer's report has arrived, or it has none to send.
     pub(super) fn note_first_reports(&mut self, peer: NodeId) {
         if self.impairments.unheard.remove(&peer) {
-            self.groups.survey.request();
+            self.groups.status_reports.request();
         }
     }
 
@@ -243,7 +246,7 @@ impl Node {
         let lagging = self.replica.engine.lagging_voters();
         if lagging != self.impairments.lagging {
             self.impairments.lagging = lagging.to_vec();
-            self.groups.survey.request();
+            self.groups.status_reports.request();
         }
     }
 }

@@ -43,8 +43,8 @@ impl Node {
         if !self.settings.checks_replays || drain.is_zero() || self.closing.has_begun() {
             return;
         }
-        let patience = (drain / 4).min(self.settings.tuning.election_timeout);
-        let deadline_ns = self.now.clock.boottime_ns.saturating_add(patience.as_nanos().try_into().unwrap_or(u64::MAX));
+        let timeout = (drain / 4).min(self.settings.tuning.election_timeout);
+        let deadline_ns = self.now.clock.boottime_ns.saturating_add(timeout.as_nanos().try_into().unwrap_or(u64::MAX));
         let is_awake = |group: &GroupId| self.is_group_awake(*group);
         for group in self.checked_groups(|_| true).into_iter().filter(is_awake).collect::<Vec<_>>() {
             if let Some(engine) = self.engine_of(group) {

@@ -36,14 +36,14 @@ impl PendingChanges {
 impl Node {
     /// The ids of all other members.
     pub fn other_members(&self) -> Vec<NodeId> {
-        self.members.borrow().formation.peer_ids()
+        self.members.borrow().bootstrap.peer_ids()
     }
 
     /// Sends these peers this node's stage of forming the cluster, and the members that it knows.
-    pub(super) fn report_formation(&mut self, peers: impl IntoIterator<Item = NodeId>) {
-        let report = self.members.borrow().formation.report().encode();
+    pub(super) fn report_bootstrap(&mut self, peers: impl IntoIterator<Item = NodeId>) {
+        let report = self.members.borrow().bootstrap.report().encode();
         for peer in peers {
-            self.send(peer, Packet::Formation(report.clone()));
+            self.send(peer, Packet::Bootstrap(report.clone()));
         }
     }
 
@@ -51,12 +51,12 @@ impl Node {
     pub(super) fn update_peers(&mut self, routes: &dyn Routes) {
         self.push_output(Output::MembersChanged);
         self.request_turns_for_leaders();
-        self.groups.survey.request();
+        self.groups.status_reports.request();
         let after = self.replica.engine.membership().clone();
         let before = {
-            let formation = &mut self.members.borrow_mut().formation;
-            let before = formation.membership().clone();
-            formation.set_membership(after.clone(), self.replica.engine.is_voter());
+            let bootstrap = &mut self.members.borrow_mut().bootstrap;
+            let before = bootstrap.membership().clone();
+            bootstrap.set_membership(after.clone(), self.replica.engine.is_voter());
             before
         };
         let address = |membership: &Membership, id| membership.members.get(id).map(|member| member.address.clone());
@@ -76,7 +76,7 @@ impl Node {
             &self.settings.listed_members,
             &routes.connected_peers(),
         );
-        self.report_formation(self.other_members().into_iter().chain(gone.iter().copied()));
+        self.report_bootstrap(self.other_members().into_iter().chain(gone.iter().copied()));
         for gone in gone {
             tracing::info!(node = self.id, peer = gone, "node {gone} is no longer a member of the cluster");
             self.push_output(Output::StopDialling(gone));
@@ -154,7 +154,7 @@ impl Node {
         let logged = membership.members.get(&id).map(|member| member.address.clone()).filter(|it| !it.is_empty());
         // A changed address is dialled only once the change is durable here. Until then, the log's address is the newer
         // one.
-        let is_log_newer = membership.version != self.members.borrow().formation.membership().version;
+        let is_log_newer = membership.version != self.members.borrow().bootstrap.membership().version;
         let known = if is_log_newer { logged.or(dialled) } else { dialled.or(logged) };
         known.unwrap_or_default()
     }

@@ -201,7 +201,7 @@ pub enum Packet {
     /// The sender has not appended these commands, which the receiver had forwarded to it.
     Reject(GroupId, Rejected),
     /// The sender's stage of forming the cluster, and the members that it knows.
-    Formation(Vec<u8>),
+    Bootstrap(Vec<u8>),
     /// The sender's disk holds everything committed in this group up to this index. With [`crate::ids::WHOLE_LOG`] as
     /// the group, the `u64` is not an index: it numbers the last durable write to the log that all groups share.
     Durable(GroupId, u64),

@@ -38,7 +38,7 @@ impl PeerRecord {
     /// # Errors
     /// The reason why it cannot. It is sent to the peer.
     pub fn check(&self, me: NodeId, hello: &Hello) -> Result<(), Refusal> {
-        if hello.identity != self.identity || mutants::on(Mutant::AdmitOldCopy) {
+        if hello.identity != self.identity || mutants::on(Mutant::AdmitOldDirectory) {
             // Before the cluster is formed, a data directory may be replaced, because it has acknowledged nothing (rule
             // M1).
             return Ok(());
@@ -193,7 +193,7 @@ mod tests {
             found_batches: Vec::new(),
             role: Role::Peer,
             advertise: String::new(),
-            formation: Vec::new(),
+            bootstrap: Vec::new(),
             durable_state,
             keepalive_interval_ms: 0,
             max_entry_bytes: 0,

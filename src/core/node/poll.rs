@@ -30,7 +30,7 @@ impl Node {
         let is_past_deadline = now.boottime_ns >= replica.engine.next_deadline_ns();
         let obstacle = is_past_deadline.then(|| self.obstacle(routes));
         let spare_disk_bytes = self.spare_disk_bytes();
-        let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(None) };
+        let Some(replica) = self.groups.get_or_main_log(&mut self.replica, group) else { return Ok(None) };
         replica.sync_applied_index();
         replica.engine.set_spare_disk_bytes(spare_disk_bytes);
         self.closing.fail_hopeless_calls(&mut replica.engine);

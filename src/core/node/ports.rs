@@ -10,42 +10,42 @@ use std::collections::BTreeMap;
 pub use self::status::Transport;
 use self::status::{GroupStatusVersion, StatusState};
 use super::Node;
-use crate::engine::{Fault, GroupId, FIRST_GROUP};
+use crate::engine::{Fault, GroupId, MAIN_LOG};
 use crate::port::measures::Histogram;
-use crate::port::{Completion, Fatal, InboxBatch, Listing, Port, Request};
+use crate::port::{AppChannel, Completion, Fatal, InboxBatch, Listing, Request};
 use crate::storage::LogStats;
 
 /// The application channels of the groups that an application uses.
-pub struct GroupPorts {
+pub struct AppChannels {
     /// The main log's application channel, which also has the node's status.
-    first: Port,
+    main_log: AppChannel,
     reported: StatusState,
-    ports: BTreeMap<GroupId, GroupPort>,
+    app_channels: BTreeMap<GroupId, GroupChannel>,
     /// The groups with messages for their applications.
     to_push: Vec<GroupId>,
     /// Swapped with the main log's inbox, to reuse the memory. Other groups keep none: thousands may be idle.
     spare_inbox: InboxBatch,
 }
 
-struct GroupPort {
-    port: Port,
+struct GroupChannel {
+    app_channel: AppChannel,
     status_version: Cell<Option<GroupStatusVersion>>,
     /// Messages to the application, which gets them at the end of the round (one iteration of the driver's loop).
     completions: Vec<Completion>,
 }
 
-impl GroupPorts {
+impl AppChannels {
     /// The application channels of a node whose application has opened no other group yet.
-    pub fn new(first: Port) -> Self {
-        let (reported, ports, to_push, spare_inbox) = Default::default();
-        let mut all = Self { first: first.clone(), reported, ports, to_push, spare_inbox };
-        all.insert(FIRST_GROUP, first);
+    pub fn new(main_log: AppChannel) -> Self {
+        let (reported, app_channels, to_push, spare_inbox) = Default::default();
+        let mut all = Self { main_log: main_log.clone(), reported, app_channels, to_push, spare_inbox };
+        all.insert(MAIN_LOG, main_log);
         all
     }
 
     /// The main log's application channel.
-    pub fn first(&self) -> &Port {
-        &self.first
+    pub fn main_log(&self) -> &AppChannel {
+        &self.main_log
     }
 
     /// Sets the figures of the log, for the next status.
@@ -59,44 +59,45 @@ impl GroupPorts {
     }
 
     /// Adds a group's application channel.
-    fn insert(&mut self, group: GroupId, port: Port) {
-        self.ports.insert(group, GroupPort { port, status_version: Cell::default(), completions: Vec::new() });
+    fn insert(&mut self, group: GroupId, app_channel: AppChannel) {
+        self.app_channels
+            .insert(group, GroupChannel { app_channel, status_version: Cell::default(), completions: Vec::new() });
     }
 
     /// A group's application channel.
-    pub fn get(&self, group: GroupId) -> Option<&Port> {
-        self.ports.get(&group).map(|it| &it.port)
+    pub fn get(&self, group: GroupId) -> Option<&AppChannel> {
+        self.app_channels.get(&group).map(|it| &it.app_channel)
     }
 
     /// Whether this round has completions for a group's application.
     pub fn has_completions(&self, group: GroupId) -> bool {
-        self.ports.get(&group).is_some_and(|it| !it.completions.is_empty())
+        self.app_channels.get(&group).is_some_and(|it| !it.completions.is_empty())
     }
 
     /// Queues a completion, which the group's application gets at the end of the round.
     pub fn deliver(&mut self, group: GroupId, completion: Completion) {
-        if let Some(port) = self.ports.get_mut(&group) {
-            if port.completions.is_empty() {
+        if let Some(app_channel) = self.app_channels.get_mut(&group) {
+            if app_channel.completions.is_empty() {
                 self.to_push.push(group);
             }
-            port.completions.push(completion);
+            app_channel.completions.push(completion);
         }
     }
 
     /// Sends the round's completions to the applications.
     pub fn push(&mut self) {
         for group in self.to_push.drain(..) {
-            if let Some(GroupPort { port, completions, .. }) = self.ports.get_mut(&group) {
+            if let Some(GroupChannel { app_channel, completions, .. }) = self.app_channels.get_mut(&group) {
                 // The buffer is freed, not reused, because thousands of groups may be idle.
-                port.completions.push(&mut std::mem::take(completions));
+                app_channel.completions.push(&mut std::mem::take(completions));
             }
         }
     }
 
     /// Closes a group's application channel, and sends `Completion::Stopped` to its application.
     pub fn close(&mut self, group: GroupId, reason: Option<Fatal>) {
-        if let Some(port) = self.ports.remove(&group) {
-            port.stop(reason);
+        if let Some(app_channel) = self.app_channels.remove(&group) {
+            app_channel.stop(reason);
         }
     }
 
@@ -105,95 +106,98 @@ impl GroupPorts {
     pub fn close_all(&mut self, fatal: Option<&Fatal>) {
         // That can take seconds. Meanwhile the node must not look like one that works: its ended groups refuse no build,
         // so the application would record a refused one as ready (rule E21).
-        self.first.status.lock().leader = None;
-        for (_, port) in self.ports.split_off(&(FIRST_GROUP + 1)) {
-            port.stop(fatal.cloned());
+        self.main_log.status.lock().leader = None;
+        for (_, app_channel) in self.app_channels.split_off(&(MAIN_LOG + 1)) {
+            app_channel.stop(fatal.cloned());
         }
         self.push();
     }
 }
 
-impl GroupPort {
+impl GroupChannel {
     fn stop(mut self, fatal: Option<Fatal>) {
         self.completions.push(Completion::Stopped { fatal });
-        self.port.completions.push(&mut self.completions);
+        self.app_channel.completions.push(&mut self.completions);
     }
 }
 
 /// Serves a node's application channels: passes their calls to the node, and publishes its status in them.
-pub struct PortService<'a> {
+pub struct AppChannelService<'a> {
     /// The application channels.
-    pub ports: &'a mut GroupPorts,
+    pub app_channels: &'a mut AppChannels,
     /// Their node.
     pub node: &'a mut Node,
     /// The node's connections.
     pub network: &'a dyn Transport,
 }
 
-impl PortService<'_> {
+impl AppChannelService<'_> {
     /// Passes the calls of all applications to the node. With `is_hung`, a test pretends that their event loop hangs.
     ///
     /// # Errors
     /// The log cannot be read.
     pub fn pass_calls(&mut self, is_hung: bool) -> Result<(), Fault> {
         if !is_hung {
-            self.node.handle_activity(self.ports.first.activity.sample());
+            self.node.handle_activity(self.app_channels.main_log.activity.sample());
         }
         // `woken_groups` has the groups whose application channels need attention. Take this set before the node's main
         // inbox. The request that opens the channel of such a group is then in that inbox, or has been handled already.
         // In the other order, the group's channel could still be unknown, and its calls would be skipped.
-        let woken = std::mem::take(&mut *self.ports.first.woken_groups.lock());
-        self.take_inbox(FIRST_GROUP, is_hung)?;
+        let woken = std::mem::take(&mut *self.app_channels.main_log.woken_groups.lock());
+        self.take_inbox(MAIN_LOG, is_hung)?;
         woken.into_iter().try_for_each(|group| self.take_inbox(group, is_hung))
     }
 
     /// Adds the channel of an application that begins to use a group. If the node refuses the group, stops that channel
     /// instead.
-    fn open_group(&mut self, group: GroupId, port: Port, takes_snapshots: bool) {
-        let (cursor, results) = (port.cursor.clone(), port.results.clone());
+    fn open_group(&mut self, group: GroupId, app_channel: AppChannel, takes_snapshots: bool) {
+        let (cursor, results) = (app_channel.cursor.clone(), app_channel.results.clone());
         match self.node.open_group(group, cursor, results, takes_snapshots, self.network.routes()) {
             Ok(()) => {
-                self.ports.close(group, Some(Fatal::replica_moved()));
-                self.ports.insert(group, port);
+                self.app_channels.close(group, Some(Fatal::replica_moved()));
+                self.app_channels.insert(group, app_channel);
             }
-            Err(reason) => port.completions.push(&mut vec![Completion::Stopped { fatal: Some(reason) }]),
+            Err(reason) => app_channel.completions.push(&mut vec![Completion::Stopped { fatal: Some(reason) }]),
         }
     }
 
     /// Passes the proposals and requests in a group's inbox to the node.
     fn take_inbox(&mut self, group: GroupId, is_hung: bool) -> Result<(), Fault> {
-        let is_first = group == FIRST_GROUP;
-        let mut inbox = if is_first { std::mem::take(&mut self.ports.spare_inbox) } else { InboxBatch::default() };
-        let Some(port) = self.ports.get(group) else { return Ok(()) };
-        port.inbox.take(&mut inbox);
+        let is_main_log = group == MAIN_LOG;
+        let mut inbox =
+            if is_main_log { std::mem::take(&mut self.app_channels.spare_inbox) } else { InboxBatch::default() };
+        let Some(app_channel) = self.app_channels.get(group) else { return Ok(()) };
+        app_channel.inbox.take(&mut inbox);
         self.node.handle_calls(group, inbox.proposals.drain(..), [], self.network.routes())?;
         for request in inbox.requests.drain(..) {
             match request {
-                Request::ReportDifference { peer, difference } if is_first => {
+                Request::ReportDifference { peer, difference } if is_main_log => {
                     match difference {
-                        Some(difference) => self.ports.reported.differences.insert(peer, difference),
-                        None => self.ports.reported.differences.remove(&peer),
+                        Some(difference) => self.app_channels.reported.differences.insert(peer, difference),
+                        None => self.app_channels.reported.differences.remove(&peer),
                     };
-                    self.ports.reported.is_stale = true;
+                    self.app_channels.reported.is_stale = true;
                 }
-                Request::ReportUnswitched { logs } => self.ports.reported.unswitched_logs = logs,
+                Request::ReportUnswitched { logs } => self.app_channels.reported.unswitched_logs = logs,
                 Request::ReportMemory { memory, trouble } => {
                     self.network.report_memory(*memory);
-                    self.ports.reported.memory_trouble = trouble;
+                    self.app_channels.reported.memory_trouble = trouble;
                     // A timer of the event loop sends these reports.
                     if !is_hung {
                         self.node.handle_application_heartbeat();
                     }
                 }
-                Request::ReportMachine(mut report) => {
-                    self.node.groups.survey.set_schedule_trouble(report.schedule_trouble.take());
-                    self.node.groups.survey.set_snapshot_trouble(report.snapshot_trouble.take());
-                    self.node.groups.survey.set_sqlite_release(report.sqlite_releases.remove(&self.node.id));
-                    self.node.stalls.migrations.clone_from(&report.migrations);
-                    self.ports.reported.machine = Some(*report);
+                Request::ReportStateMachine(mut report) => {
+                    self.node.groups.status_reports.set_schedule_trouble(report.schedule_trouble.take());
+                    self.node.groups.status_reports.set_snapshot_trouble(report.snapshot_trouble.take());
+                    self.node.groups.status_reports.set_sqlite_release(report.sqlite_releases.remove(&self.node.id));
+                    self.node.progress_watchdog.migrations.clone_from(&report.migrations);
+                    self.app_channels.reported.machine = Some(*report);
                 }
                 Request::Client(client) => client.start(),
-                Request::OpenGroup { group, port, takes_snapshots } => self.open_group(group, port, takes_snapshots),
+                Request::OpenGroup { group, app_channel, takes_snapshots } => {
+                    self.open_group(group, app_channel, takes_snapshots)
+                }
                 request => self.node.handle_calls(group, [], [request], self.network.routes())?,
             }
         }
@@ -206,27 +210,27 @@ impl PortService<'_> {
                 Listing::Locks(token, most) => Completion::GroupLocks(token, self.node.group_locks(most, "")),
                 Listing::Timers(token, most) => Completion::Timers(token, self.node.timers(most)),
             };
-            self.ports.deliver(group, answer);
+            self.app_channels.deliver(group, answer);
         }
-        if is_first {
-            self.ports.spare_inbox = inbox;
+        if is_main_log {
+            self.app_channels.spare_inbox = inbox;
         }
         Ok(())
     }
 
     /// Sets when the application of a group must wake this thread, and updates the group's status. `has_withheld` says
     /// that the driver holds entries back until the application has applied the earlier ones.
-    pub fn update_group_port(&self, group: GroupId, has_withheld: bool) {
-        let Some(port) = self.ports.ports.get(&group) else { return };
-        let has_reached = port.port.cursor.set_awaited(self.node.next_awaited_index(group));
-        let has_applied_all = port.port.completions.set_withheld(has_withheld);
+    pub fn update_group_channel(&self, group: GroupId, has_withheld: bool) {
+        let Some(app_channel) = self.app_channels.app_channels.get(&group) else { return };
+        let has_reached = app_channel.app_channel.cursor.set_awaited(self.node.next_awaited_index(group));
+        let has_applied_all = app_channel.app_channel.completions.set_withheld(has_withheld);
         if has_reached || has_applied_all {
-            self.ports.first.woken_groups.lock().insert(group);
-            self.ports.first.inbox.wake_driver();
+            self.app_channels.main_log.woken_groups.lock().insert(group);
+            self.app_channels.main_log.inbox.wake_driver();
         }
         // The main log's status is the node's, which is updated at the end of the round.
-        if group != FIRST_GROUP {
-            self.update_group_status(group, port);
+        if group != MAIN_LOG {
+            self.update_group_status(group, app_channel);
         }
     }
 }

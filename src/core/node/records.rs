@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Node, Output, Packet, Routes, WriteTask};
-use crate::engine::formation::{ClusterMismatch, FormationReport, FormationStage};
+use crate::engine::formation::{BootstrapReport, BootstrapStage, ClusterMismatch};
 use crate::engine::NodeId;
 use crate::ids::WHOLE_LOG;
 use crate::messages::Source;
@@ -25,7 +25,7 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Records {
     /// Stages of forming the cluster that are being written, by record number.
-    stages: BTreeMap<u64, FormationStage>,
+    stages: BTreeMap<u64, BootstrapStage>,
     written_at: Duration,
     reported_at: Duration,
     warned_at: Duration,
@@ -45,19 +45,19 @@ impl Records {
 
 impl Node {
     /// Makes a stage of forming the cluster durable.
-    pub(super) fn store_stage(&mut self, stage: Option<FormationStage>) {
+    pub(super) fn store_stage(&mut self, stage: Option<BootstrapStage>) {
         // Only one stage is written at a time: a stage names the data directories of the initial members, and while one
         // such set is being written, no other may be accepted (rule M1). A stage that is dropped here is not lost: once
-        // the write is durable, `Formation::handle_stage_stored` derives the next stage from the peers' reports.
+        // the write is durable, `Bootstrap::handle_stage_stored` derives the next stage from the peers' reports.
         let Some(stage) = stage.filter(|_| self.records.stages.is_empty()) else { return };
         let (number, record) = {
             let mut members = self.members.borrow_mut();
-            if let (FormationStage::Unformed, Some(founders)) = (&members.record.stage, stage.identities()) {
+            if let (BootstrapStage::Unformed, Some(initial_members)) = (&members.record.stage, stage.identities()) {
                 // All initial members have stated their versions: to this node, or else to the peer whose stage it
                 // adopts.
-                let lowest = founders.keys().map(|founder| members.stated_version(*founder)).min();
-                let version = lowest.unwrap_or(0).max(members.formation.reported_founding_version());
-                members.record.founding_version = version;
+                let lowest = initial_members.keys().map(|initial_member| members.stated_version(*initial_member)).min();
+                let version = lowest.unwrap_or(0).max(members.bootstrap.reported_bootstrap_version());
+                members.record.bootstrap_version = version;
             }
             members.record.stage = stage.clone();
             members.next_record()
@@ -75,16 +75,16 @@ impl Node {
         }
     }
 
-    fn handle_stage_durable(&mut self, stage: FormationStage) {
-        let founders = match &stage {
-            FormationStage::Formed(founders) => Some(founders.clone()),
-            FormationStage::Unformed | FormationStage::Prepared(_) => None,
+    fn handle_stage_durable(&mut self, stage: BootstrapStage) {
+        let initial_members = match &stage {
+            BootstrapStage::Formed(initial_members) => Some(initial_members.clone()),
+            BootstrapStage::Unformed | BootstrapStage::Prepared(_) => None,
         };
-        let next = self.members.borrow_mut().formation.handle_stage_stored(stage);
+        let next = self.members.borrow_mut().bootstrap.handle_stage_stored(stage);
         self.reporting.is_status_changed = true;
-        self.report_formation(self.other_members());
-        if let Some(founders) = founders {
-            self.replica.engine.handle_formed(&founders);
+        self.report_bootstrap(self.other_members());
+        if let Some(initial_members) = initial_members {
+            self.replica.engine.handle_formed(&initial_members);
             tracing::info!(node = self.id, "the cluster {:?} is formed", self.settings.cluster);
         }
         self.store_stage(next);
@@ -92,11 +92,11 @@ impl Node {
 
     /// Handles a peer's report: its stage of forming the cluster, and the members that it knows.
     pub(super) fn handle_report(&mut self, peer: NodeId, report: &[u8]) {
-        let Some(report) = FormationReport::decode(report) else { return };
-        if !self.members.borrow().formation.is_formed() {
-            self.continue_founding();
+        let Some(report) = BootstrapReport::decode(report) else { return };
+        if !self.members.borrow().bootstrap.is_formed() {
+            self.continue_bootstrap();
         }
-        let outcome = self.members.borrow_mut().formation.handle_report(peer, report.clone());
+        let outcome = self.members.borrow_mut().bootstrap.handle_report(peer, report.clone());
         match outcome {
             Ok(next) => {
                 self.store_stage(next);
@@ -125,8 +125,8 @@ impl Node {
         }
     }
 
-    pub(super) fn tick_formation(&mut self, routes: &dyn Routes) {
-        self.continue_founding();
+    pub(super) fn tick_bootstrap(&mut self, routes: &dyn Routes) {
+        self.continue_bootstrap();
         let now = self.now.uptime;
         if now.saturating_sub(self.records.reported_at) > REPORT_INTERVAL {
             self.records.reported_at = now;
@@ -156,10 +156,10 @@ impl Node {
     /// Sends what a peer may have missed: this node's stage of forming the cluster, the state of its replicas, the
     /// index up to which its disk holds everything committed, and the load of the groups that it leads.
     pub(super) fn send_reports(&mut self, peer: NodeId) {
-        let report = self.members.borrow().formation.report().encode();
-        self.send(peer, Packet::Formation(report));
+        let report = self.members.borrow().bootstrap.report().encode();
+        self.send(peer, Packet::Bootstrap(report));
         // The peer counts this node once the index has arrived, so anything against that must come first (rule H3).
-        if let Some(report) = self.groups.survey.report() {
+        if let Some(report) = self.groups.status_reports.report() {
             self.send(peer, report);
         }
         self.send(peer, Packet::Durable(self.replica.group, self.records.reported_durable));

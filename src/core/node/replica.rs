@@ -120,18 +120,18 @@ impl Replica {
     pub(super) fn deliver_entries(
         &mut self,
         queued: usize,
-        room: DeliveryLimits,
+        limits: DeliveryLimits,
         outputs: &mut VecDeque<Output>,
     ) -> Result<usize, Fault> {
         let mut unapplied = queued;
         self.has_more = false;
-        while unapplied < room.queue_bytes_max {
+        while unapplied < limits.queue_bytes_max {
             // Entries may have to be read from the log, which takes time. Messages to peers must not wait for that.
             if unapplied - queued > APPLY_BYTES_PER_ROUND {
                 self.has_more = true;
                 break;
             }
-            match self.engine.next_application_step(room.batch_bytes)? {
+            match self.engine.next_application_step(limits.batch_bytes)? {
                 None => break,
                 Some(ApplicationStep::Apply(AppliedBatch { entries, through, bytes })) => {
                     unapplied += bytes;
@@ -284,11 +284,11 @@ impl Replica {
             | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }
-            | Request::ReportMachine(_)
+            | Request::ReportStateMachine(_)
             | Request::CancelQuery { .. }
             | Request::KeepSession
             | Request::KeepDialling
-            | Request::Roam(_)
+            | Request::EnableFailover(_)
             | Request::Seen(_)
             | Request::Follow => {}
             #[cfg(feature = "testing")]

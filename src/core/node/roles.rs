@@ -91,13 +91,13 @@ impl Node {
         };
         let health = membership.members.keys().map(|id| (*id, health(*id))).collect();
         let replace_after = self.settings.tuning.election_timeout * REPLACE_ELECTION_TIMEOUTS;
-        let founders = self.members.borrow().formation.stage().identities().map_or(0, BTreeMap::len);
-        Some(View { membership, voters: conf.voters, leader, health, replace_after, founders })
+        let initial_members = self.members.borrow().bootstrap.stage().identities().map_or(0, BTreeMap::len);
+        Some(View { membership, voters: conf.voters, leader, health, replace_after, initial_members })
     }
 
     /// A node asks to join. If the cluster is full, forgets members that have closed, so that a later request succeeds.
     pub(super) fn make_room(&mut self) {
-        let changes = self.view(|_| true).map(|view| view.changes_for_room()).unwrap_or_default();
+        let changes = self.view(|_| true).map(|view| view.changes_to_free_slots()).unwrap_or_default();
         if !changes.is_empty() && self.replica.internal_calls.may_begin(self.now.uptime) {
             tracing::info!(
                 node = self.id,
@@ -115,11 +115,11 @@ impl Node {
             return;
         }
         let Some(view) = self.view(|id| engine.has_replicated(id, self.roles.commits[0])) else { return };
-        let pause = view.replace_after;
+        let delay = view.replace_after;
         let step = view
             .step_for_voters()
             .or_else(|| view.step_for_priority().filter(|_| now >= self.roles.transfer_at))
-            .or_else(|| view.step_for_removal(now >= self.roles.followed_at + pause));
+            .or_else(|| view.step_for_removal(now >= self.roles.followed_at + delay));
         match step {
             Some(Step::Change(changes)) => {
                 tracing::info!(node = self.id, ?changes, "the leader changes the roles of members");

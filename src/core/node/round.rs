@@ -115,8 +115,8 @@ fn deliver_entries(environment: &mut impl Environment) -> Result<(), Fault> {
     let mut queued_total = environment.unapplied_bytes_of_groups();
     for group in environment.node().take_polled_groups() {
         let Some(queued) = environment.unapplied_bytes(group) else { continue };
-        let had_room = environment.node().deliver_entries(group, queued, &mut queued_total)?;
-        environment.on_entries_delivered(group, !had_room);
+        let had_capacity = environment.node().deliver_entries(group, queued, &mut queued_total)?;
+        environment.on_entries_delivered(group, !had_capacity);
     }
     Ok(())
 }

@@ -27,8 +27,8 @@ impl Node {
             return;
         }
         (*has_unused, *removed_at) = (false, Some(self.now.uptime));
-        let first = self.replica.engine.snapshots_in_use();
-        let keep = first.into_iter().chain(self.groups.snapshots_in_use()).collect();
+        let main_log = self.replica.engine.snapshots_in_use();
+        let keep = main_log.into_iter().chain(self.groups.snapshots_in_use()).collect();
         self.push_output(Output::RemoveSnapshots { keep });
     }
 }

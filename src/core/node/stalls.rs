@@ -15,7 +15,7 @@ use super::stall_advice::{advice_for, describe_migration};
 use super::{Node, Routes};
 use crate::engine::replay::Stop;
 use crate::engine::NodeId;
-use crate::ids::{GroupId, FIRST_GROUP};
+use crate::ids::{GroupId, MAIN_LOG};
 use crate::messages::wire::printable;
 use crate::messages::MigrationReport;
 use crate::mutants::{self, Mutant};
@@ -32,7 +32,7 @@ pub const BYPASSES_LOOP: &str = "bypasses_loop";
 
 /// What a node knows about the progress of its own application, and about the stalls of its peers.
 #[derive(Default)]
-pub(super) struct Stalls {
+pub(super) struct ProgressWatchdog {
     /// What the application was running at the start of this round.
     pub activity: ActivitySample,
     /// The application's last report on its migrations; `None` unless its state machine is a `Database`.
@@ -48,7 +48,7 @@ pub(super) struct Stalls {
     peers_keeping_up: Vec<NodeId>,
 }
 
-impl Stalls {
+impl ProgressWatchdog {
     /// What this member is running, if it is stalled.
     pub fn of(&self, member: NodeId) -> Option<&String> {
         self.members.get(&member)
@@ -60,7 +60,7 @@ impl Stalls {
 
     fn describe_entry(&self, index: u64, group: GroupId) -> String {
         let migration = match &self.migrations {
-            Some(migrations) if group == FIRST_GROUP => describe_migration(migrations, index),
+            Some(migrations) if group == MAIN_LOG => describe_migration(migrations, index),
             _ => None,
         };
         migration.unwrap_or_else(|| format!("entry {index}"))
@@ -105,23 +105,23 @@ impl Pace {
 impl Node {
     /// Takes a new reading of what the application is running.
     pub fn handle_activity(&mut self, activity: ActivitySample) {
-        if activity.pause != self.stalls.activity.pause {
-            self.stalls.pause_tick = activity.pause.map(|_| self.ticks());
+        if activity.pause != self.progress_watchdog.activity.pause {
+            self.progress_watchdog.pause_tick = activity.pause.map(|_| self.ticks());
         }
-        if std::mem::replace(&mut self.stalls.activity, activity).progress != activity.progress {
+        if std::mem::replace(&mut self.progress_watchdog.activity, activity).progress != activity.progress {
             self.note_application_progress();
         }
     }
 
     pub(super) fn note_application_progress(&mut self) {
-        self.stalls.progress_tick = Some(self.ticks());
+        self.progress_watchdog.progress_tick = Some(self.ticks());
     }
 
     /// Names each stalled member; `None` if there is none.
     pub(super) fn describe_stalls(&self) -> Option<String> {
         let mut by_advice = BTreeMap::<&str, Vec<String>>::new();
         for (id, work) in &self.impairments.stalled {
-            by_advice.entry(self.stalls.advice_for(work)).or_default().push(describe_stall(*id, work));
+            by_advice.entry(self.progress_watchdog.advice_for(work)).or_default().push(describe_stall(*id, work));
         }
         let parts = by_advice.iter().map(|(advice, stalls)| format!("{}: {advice}", stalls.join("; ")));
         (!by_advice.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
@@ -139,7 +139,9 @@ impl Node {
     /// Only the event loop can end a pause. So the pause counts until the loop's last progress, and is not blamed for
     /// other code that blocks the loop.
     fn is_pause_stalled(&self) -> bool {
-        let (Some(pause_tick), Some(progress_tick)) = (self.stalls.pause_tick, self.stalls.progress_tick) else {
+        let (Some(pause_tick), Some(progress_tick)) =
+            (self.progress_watchdog.pause_tick, self.progress_watchdog.progress_tick)
+        else {
             return false;
         };
         progress_tick.saturating_sub(pause_tick) > self.ticks_in(self.stall_period() * STALL_PERIODS)
@@ -147,40 +149,40 @@ impl Node {
 
     fn is_application_stalled(&self) -> bool {
         let mut limit = self.stall_period() * STALL_PERIODS;
-        if !self.stalls.activity.work.is_from_driver() {
+        if !self.progress_watchdog.activity.work.is_from_driver() {
             // This code may have begun just before the next heartbeat was due.
             limit += HEARTBEAT_INTERVAL;
         }
-        self.stalls.progress_tick.is_some_and(|tick| self.ticks() - tick > self.ticks_in(limit))
+        self.progress_watchdog.progress_tick.is_some_and(|tick| self.ticks() - tick > self.ticks_in(limit))
     }
 
     /// The work in which this node's application is stalled, on its event loop or in a thread, with its group.
     fn stalled_work(&self) -> Option<(Work, GroupId)> {
-        let ActivitySample { work, group, pause, .. } = self.stalls.activity;
+        let ActivitySample { work, group, pause, .. } = self.progress_watchdog.activity;
         match pause {
             _ if self.is_application_stalled() => Some((work, group)),
-            Some(Pause::SlowWrite(index)) if self.is_pause_stalled() => Some((Work::entry(index), FIRST_GROUP)),
+            Some(Pause::SlowWrite(index)) if self.is_pause_stalled() => Some((Work::entry(index), MAIN_LOG)),
             _ => None,
         }
     }
 
-    pub(super) fn tick_stalls(&mut self) {
+    pub(super) fn tick_progress_watchdog(&mut self) {
         if self.closing.has_begun() {
             return;
         }
-        let reported_pace = self.stalls.keeps_up();
+        let reported_pace = self.progress_watchdog.keeps_up();
         let (committed, applied) = (self.replica.engine.committed(), self.replica.application_applied);
-        self.stalls.pace.tick(self.ticks(), committed, applied, self.ticks_in(self.stall_period()));
+        self.progress_watchdog.pace.tick(self.ticks(), committed, applied, self.ticks_in(self.stall_period()));
 
         let own = self.stalled_work().map(|(work, group)| (self.id, self.describe_work(work, group)));
         let own = own.or_else(|| self.is_pause_stalled().then(|| (self.id, CHECKPOINT.to_owned())));
-        let of_peers = self.groups.survey.stalled_peers().map(|(id, work)| (id, printable(work)));
+        let of_peers = self.groups.status_reports.stalled_peers().map(|(id, work)| (id, printable(work)));
         let members = of_peers.chain(own).collect::<BTreeMap<_, _>>();
-        if members != self.stalls.members {
+        if members != self.progress_watchdog.members {
             self.set_stalled_members(members);
         }
-        if self.stalls.keeps_up() != reported_pace {
-            self.groups.survey.request();
+        if self.progress_watchdog.keeps_up() != reported_pace {
+            self.groups.status_reports.request();
         }
         self.wake_groups_for_successors();
     }
@@ -188,7 +190,7 @@ impl Node {
     fn describe_work(&self, work: Work, group: GroupId) -> String {
         let running = match work {
             Work::Other => return "other code on its event loop".to_owned(),
-            Work::Entries { first, last } if first == last => self.stalls.describe_entry(first, group),
+            Work::Entries { first, last } if first == last => self.progress_watchdog.describe_entry(first, group),
             Work::Entries { first, last } => format!("one of the entries {first} to {last}"),
             Work::Upgrade(index) => format!("the upgrade at entry {index}"),
             Work::ClientQuery(_) | Work::WatchedQuery(_) | Work::LocalQuery => "a query".to_owned(),
@@ -202,9 +204,9 @@ impl Node {
     }
 
     fn set_stalled_members(&mut self, members: BTreeMap<NodeId, String>) {
-        let (me, before) = (self.id, std::mem::replace(&mut self.stalls.members, members.clone()));
+        let (me, before) = (self.id, std::mem::replace(&mut self.progress_watchdog.members, members.clone()));
         for (&peer, work) in members.iter().filter(|(id, _)| !before.contains_key(id)) {
-            let message = format!("{}: {}", describe_stall(peer, work), self.stalls.advice_for(work));
+            let message = format!("{}: {}", describe_stall(peer, work), self.progress_watchdog.advice_for(work));
             if peer == me {
                 tracing::warn!(node = me, { BYPASSES_LOOP } = true, "{message}");
                 self.record_stall();
@@ -213,7 +215,7 @@ impl Node {
             }
         }
         for &peer in before.keys().filter(|id| !members.contains_key(id)) {
-            let is_running = peer == me || self.groups.survey.report_of(peer).is_some();
+            let is_running = peer == me || self.groups.status_reports.report_of(peer).is_some();
             if is_running {
                 tracing::info!(node = me, peer, "the application of node {peer} is no longer stalled");
                 // Idle groups return to their preferred leader, and remove the record of a stalled entry.
@@ -221,12 +223,12 @@ impl Node {
             }
         }
         if !members.keys().eq(before.keys()) {
-            let ids = self.stalls.members();
+            let ids = self.progress_watchdog.members();
             for replica in self.groups.iter_mut().chain([&mut self.replica]) {
                 replica.engine.set_stalled_nodes(&ids);
             }
         }
-        self.groups.survey.request();
+        self.groups.status_reports.request();
         self.reporting.is_status_changed = true;
     }
 
@@ -246,23 +248,24 @@ impl Node {
 
     /// Wakes the idle groups that a stalled node leads once a peer can take them over. `groups::upkeep` transfers them.
     fn wake_groups_for_successors(&mut self) {
-        let is_stalled = self.stalls.of(self.id).is_some();
-        let mut peers = if is_stalled { self.groups.survey.peers_whose_pace_is(true).collect() } else { Vec::new() };
+        let is_stalled = self.progress_watchdog.of(self.id).is_some();
+        let mut peers =
+            if is_stalled { self.groups.status_reports.peers_whose_pace_is(true).collect() } else { Vec::new() };
         peers.retain(|peer| !self.hung_nodes().contains(peer));
-        if peers.iter().any(|peer| !self.stalls.peers_keeping_up.contains(peer)) {
+        if peers.iter().any(|peer| !self.progress_watchdog.peers_keeping_up.contains(peer)) {
             self.request_turns_for_leaders();
         }
-        self.stalls.peers_keeping_up = peers;
+        self.progress_watchdog.peers_keeping_up = peers;
     }
 
     /// The members to which this node transfers no group while it is stalled.
     pub(super) fn unfit_successors(&self) -> Vec<NodeId> {
-        if self.stalls.of(self.id).is_none() {
+        if self.progress_watchdog.of(self.id).is_none() {
             return Vec::new();
         }
         let members = self.replica.engine.membership().members.iter();
         let arbiters = members.filter(|(_, member)| member.priority() == 0).map(|(id, _)| *id);
-        arbiters.chain(self.groups.survey.peers_whose_pace_is(false)).collect()
+        arbiters.chain(self.groups.status_reports.peers_whose_pace_is(false)).collect()
     }
 
     /// If this node leads the cluster and is stalled: the voter that should lead instead. There is none while all
@@ -272,7 +275,7 @@ impl Node {
         if engine.leader().0 != Some(self.id) || mutants::on(Mutant::StalledLeaderStays) {
             return None;
         }
-        let candidates = self.stalls.peers_keeping_up.iter().filter_map(|&id| {
+        let candidates = self.progress_watchdog.peers_keeping_up.iter().filter_map(|&id| {
             let member = engine.membership().members.get(&id)?;
             let may_lead = engine.has_vote(id) && member.priority() > 0 && member.departure().is_none();
             (may_lead && self.impairment_of(id, routes).is_none()).then_some((member.priority(), id))

@@ -56,7 +56,7 @@ impl Node {
         if !is_due && !self.ticks.has_slept {
             return false;
         }
-        let is_formed = self.members.borrow().formation.is_formed();
+        let is_formed = self.members.borrow().bootstrap.is_formed();
         if is_due {
             // If the process was paused, further ticks that it missed are not counted. So messages that arrived
             // meanwhile are handled before an election timeout can pass.
@@ -67,18 +67,18 @@ impl Node {
                 self.groups.tick(self.ticks.count, self.settings.turns_at_once);
             }
         }
-        self.tick_stalls();
-        self.tick_hangs();
+        self.tick_progress_watchdog();
+        self.tick_heartbeat_watchdog();
         self.tick_disks();
         self.tick_lag();
         self.tick_roles(routes);
         if is_formed {
             self.tick_members(routes);
             self.tick_groups(routes);
-            self.tick_revival(routes);
+            self.tick_quorum_recovery(routes);
             self.warn_if_leaderless(routes);
         } else {
-            self.tick_formation(routes);
+            self.tick_bootstrap(routes);
         }
         true
     }
@@ -109,7 +109,7 @@ impl Node {
     pub fn idle_ticks(&self) -> u32 {
         let has_unused_files = self.snapshot_files.has_unused;
         let is_settled = !self.closing.has_begun() && self.has_reported_durable() && !has_unused_files;
-        let is_formed = self.members.borrow().formation.is_formed();
+        let is_formed = self.members.borrow().bootstrap.is_formed();
         if is_settled && is_formed {
             self.replica.engine.idle_ticks().min(self.groups.idle_ticks()) as u32
         } else {

@@ -14,7 +14,7 @@ use crate::mutants::{self, Mutant};
 
 /// Whether the run that a peer has admitted is known not to be `ours`, nor one before it. `earlier_nonces` are those
 /// before ours, latest first. A later run is judged by the peer, which knows the runs before that one.
-fn is_twin(theirs: &AdmittedStart, ours: &PeerRecord, earlier_nonces: &[u64]) -> bool {
+fn is_clone(theirs: &AdmittedStart, ours: &PeerRecord, earlier_nonces: &[u64]) -> bool {
     let mut nonces = std::iter::once(&ours.nonce).chain(earlier_nonces);
     let starts_since = ours.boot.checked_sub(theirs.boot).and_then(|count| usize::try_from(count).ok());
     let our_nonce = starts_since.and_then(|count| nonces.nth(count));
@@ -37,20 +37,20 @@ impl Node {
 
     /// Compares the starts that this node has admitted with those in its peers' reports, and adopts the peers'
     /// findings. So a finding outlasts restarts, until its member is removed.
-    pub(super) fn survey_twins(&mut self) {
+    pub(super) fn detect_clones(&mut self) {
         let (members, membership) = (self.members.borrow(), &self.replica.engine.membership().members);
         let differs = |theirs: &&AdmittedStart| {
             let earlier_nonces = members.earlier_nonces.get(&theirs.node).map_or(&[][..], Vec::as_slice);
-            members.record.peers.get(&theirs.node).is_some_and(|ours| is_twin(theirs, ours, earlier_nonces))
+            members.record.peers.get(&theirs.node).is_some_and(|ours| is_clone(theirs, ours, earlier_nonces))
         };
-        self.twins.retain(|member| membership.contains_key(member));
-        for &peer in membership.keys().filter(|_| !mutants::on(Mutant::OverlookTwins)) {
-            let Some(report) = self.groups.survey.report_of(peer) else { continue };
-            let found = report.admitted.iter().filter(differs).map(|theirs| &theirs.node).chain(&report.twins);
+        self.clones.retain(|member| membership.contains_key(member));
+        for &peer in membership.keys().filter(|_| !mutants::on(Mutant::OverlookClones)) {
+            let Some(report) = self.groups.status_reports.report_of(peer) else { continue };
+            let found = report.admitted.iter().filter(differs).map(|theirs| &theirs.node).chain(&report.clones);
             for &member in found.filter(|member| membership.contains_key(member)) {
-                if !self.twins.contains(&member) {
+                if !self.clones.contains(&member) {
                     tracing::error!(node = self.id, peer, "{}", describe(member));
-                    self.twins.push(member);
+                    self.clones.push(member);
                     self.reporting.is_status_changed = true;
                 }
             }
@@ -58,8 +58,8 @@ impl Node {
     }
 
     /// A sentence for each member that has clones, with the fix.
-    pub fn describe_twins(&self) -> impl Iterator<Item = String> + '_ {
-        self.twins.iter().copied().map(describe)
+    pub fn describe_clones(&self) -> impl Iterator<Item = String> + '_ {
+        self.clones.iter().copied().map(describe)
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn m9_only_a_start_that_is_known_to_differ_is_a_clone() {
         let ours = PeerRecord { identity: 7, boot: 5, nonce: 50, ..PeerRecord::default() };
-        let judge = |identity, boot, nonce| is_twin(&AdmittedStart { node: 3, identity, boot, nonce }, &ours, &[40]);
+        let judge = |identity, boot, nonce| is_clone(&AdmittedStart { node: 3, identity, boot, nonce }, &ours, &[40]);
         assert_eq!([judge(7, 5, 51), judge(7, 4, 41)], [true; 2]);
         assert_eq!([judge(7, 5, 50), judge(7, 4, 40), judge(7, 6, 1), judge(7, 3, 1), judge(8, 5, 51)], [false; 5]);
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{Node, Routes};
 use crate::engine::group_table::Group;
 use crate::engine::versions::{self, Build, Version};
-use crate::engine::{Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
+use crate::engine::{Fault, GroupId, NodeId, BOOTSTRAP, MAIN_LOG};
 use crate::messages::handshake::{MachinePresence, UpgradeFacts};
 
 impl Node {
@@ -18,7 +18,7 @@ impl Node {
         if member != self.id && !routes.is_connected(member) {
             return None;
         }
-        if group == FIRST_GROUP {
+        if group == MAIN_LOG {
             return Some(self.members.borrow().stated_version(member));
         }
         let of_kind = |row: &Group| Some(self.builds(member)?.get(&row.kind)?.version);
@@ -27,7 +27,7 @@ impl Node {
 
     /// What a connected member, or this node, has stated in its report.
     pub(super) fn builds(&self, member: NodeId) -> Option<&BTreeMap<String, Build>> {
-        self.groups.survey.builds((member != self.id).then_some(member))
+        self.groups.status_reports.builds((member != self.id).then_some(member))
     }
 
     /// Lets peer admission refuse builds that do not fit the cluster's version or schema, and gives the engine the
@@ -35,9 +35,9 @@ impl Node {
     pub(super) fn share_versions(&mut self) {
         let (mut members, engine) = (self.members.borrow_mut(), &mut self.replica.engine);
         members.version_in_effect = engine.versions().newest();
-        members.formation.founding_version = members.record.founding_version;
+        members.bootstrap.bootstrap_version = members.record.bootstrap_version;
         // This node may have gone back to an older build since the cluster was formed.
-        engine.set_founding_version(members.record.founding_version.min(members.known_version));
+        engine.set_bootstrap_version(members.record.bootstrap_version.min(members.known_version));
         members.upgrades.has_entries = engine.log_end().last_index > BOOTSTRAP.0;
         if let Some(peer) = members.other_schema_on.take().filter(|_| !members.upgrades.has_entries) {
             self.fault = Some(Fault::OtherSchema { peer });
@@ -58,12 +58,12 @@ impl Node {
     }
 
     /// Warns of a peer that would stop at this node's commands, and keeps it from being promoted (rule D7).
-    pub(super) fn check_peer_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
+    pub(super) fn check_peer_state_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
         let own = self.members.borrow().upgrades.presence;
-        let has_machine = matches!(own, MachinePresence::Alone | MachinePresence::WithObjects);
-        let lacks_machine = has_machine && stated.presence == MachinePresence::Absent;
-        self.replica.engine.set_peer_lacks_machine(peer, lacks_machine);
-        if lacks_machine && self.may_log(("no machine", peer)) {
+        let has_state_machine = matches!(own, MachinePresence::Alone | MachinePresence::WithObjects);
+        let lacks_state_machine = has_state_machine && stated.presence == MachinePresence::Absent;
+        self.replica.engine.set_peer_lacks_state_machine(peer, lacks_state_machine);
+        if lacks_state_machine && self.may_log(("no machine", peer)) {
             tracing::warn!(
                 node = self.id,
                 peer,

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::Arc;
 
 use super::Token;
-use crate::ids::{GroupId, FIRST_GROUP};
+use crate::ids::{GroupId, MAIN_LOG};
 
 /// Code that occupies the application's event loop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -122,7 +122,7 @@ pub struct Activity {
 
 impl Default for Activity {
     fn default() -> Self {
-        Self { shared: Arc::default(), group: FIRST_GROUP }
+        Self { shared: Arc::default(), group: MAIN_LOG }
     }
 }
 
@@ -176,7 +176,7 @@ impl Activity {
     #[inline]
     pub fn pause(&self) -> Option<Pause> {
         let events = self.shared.pause_events.load(Acquire);
-        if events % 2 == 0 || self.group != FIRST_GROUP {
+        if events % 2 == 0 || self.group != MAIN_LOG {
             return None;
         }
         match self.shared.slow_write.load(Acquire) {

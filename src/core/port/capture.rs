@@ -16,7 +16,7 @@ pub trait Capture: Debug + Send + Sync {
     fn index(&self) -> u64;
 
     /// Whether the application must make its state durable instead of writing it ([`crate::engine::bookmark`]).
-    fn is_bookmark(&self) -> bool;
+    fn is_metadata_snapshot(&self) -> bool;
 
     /// Adds bytes to the snapshot's head, after the engine's state. To be called before [`Self::open`].
     fn set_extra_meta(&self, extra_meta: Vec<u8>);
@@ -29,12 +29,12 @@ pub trait Capture: Debug + Send + Sync {
     fn write(&self, piece: Piece) -> bool;
 
     /// Whether the queue has capacity, or the capture takes no more pieces.
-    fn has_room(&self) -> bool;
+    fn has_capacity(&self) -> bool;
 
-    /// Wakes `application` once [`Self::has_room`] is true. Returns false if it already is.
-    fn wake_when_room(&self, application: Arc<dyn Wake>) -> bool;
+    /// Wakes `application` once [`Self::has_capacity`] is true. Returns false if it already is.
+    fn wake_on_capacity(&self, application: Arc<dyn Wake>) -> bool;
 
-    /// Blocks until [`Self::has_room`] is true.
+    /// Blocks until [`Self::has_capacity`] is true.
     fn wait_for_room(&self);
 
     /// Whether the capture takes no more pieces, because it has failed or is finished.

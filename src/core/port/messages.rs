@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::capture::Capture;
-use super::Port;
+use super::AppChannel;
 #[cfg(doc)]
 use super::{Completions, Cursor};
 use crate::engine::command::{Command, CommandKind};
@@ -21,7 +21,7 @@ use crate::engine::UpgradeStep;
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
 use crate::messages::admin::groups::{Filter, GroupLockList, ListedGroup};
-use crate::messages::{MachineReport, MemoryReport};
+use crate::messages::{MemoryReport, StateMachineReport};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 
 /// Marks a token of the application whose answer is delivered before all other completions, and does not wait for the
@@ -173,7 +173,7 @@ pub enum Request {
         trouble: Option<String>,
     },
     /// Report the application's state machines to operators.
-    ReportMachine(Box<MachineReport>),
+    ReportStateMachine(Box<StateMachineReport>),
     /// Answer the commands and queries of clients.
     ApplicationAnswers(Vec<ApplicationAnswer>),
     /// End a client's query with a timeout, because the application has interrupted or shed it.
@@ -231,7 +231,7 @@ pub enum Request {
     /// even if all nodes refuse it, as it would after a session.
     KeepDialling,
     /// Clients only: from now on, fail over to other members while the node on the local socket cannot serve.
-    Roam(std::sync::Arc<super::Roaming>),
+    EnableFailover(std::sync::Arc<super::FailoverTargets>),
     /// Clients only: the application has read a node's replica directly, up to this index (rule W2).
     Seen(u64),
     /// As a [`Request::Query`] of the replicated objects, which is sent only through a local socket (rule W3).
@@ -286,12 +286,12 @@ pub enum Request {
         build: Build,
     },
     /// Let this node's replica of a group apply its entries. The group's application receives them through the queues
-    /// in `port` ([`Port::of_group`]).
+    /// in `app_channel` ([`AppChannel::of_group`]).
     OpenGroup {
         /// The group, from a [`Completion::GroupAdded`].
         group: GroupId,
         /// The queues between the driver and the group's application.
-        port: Port,
+        app_channel: AppChannel,
         /// Whether its application supports snapshots.
         takes_snapshots: bool,
     },
@@ -413,7 +413,7 @@ pub struct ApplicationAnswer {
     pub token: Token,
     /// The application's cursor at that time.
     pub index: u64,
-    /// The encoded answer to a query; `None` for a command, whose result is in [`Port::results`]. For a query,
+    /// The encoded answer to a query; `None` for a command, whose result is in [`AppChannel::results`]. For a query,
     /// `None` says that a thread is running it, and that its answer follows.
     pub answer: Option<Vec<u8>>,
 }

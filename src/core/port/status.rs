@@ -11,12 +11,12 @@ use crate::engine::NodeId;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth};
 use crate::messages::handshake::MachinePresence;
 use crate::messages::Address;
-use crate::messages::{MachineReport, MemoryReport};
+use crate::messages::{MemoryReport, StateMachineReport};
 use crate::node::impairments::Impairment;
 
 /// Which members a worker may use in place of its own node.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Roaming {
+pub struct FailoverTargets {
     /// The [`Status::lineage`] of its own node; 0 if the worker may no longer use any other member (rule W4).
     pub lineage: u128,
     /// The id of that node; 0 if it is unknown. A member that does not list it as a peer is not used.
@@ -124,7 +124,7 @@ pub struct Status {
     /// What its application is running, if it is stalled.
     pub stall: Option<String>,
     /// The application's state machines, once it has reported any.
-    pub machine: Option<Box<MachineReport>>,
+    pub machine: Option<Box<StateMachineReport>>,
     /// Which voters do not count although they are connected, and why.
     pub voters_trouble: Option<String>,
     /// The address at which the other nodes reach this node.
@@ -143,8 +143,8 @@ pub struct Status {
     pub memory: Option<MemoryReport>,
     /// Which voters are short of memory: one sentence.
     pub memory_trouble: Option<String>,
-    /// See [`Node::copies_index`](crate::node::Node::copies_index).
-    pub copies_index: u64,
+    /// See [`Node::replicas_index`](crate::node::Node::replicas_index).
+    pub replicas_index: u64,
     /// The metadata that this node's application has set.
     pub metadata: Metadata,
     /// The other members.
@@ -158,7 +158,7 @@ pub struct Status {
     /// Clients only: the address at which the client has last opened its session.
     pub host_address: Option<Address>,
     /// Workers only: which other members they may use. The clients of their groups read it here.
-    pub roaming: Option<std::sync::Arc<Roaming>>,
+    pub failover_targets: Option<std::sync::Arc<FailoverTargets>>,
     /// Nodes only: the number that identifies the cluster; 0 until that has formed.
     pub lineage: u128,
     /// Nodes only: whether a peer takes this node for a cloned node or a former member, and has not admitted it since

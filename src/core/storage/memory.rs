@@ -160,8 +160,8 @@ impl MemoryWriter {
                 let (removed_ns, early_loss) =
                     group.compact(truncated.0.saturating_add(1), retention, self.figures.bytes - bytes_before);
                 early_loss.into_iter().for_each(|cause| self.early_losses.note(cause));
-                let LogHistory { first_since_ns, groups_since_ns, .. } = &mut self.figures.history;
-                let since_ns = if write.group == crate::ids::FIRST_GROUP { first_since_ns } else { groups_since_ns };
+                let LogHistory { main_log_since_ns, groups_since_ns, .. } = &mut self.figures.history;
+                let since_ns = if write.group == crate::ids::MAIN_LOG { main_log_since_ns } else { groups_since_ns };
                 *since_ns = removed_ns.max(*since_ns);
             }
             if let Some(first) = write.entries.first().map(|entry| entry.index) {

@@ -188,7 +188,7 @@ pub struct LogHistory {
     /// For how long they are to stay; zero if none are retained.
     pub retention: Duration,
     /// The main log has lost no entry from after this wall time; 0 if it has lost none.
-    pub first_since_ns: u64,
+    pub main_log_since_ns: u64,
     /// The same for all other groups.
     pub groups_since_ns: u64,
 }

@@ -15,7 +15,7 @@ use std::sync::{Arc, MutexGuard, Weak};
 use aioraft_core::spans;
 use parking_lot::Mutex;
 
-use crate::engine::bookmark::Bookmark;
+use crate::engine::bookmark::MetadataSnapshot;
 use crate::engine::{GroupId, NodeId};
 use crate::monitor::Monitor;
 use crate::port::capture::{Capture, Piece};
@@ -155,7 +155,7 @@ struct CaptureState {
     /// The size of the pieces, including the one that is being written.
     bytes: usize,
     /// Woken once when the queue has capacity.
-    room_waker: Option<Arc<dyn Wake>>,
+    capacity_waker: Option<Arc<dyn Wake>>,
     span: Option<tracing::Span>,
 }
 
@@ -185,8 +185,8 @@ impl Capture for FileCapture {
         self.0.head.index
     }
 
-    fn is_bookmark(&self) -> bool {
-        Bookmark::is_in(&self.0.head.meta)
+    fn is_metadata_snapshot(&self) -> bool {
+        MetadataSnapshot::is_in(&self.0.head.meta)
     }
 
     fn set_extra_meta(&self, extra_meta: Vec<u8>) {
@@ -226,16 +226,16 @@ impl Capture for FileCapture {
         state.bytes < QUEUE_BYTES_MAX
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         let state = self.0.state.lock();
         !state.takes_pieces() || state.bytes <= QUEUE_BYTES_LOW
     }
 
-    fn wake_when_room(&self, application: Arc<dyn Wake>) -> bool {
+    fn wake_on_capacity(&self, application: Arc<dyn Wake>) -> bool {
         let mut state = self.0.state.lock();
         let is_full = state.takes_pieces() && state.bytes > QUEUE_BYTES_LOW;
         if is_full {
-            state.room_waker = Some(application);
+            state.capacity_waker = Some(application);
         }
         is_full
     }
@@ -305,10 +305,10 @@ impl CaptureJob {
 
     /// Wakes the application if it waits for capacity, on its event loop or in a blocked thread.
     fn wake_waiting(&self, mut state: MutexGuard<'_, CaptureState>) {
-        let room_waker = state.room_waker.take();
+        let capacity_waker = state.capacity_waker.take();
         self.state.notify();
         drop(state);
-        if let Some(application) = room_waker {
+        if let Some(application) = capacity_waker {
             application.wake();
         }
     }

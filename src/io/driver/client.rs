@@ -1,5 +1,5 @@
 //! Runs a [`Client`] on real clocks and sockets. The application talks to it through the same kind of application
-//! channel ([`Port`]) as to a node.
+//! channel ([`AppChannel`]) as to a node.
 //!
 //! | file | content |
 //! |---|---|
@@ -30,7 +30,7 @@ use super::thread::{self, SpawnError, SpawnOptions, Spawned};
 use crate::client::{initial_status, Client, DialError, LinkEvent, LinkId, ReachedNode};
 pub use crate::messages::Address;
 use crate::node::ClockReading;
-use crate::port::{Fatal, InboxBatch, Port, Request, Status, UnstartedClient, Wake};
+use crate::port::{AppChannel, Fatal, InboxBatch, Request, Status, UnstartedClient, Wake};
 use crate::system::clock;
 use crate::system::nonces::jitter_seed;
 use crate::system::panics::until_task_panics;
@@ -55,8 +55,8 @@ pub fn spawn(options: ClientOptions, application: Box<dyn Wake>) -> Result<Spawn
         status: initial_status(),
         application,
     };
-    thread::spawn(start, |port, wake| async {
-        let driver = ClientDriver::new(options, None, port, wake);
+    thread::spawn(start, |app_channel, wake| async {
+        let driver = ClientDriver::new(options, None, app_channel, wake);
         until_task_panics(driver.run()).await.unwrap_or_else(|panic| Some(Fatal::new(panic.to_string())))
     })
 }
@@ -67,9 +67,9 @@ pub fn create_unstarted(
     options: ClientOptions,
     home: Arc<Mutex<Status>>,
     application: Box<dyn Wake>,
-) -> (Port, UnstartedClient) {
-    thread::create_unstarted(initial_status(), application, |port, wake| {
-        ClientDriver::new(options, Some(home), port, wake).run()
+) -> (AppChannel, UnstartedClient) {
+    thread::create_unstarted(initial_status(), application, |app_channel, wake| {
+        ClientDriver::new(options, Some(home), app_channel, wake).run()
     })
 }
 
@@ -80,7 +80,7 @@ struct ClientDriver {
     client: Client<Channel>,
     /// For the client of a group: the status of the node or client that has opened it.
     home: Option<Arc<Mutex<Status>>>,
-    port: Port,
+    app_channel: AppChannel,
     wake: Arc<Notify>,
     inbox: InboxBatch,
     dialer: ClientDialer,
@@ -91,13 +91,18 @@ struct ClientDriver {
 }
 
 impl ClientDriver {
-    fn new(options: ClientOptions, home: Option<Arc<Mutex<Status>>>, port: Port, wake: Arc<Notify>) -> Self {
+    fn new(
+        options: ClientOptions,
+        home: Option<Arc<Mutex<Status>>>,
+        app_channel: AppChannel,
+        wake: Arc<Notify>,
+    ) -> Self {
         let started = Instant::now();
         let client = Client::new(options.settings(), jitter_seed(), read_clocks(started));
         Self {
             client,
             home,
-            port,
+            app_channel,
             wake,
             inbox: InboxBatch::default(),
             dialer: options.dialling,
@@ -129,7 +134,7 @@ impl ClientDriver {
     }
 
     fn round(&mut self) {
-        self.port.inbox.take(&mut self.inbox);
+        self.app_channel.inbox.take(&mut self.inbox);
         let requests = self.inbox.requests.drain(..).filter_map(|request| match request {
             Request::Client(other) => {
                 other.start();
@@ -140,7 +145,7 @@ impl ClientDriver {
         if let Some(home) = &self.home {
             self.client.learn_addresses(|| home.lock());
         }
-        let (now, unapplied_bytes) = (read_clocks(self.started), self.port.completions.unapplied_bytes());
+        let (now, unapplied_bytes) = (read_clocks(self.started), self.app_channel.completions.unapplied_bytes());
         if let Some(address) = self.client.round(now, self.inbox.proposals.drain(..), requests, unapplied_bytes) {
             let (is_of_group, trusts_address) = (self.home.is_some(), self.client.trusts_addresses());
             self.dialling =
@@ -150,8 +155,8 @@ impl ClientDriver {
 
     /// Passes the status, and all results and completions, to the application.
     fn deliver(&mut self) {
-        self.client.update_status(|| self.port.status.lock());
-        self.port.completions.push(self.client.completions());
+        self.client.update_status(|| self.app_channel.status.lock());
+        self.app_channel.completions.push(self.client.completions());
     }
 
     /// Waits until the next round is due.
@@ -169,7 +174,7 @@ impl ClientDriver {
 
     /// Ready when the client has handled an event of a connection or the end of a dial, or may send more.
     fn poll_network(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let unapplied_bytes = self.port.completions.unapplied_bytes();
+        let unapplied_bytes = self.app_channel.completions.unapplied_bytes();
         for id in LinkId::ALL {
             let Some((connection, may_read)) = self.client.connection(id, unapplied_bytes) else { continue };
             let (has_written, polled) = connection.poll(may_read, context);

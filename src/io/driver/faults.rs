@@ -47,9 +47,9 @@ impl InjectedFaults {
     }
 
     /// Drops everything from `from` to `to`, or stops doing so.
-    pub fn cut(&self, from: NodeId, to: NodeId, is_cut: bool) {
+    pub fn cut(&self, from: NodeId, to: NodeId, is_partitioned: bool) {
         let mut table = self.0.lock();
-        if is_cut {
+        if is_partitioned {
             table.cut.insert((from, to));
         } else {
             table.cut.remove(&(from, to));
@@ -102,10 +102,10 @@ impl InjectedFaults {
     /// otherwise read it after the partition has healed. The reports that [`FaultFilter`] only delays are sent all the
     /// same.
     pub(super) fn loses_at_sender(&self, direction: Direction, packet: &Packet) -> bool {
-        !matches!(packet, Packet::Formation(_) | Packet::Groups(_)) && self.is_cut(direction)
+        !matches!(packet, Packet::Bootstrap(_) | Packet::Groups(_)) && self.is_partitioned(direction)
     }
 
-    fn is_cut(&self, direction: Direction) -> bool {
+    fn is_partitioned(&self, direction: Direction) -> bool {
         self.0.lock().cut.contains(&direction)
     }
 
@@ -152,10 +152,10 @@ impl FaultFilter {
             let delayed = self.delayed.entry(peer).or_default();
             let last_due = delayed.back().map_or(now, |(due, _)| *due);
             match (delivery, &event) {
-                // The first members of a new cluster exchange `Formation` messages to form it. They rely on TCP to
+                // The first members of a new cluster exchange `Bootstrap` messages to form it. They rely on TCP to
                 // deliver these, and do not always send them again. So such a message is delayed instead of dropped.
                 // The same holds for reports about groups.
-                (Delivery::Lost, NetworkEvent::Formation { .. } | NetworkEvent::Groups { .. }) => {
+                (Delivery::Lost, NetworkEvent::Bootstrap { .. } | NetworkEvent::Groups { .. }) => {
                     delayed.push_back((last_due.max(now + RESEND_DELAY), event))
                 }
                 (Delivery::Lost, _) => {}
@@ -181,13 +181,13 @@ impl FaultFilter {
                     break;
                 }
                 // Random loss was decided on arrival. Only a partition is checked again here.
-                let is_cut = self.faults.is_cut((*peer, self.me));
+                let is_partitioned = self.faults.is_partitioned((*peer, self.me));
                 match event {
-                    NetworkEvent::Formation { .. } | NetworkEvent::Groups { .. } if is_cut => {
+                    NetworkEvent::Bootstrap { .. } | NetworkEvent::Groups { .. } if is_partitioned => {
                         delayed.push_front((now + RESEND_DELAY, event));
                         break;
                     }
-                    event if !is_cut => delivered.push(event),
+                    event if !is_partitioned => delivered.push(event),
                     _ => {}
                 }
             }
@@ -195,7 +195,7 @@ impl FaultFilter {
     }
 }
 
-/// How long a [`NetworkEvent::Formation`] is delayed each time that it would be lost.
+/// How long a [`NetworkEvent::Bootstrap`] is delayed each time that it would be lost.
 const RESEND_DELAY: Duration = Duration::from_millis(50);
 
 /// Returns the node that sent this event; `None` for events that this node has detected itself.
@@ -207,7 +207,7 @@ fn sender(event: &NetworkEvent) -> Option<NodeId> {
         | NetworkEvent::Dropped { from, .. }
         | NetworkEvent::Durable { from, .. }
         | NetworkEvent::Groups { from, .. }
-        | NetworkEvent::Formation { from, .. }
+        | NetworkEvent::Bootstrap { from, .. }
         | NetworkEvent::SnapshotReceived { from, .. } => Some(*from),
         NetworkEvent::Up { .. }
         | NetworkEvent::Rerouted { .. }
@@ -236,7 +236,7 @@ mod tests {
     }
 
     fn report(from: NodeId) -> NetworkEvent {
-        NetworkEvent::Formation { from, body: Vec::new() }
+        NetworkEvent::Bootstrap { from, body: Vec::new() }
     }
 
     /// Returns a snapshot of one chunk.

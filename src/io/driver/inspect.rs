@@ -18,10 +18,10 @@ pub use self::report::{EntryCounts, GroupReport, GuardReport, LogReport, Report}
 use super::replay::record_of;
 use super::start::StartError;
 use crate::engine::command::{self, Command, CommandKind};
-use crate::engine::formation::{FormationStage, Identities};
+use crate::engine::formation::{BootstrapStage, Identities};
 use crate::engine::snapshot::Meta;
 use crate::engine::{
-    Engine, EngineSettings, Fault, GroupId, InitialState, NodeId, Now, ReplicatedState, SnapshotPolicy, FIRST_GROUP,
+    Engine, EngineSettings, Fault, GroupId, InitialState, NodeId, Now, ReplicatedState, SnapshotPolicy, MAIN_LOG,
 };
 use crate::node::identity::{self, NodeRecord};
 use crate::storage::disk::{self, LogContents};
@@ -166,7 +166,7 @@ impl Report {
 
     fn read_groups(&mut self, log: Option<LogContents>, selected: Option<&GroupName>) -> Result<(), StorageError> {
         let snapshots = self.data_dir.join(disk::SNAPSHOTS_DIR);
-        let state = log.as_ref().and_then(|log| log.groups.get(&FIRST_GROUP).cloned());
+        let state = log.as_ref().and_then(|log| log.groups.get(&MAIN_LOG).cloned());
         let (Some(mut log), Some(mut state)) = (log, state) else {
             if self.node.is_some() {
                 self.damage.push(StartError::NoLog(self.data_dir.display().to_string()).to_string());
@@ -177,36 +177,36 @@ impl Report {
         self.hard_state = Some(state.hard_state.clone());
         // `read_snapshots` reports the damage that keeps a record from being read.
         self.replays = log.groups.iter().filter_map(|(id, state)| Some((*id, record_of(state).ok()?))).collect();
-        self.log = Some(self.read_log(&log, FIRST_GROUP, &state));
+        self.log = Some(self.read_log(&log, MAIN_LOG, &state));
         self.suspect_command = self.read_suspect_command(&log, &state);
         let mut snapshots = self.read_snapshots(&snapshots, &log)?;
-        let snapshot = snapshots.remove(&FIRST_GROUP);
+        let snapshot = snapshots.remove(&MAIN_LOG);
         self.snapshot_members = snapshot.as_ref().map(|(name, meta)| (name.index, meta.conf_state.clone()));
-        self.bookmark = snapshot.as_ref().and_then(|(_, meta)| Some(meta.bookmark?.index));
-        let former_table = snapshot.as_ref().map(|(_, meta)| meta.groups.clone());
+        self.bookmark = snapshot.as_ref().and_then(|(_, meta)| Some(meta.metadata_snapshot?.index));
+        let snapshot_table = snapshot.as_ref().map(|(_, meta)| meta.groups.clone());
         // Applies the committed entries as a starting node does, unless the log is damaged.
         if self.damage.is_empty() {
             // A group's id is the index of the entry that created it (rule G1). If the group has a log, that entry is
             // committed, even if the stored commit index is lower.
             let created = log.groups.keys().next_back().copied().filter(|group| *group <= state.last_index);
             state.hard_state.commit = state.hard_state.commit.max(created.unwrap_or(0));
-            if let Some(record @ NodeRecord { stage: FormationStage::Formed(founders), .. }) = &self.node {
+            if let Some(record @ NodeRecord { stage: BootstrapStage::Formed(initial_members), .. }) = &self.node {
                 let opening = InitialState {
-                    group: FIRST_GROUP,
+                    group: MAIN_LOG,
                     start: Default::default(),
                     state,
                     snapshot,
                     durable: None,
                     is_new_cluster: false,
                 };
-                match replay_committed((record.id, record.boot), founders, opening, log.reader.clone()) {
+                match replay_committed((record.id, record.boot), initial_members, opening, log.reader.clone()) {
                     Ok(replicated) => self.replicated = Some(replicated),
                     Err(error) => self.damage.push(error),
                 }
             }
         }
         let table = self.replicated.as_ref().map(|replicated| replicated.groups.clone());
-        self.read_other_groups(&mut log, snapshots, &table.or(former_table).unwrap_or_default(), selected);
+        self.read_other_groups(&mut log, snapshots, &table.or(snapshot_table).unwrap_or_default(), selected);
         Ok(())
     }
 
@@ -229,12 +229,12 @@ impl Report {
 
     /// Reads [`Self::suspect_command`]. If its entry cannot be read, `read_log` reports the damage.
     fn read_suspect_command(&self, log: &LogContents, state: &GroupState) -> Option<Command> {
-        let stop = self.replays.get(&FIRST_GROUP)?.stop.as_ref()?;
+        let stop = self.replays.get(&MAIN_LOG)?.stop.as_ref()?;
         let is_in_log = state.truncated.0 < stop.index && stop.index <= state.last_index;
         if stop.is_check || !stop.is_exact() || !is_in_log {
             return None;
         }
-        let mut entries = log.reader.entries(FIRST_GROUP, stop.index, stop.index.saturating_add(1), READ_BYTES).ok()?;
+        let mut entries = log.reader.entries(MAIN_LOG, stop.index, stop.index.saturating_add(1), READ_BYTES).ok()?;
         let command = Command::from_bytes(entries.pop()?.data).ok()?;
         command.header().kind.is_for_application().then_some(command)
     }
@@ -263,11 +263,11 @@ impl Report {
 }
 
 /// Runs an engine that applies all entries known to be committed, and returns the replicated state. The engine gets no
-/// ticks and no messages, and its effects are ignored, so it does nothing but apply. `founders` are the first voters of
+/// ticks and no messages, and its effects are ignored, so it does nothing but apply. `initial_members` are the first voters of
 /// the group. The engine is that of the node with this id, whose last run had this boot number.
 pub(crate) fn replay_committed(
     (id, last_boot): (NodeId, u64),
-    founders: &Identities,
+    initial_members: &Identities,
     opening: InitialState,
     reader: Arc<dyn LogReader>,
 ) -> Result<ReplicatedState, String> {
@@ -277,8 +277,8 @@ pub(crate) fn replay_committed(
         // with that number or a higher one: the directory was then copied or rolled back.
         boot: last_boot.saturating_add(1),
         nonce: 0,
-        voters: founders.keys().copied().collect(),
-        identities: founders.clone(),
+        voters: initial_members.keys().copied().collect(),
+        identities: initial_members.clone(),
         election_ticks: 10,
         election_timeout_ns: 0,
         seed: 0,

@@ -7,7 +7,7 @@ use raft::eraftpb::{Entry, EntryType};
 use super::replay::record_of;
 use super::start::StartError;
 use crate::engine::snapshot::Meta;
-use crate::engine::{command, versions, FIRST_GROUP};
+use crate::engine::{command, versions, MAIN_LOG};
 use crate::storage::snapshot::{self, SnapshotName};
 use crate::storage::{disk, LogReader, StorageError};
 
@@ -16,7 +16,7 @@ const READ_BYTES: u64 = 4 << 20;
 
 /// Facts about the main log.
 #[derive(Clone, Copy, Debug)]
-pub struct MachineTraces {
+pub struct StateMachineTraces {
     /// Whether it has a snapshot.
     pub has_snapshot: bool,
     /// Whether that snapshot relies on a durable state machine (rule D5).
@@ -36,13 +36,13 @@ pub struct MachineTraces {
 ///
 /// # Errors
 /// A file cannot be read.
-pub fn machine_traces(dir: &Path) -> Result<Option<MachineTraces>, StartError> {
+pub fn machine_traces(dir: &Path) -> Result<Option<StateMachineTraces>, StartError> {
     let view = match disk::view_before_start(dir) {
         Err(StorageError::NotADataDirectory { .. }) => return Ok(None),
         view => view?,
     };
     let Some(log) = view.log else { return Ok(None) };
-    let Some(state) = log.groups.get(&FIRST_GROUP) else { return Ok(None) };
+    let Some(state) = log.groups.get(&MAIN_LOG) else { return Ok(None) };
     let record = record_of(state)?;
     let snapshot = snapshot::snapshot_name(state)?;
     let meta = match snapshot {
@@ -52,9 +52,9 @@ pub fn machine_traces(dir: &Path) -> Result<Option<MachineTraces>, StartError> {
     let replay_after = snapshot.map_or(0, |name| name.index).max(state.truncated.0);
     let snapshot_version = meta.as_ref().map_or(versions::FIRST, |meta| meta.versions.newest());
     let has_no_trail = snapshot.is_some() && replay_after == state.truncated.0;
-    Ok(Some(MachineTraces {
+    Ok(Some(StateMachineTraces {
         has_snapshot: snapshot.is_some(),
-        has_bookmark: meta.is_some_and(|meta| meta.bookmark.is_some()),
+        has_bookmark: meta.is_some_and(|meta| meta.metadata_snapshot.is_some()),
         has_commands: has_commands(log.reader.as_ref(), replay_after, state.last_index)?,
         has_earlier_commands: has_no_trail || has_commands(log.reader.as_ref(), state.truncated.0, replay_after)?,
         has_upgrade: record.versions.newest().max(snapshot_version) > versions::FIRST,
@@ -72,7 +72,7 @@ fn has_commands(reader: &dyn LogReader, after: u64, through: u64) -> Result<bool
     let mut next = after.saturating_add(1);
     let end = through.saturating_add(1);
     while next < end {
-        let entries = reader.entries(FIRST_GROUP, next, end, READ_BYTES)?;
+        let entries = reader.entries(MAIN_LOG, next, end, READ_BYTES)?;
         if entries.iter().any(is_command) {
             return Ok(true);
         }

@@ -69,5 +69,5 @@ pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned
         status: Status { id: options.id, role: "forming", ..Default::default() },
         application,
     };
-    thread::spawn(start, |port, wake| node::run(options, port, wake))
+    thread::spawn(start, |app_channel, wake| node::run(options, app_channel, wake))
 }

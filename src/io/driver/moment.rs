@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
 
-use self::cut::{Base, Cut, Moment, MomentError};
+use self::cut::{Base, Cutoff, PointInTime, PointInTimeError};
 use crate::engine::group_table::{Group, GroupTable};
 use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::backup::{self, Backup, BackupError, BackupWriter, MissingGroups};
@@ -33,7 +33,7 @@ pub struct Order<'a> {
     /// The new one.
     pub file: &'a Path,
     /// The target point in time. An index is that of the only wanted group, or else of the main log.
-    pub moment: Moment,
+    pub point_in_time: PointInTime,
     /// Which logs are brought there.
     pub logs: WantedLogs,
 }
@@ -43,7 +43,7 @@ pub enum WantedLogs {
     /// The main log and all others.
     All,
     /// Only the main log.
-    First,
+    MainLog,
     /// Only the group of this kind and name. The main log stays as it is in the base.
     Group(String, String),
 }
@@ -61,7 +61,7 @@ pub struct Written {
 /// # Errors
 /// The point in time is out of reach, no node answers, or a file cannot be used. An earlier file at the same path is
 /// unchanged.
-pub fn write(call: &ToolCall, order: &Order<'_>, is_cancelled: &AtomicBool) -> Result<Written, MomentError> {
+pub fn write(call: &ToolCall, order: &Order<'_>, is_cancelled: &AtomicBool) -> Result<Written, PointInTimeError> {
     backup::check_backup_path(order.file)?;
     let bases = Bases::open(order.base)?;
     let AllMembers { calls, disconnected } = call.for_all_members(is_cancelled)?;
@@ -69,11 +69,11 @@ pub fn write(call: &ToolCall, order: &Order<'_>, is_cancelled: &AtomicBool) -> R
     let mut file = BackupWriter::begin(order.file)?;
     file.set_cluster(&call.cluster);
     let mut writer = Writer { members, disconnected, file };
-    let first = Base::of_backup(Arc::clone(&bases.backup.first))?;
+    let main_log = Base::of_backup(Arc::clone(&bases.backup.main_log))?;
     match &order.logs {
-        WantedLogs::All => writer.add_all(&bases, &first, order.moment),
-        WantedLogs::First => writer.add_first(&first, order.moment),
-        WantedLogs::Group(kind, name) => writer.add_only(&bases, &first, (kind, name), order.moment),
+        WantedLogs::All => writer.add_all(&bases, &main_log, order.point_in_time),
+        WantedLogs::MainLog => writer.add_main_log(&main_log, order.point_in_time),
+        WantedLogs::Group(kind, name) => writer.add_only(&bases, &main_log, (kind, name), order.point_in_time),
     }
     .and_then(|added| writer.finish(added))
 }
@@ -95,10 +95,10 @@ impl Bases {
     }
 
     /// A group of which the backup has no snapshot, as when it was created later, needs its whole log.
-    fn of_group(&self, first: &Base, group: GroupId, row: &Group) -> Result<Base, MomentError> {
+    fn of_group(&self, main_log: &Base, group: GroupId, row: &Group) -> Result<Base, PointInTimeError> {
         match self.snapshot_of(group)? {
-            Some(snapshot) => first.for_group(snapshot),
-            None => first.for_new_group(group, row),
+            Some(snapshot) => main_log.for_group(snapshot),
+            None => main_log.for_new_group(group, row),
         }
     }
 }
@@ -106,7 +106,7 @@ impl Bases {
 /// The groups of the new backup.
 struct Added {
     /// The cutoff of the group that the order is about.
-    cut: Cut,
+    cutoff: Cutoff,
     table: GroupTable,
     groups: usize,
     missing: MissingGroups,
@@ -121,83 +121,90 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn add_all(&mut self, bases: &Bases, first: &Base, moment: Moment) -> Result<Added, MomentError> {
-        let cut = self.add(first, moment)?.ok_or_else(removed_error)?;
-        let (table, mut groups, mut missing) = (cut.state.groups.clone(), 0, MissingGroups::default());
-        let wall_ns = match moment {
-            Moment::Time(wall_ns) => Some(wall_ns),
-            Moment::Index(_) => cut.wall_ns,
+    fn add_all(
+        &mut self,
+        bases: &Bases,
+        main_log: &Base,
+        point_in_time: PointInTime,
+    ) -> Result<Added, PointInTimeError> {
+        let cutoff = self.add(main_log, point_in_time)?.ok_or_else(removed_error)?;
+        let (table, mut groups, mut missing) = (cutoff.state.groups.clone(), 0, MissingGroups::default());
+        let wall_ns = match point_in_time {
+            PointInTime::Time(wall_ns) => Some(wall_ns),
+            PointInTime::Index(_) => cutoff.wall_ns,
         };
         for (group, row) in table.iter() {
             let no_time = || {
-                MomentError::Refused(
+                PointInTimeError::Refused(
                     "the time of that entry is unknown, and the groups need a time as their recovery target: specify \
                      a time"
                         .into(),
                 )
             };
-            let moment = Moment::Time(wall_ns.ok_or_else(no_time)?);
-            let added =
-                bases.of_group(first, group, row).and_then(|base| self.add(&base.known_to_be_earlier(), moment));
+            let point_in_time = PointInTime::Time(wall_ns.ok_or_else(no_time)?);
+            let added = bases
+                .of_group(main_log, group, row)
+                .and_then(|base| self.add(&base.known_to_be_earlier(), point_in_time));
             match added.map_err(|error| error.in_group(row).with_remark(WITHOUT_GROUPS))? {
                 Some(_) => groups += 1,
                 None if row.is_being_removed => missing.removed.push(group),
-                None => missing.without_copy.push(group),
+                None => missing.without_replica.push(group),
             }
         }
-        Ok(Added { cut, table, groups, missing })
+        Ok(Added { cutoff, table, groups, missing })
     }
 
-    fn add_first(&mut self, first: &Base, moment: Moment) -> Result<Added, MomentError> {
-        let cut = self.add(first, moment)?.ok_or_else(removed_error)?;
-        let table = cut.state.groups.clone();
-        let without_copy = table.iter().map(|(group, _)| group).collect();
-        Ok(Added { cut, table, groups: 0, missing: MissingGroups { removed: Vec::new(), without_copy } })
+    fn add_main_log(&mut self, main_log: &Base, point_in_time: PointInTime) -> Result<Added, PointInTimeError> {
+        let cutoff = self.add(main_log, point_in_time)?.ok_or_else(removed_error)?;
+        let table = cutoff.state.groups.clone();
+        let without_replica = table.iter().map(|(group, _)| group).collect();
+        Ok(Added { cutoff, table, groups: 0, missing: MissingGroups { removed: Vec::new(), without_replica } })
     }
 
     fn add_only(
         &mut self,
         bases: &Bases,
-        first: &Base,
+        main_log: &Base,
         (kind, name): (&str, &str),
-        moment: Moment,
-    ) -> Result<Added, MomentError> {
-        let table = first.state().groups.clone();
+        point_in_time: PointInTime,
+    ) -> Result<Added, PointInTimeError> {
+        let table = main_log.state().groups.clone();
         let Some((group, row)) = table.find(kind, name).and_then(|group| Some((group, table.get(group)?))) else {
-            return Err(MomentError::Refused(format!(
+            return Err(PointInTimeError::Refused(format!(
                 "the base backup has no group {name:?} of {kind:?}: without --group, the new backup contains all \
                  groups that existed at the target time, even those created after the base backup"
             )));
         };
-        let unchanged = &bases.backup.first;
+        let unchanged = &bases.backup.main_log;
         self.file.create(unchanged.head(), |writer| {
             Arc::clone(unchanged).chunks().try_for_each(|chunk| writer.write_chunk(&chunk?)).map_err(BackupError::from)
         })?;
-        let added =
-            bases.of_group(first, group, row).and_then(|base| self.add(&base, moment)?.ok_or_else(removed_error));
-        let cut = added.map_err(|error| error.in_group(row))?;
-        let without_copy = table.iter().map(|(other, _)| other).filter(|other| *other != group).collect();
-        Ok(Added { cut, table, groups: 1, missing: MissingGroups { removed: Vec::new(), without_copy } })
+        let added = bases
+            .of_group(main_log, group, row)
+            .and_then(|base| self.add(&base, point_in_time)?.ok_or_else(removed_error));
+        let cutoff = added.map_err(|error| error.in_group(row))?;
+        let without_replica = table.iter().map(|(other, _)| other).filter(|other| *other != group).collect();
+        Ok(Added { cutoff, table, groups: 1, missing: MissingGroups { removed: Vec::new(), without_replica } })
     }
 
     /// Adds the snapshot of one group, with the log of the first member that has what it needs. Returns `None` if the
     /// group has been removed, and its log with it.
-    fn add(&mut self, base: &Base, moment: Moment) -> Result<Option<Cut>, MomentError> {
-        let mut failure = None::<MomentError>;
+    fn add(&mut self, base: &Base, point_in_time: PointInTime) -> Result<Option<Cutoff>, PointInTimeError> {
+        let mut failure = None::<PointInTimeError>;
         let mut unasked =
             self.disconnected.iter().map(|node| format!("node {node} (it is not connected)")).collect::<Vec<_>>();
         for (node, member) in &mut self.members {
-            let added = GroupLog::open(member, base.group()).map_err(MomentError::from).and_then(|log| {
+            let added = GroupLog::open(member, base.group()).map_err(PointInTimeError::from).and_then(|log| {
                 let Some(mut log) = log else { return Ok(None) };
-                let cut = base.cut(&mut log, moment)?;
-                self.file.create(&cut.head(), |writer| base.write_chunks(&mut log, &cut, writer))?;
-                Ok(Some(cut))
+                let cutoff = base.cut(&mut log, point_in_time)?;
+                self.file.create(&cutoff.head(), |writer| base.write_chunks(&mut log, &cutoff, writer))?;
+                Ok(Some(cutoff))
             });
             match added {
                 Err(error) if error.may_be_of_one_node() => {
                     match &error {
-                        MomentError::Call(CallError::Problem(_)) => {} // it has answered
-                        MomentError::Call(reason) => unasked.push(format!("node {node} ({reason})")),
+                        PointInTimeError::Call(CallError::Problem(_)) => {} // it has answered
+                        PointInTimeError::Call(reason) => unasked.push(format!("node {node} ({reason})")),
                         _ => {}
                     }
                     failure = Some(error.or_better(failure));
@@ -215,15 +222,21 @@ impl Writer<'_> {
         )))
     }
 
-    fn finish(self, Added { cut, table, groups, missing }: Added) -> Result<Written, MomentError> {
+    fn finish(self, Added { cutoff, table, groups, missing }: Added) -> Result<Written, PointInTimeError> {
         let name_of = |id| table.get(id).map(|group| (group.kind.clone(), group.name.clone()));
-        let groups_without_copy = missing.without_copy.iter().filter_map(|id| name_of(*id)).collect();
-        let backup =
-            Downloaded { index: cut.state.index, written: self.file.finish(missing)?, groups, groups_without_copy };
-        Ok(Written { backup, wall_ns: cut.wall_ns })
+        let groups_without_replica = missing.without_replica.iter().filter_map(|id| name_of(*id)).collect();
+        let backup = Downloaded {
+            index: cutoff.state.index,
+            written: self.file.finish(missing)?,
+            groups,
+            groups_without_replica,
+        };
+        Ok(Written { backup, wall_ns: cutoff.wall_ns })
     }
 }
 
-fn removed_error() -> MomentError {
-    MomentError::Refused("it has been removed, and its log with it: only its state in the base backup is left".into())
+fn removed_error() -> PointInTimeError {
+    PointInTimeError::Refused(
+        "it has been removed, and its log with it: only its state in the base backup is left".into(),
+    )
 }

@@ -1,6 +1,6 @@
 //! The driver: one thread that passes events to a node, and carries out its outputs.
 //!
-//! One iteration of its loop is a *round*. An application channel ([`Port`]) has the queues and the shared state
+//! One iteration of its loop is a *round*. An application channel ([`AppChannel`]) has the queues and the shared state
 //! between the driver and the application, for one Raft group.
 
 mod admin;
@@ -28,16 +28,16 @@ use super::faults::FaultFilter;
 use super::options::NodeOptions;
 use super::persister::{Persister, PersisterEnd};
 use super::port::measures::Refusals;
-use super::port::{Completion, Exclusion, Fatal, PeerTraffic, Port};
+use super::port::{AppChannel, Completion, Exclusion, Fatal, PeerTraffic};
 use super::start::{self, ListenGuard, Resumed, StartError, Started};
 use crate::driver::thread::DriverWaker;
-use crate::engine::{Fault, NodeId, FIRST_GROUP};
+use crate::engine::{Fault, NodeId, MAIN_LOG};
 use crate::ids::LED_GROUPS;
 use crate::messages::{MemoryReport, NetworkEvent};
-use crate::node::gate::Gate;
+use crate::node::gate::PeerAdmission;
 use crate::node::identity::NodeRecord;
 use crate::node::output::ToClient;
-use crate::node::ports::{GroupPorts, PortService, Transport};
+use crate::node::ports::{AppChannelService, AppChannels, Transport};
 use crate::node::round::{round, Environment as _};
 use crate::node::{ClockReading, Node, Packet, Replica, Routes, APPLY_BATCH_BYTES};
 use crate::storage::disk::LOG_BYTES;
@@ -86,10 +86,10 @@ impl From<Stop> for Fatal {
 }
 
 /// Runs one node from its start to its end, on the caller's thread. Returns why it stopped; `None` if it was closed.
-pub async fn run(mut options: NodeOptions, port: Port, wake: Arc<Notify>) -> Option<Fatal> {
+pub async fn run(mut options: NodeOptions, app_channel: AppChannel, wake: Arc<Notify>) -> Option<Fatal> {
     let started = start::start(&mut options);
     let id = options.id;
-    let fatal = match started.and_then(|started| Driver::new(options, started, port, wake)) {
+    let fatal = match started.and_then(|started| Driver::new(options, started, app_channel, wake)) {
         Ok(driver) => driver.run().await,
         Err(error) => Some(Fatal { is_misconfigured: error.is_misconfiguration(), ..Fatal::new(error.to_string()) }),
     };
@@ -184,13 +184,13 @@ struct Driver {
     data: DataDir,
     network: Network,
     incoming: Incoming,
-    ports: GroupPorts,
+    app_channels: AppChannels,
     pending_restores: PendingRestores,
     wake: Arc<Notify>,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter,
     backup_files: BackupFiles,
-    /// Held while the node runs. An application that uses locks holds it too ([`Port::work_mark`]).
+    /// Held while the node runs. An application that uses locks holds it too ([`AppChannel::work_mark`]).
     _work_mark: Option<Arc<dyn Send + Sync>>,
 }
 
@@ -205,7 +205,12 @@ struct Incoming {
 }
 
 impl Driver {
-    fn new(options: NodeOptions, started: Started, port: Port, wake: Arc<Notify>) -> Result<Self, StartError> {
+    fn new(
+        options: NodeOptions,
+        started: Started,
+        app_channel: AppChannel,
+        wake: Arc<Notify>,
+    ) -> Result<Self, StartError> {
         let Started {
             resumed: Resumed { engine, groups, writer, snapshots, members },
             listener,
@@ -220,11 +225,12 @@ impl Driver {
             Persister::start(writer, wake.clone(), name, options.dispatch.clone()).map_err(StartError::Thread)?;
         let events = Events::new(wake.clone());
         let driver = wake.clone();
-        let gate = Rc::new(Gate::new(members.clone(), move || driver.notify_one(), options.tuning.admin_from));
+        let peer_admission =
+            Rc::new(PeerAdmission::new(members.clone(), move || driver.notify_one(), options.tuning.admin_from));
         let network_options =
             transport::NetworkOptions { tls: tls.map(Rc::new), ..transport::NetworkOptions::of_node(&options.tuning) };
         let mut network =
-            Network::start(listener, options.id, gate, network_options, events.clone(), snapshots.clone())
+            Network::start(listener, options.id, peer_admission, network_options, events.clone(), snapshots.clone())
                 .map_err(listen_error)?;
         if let Some(socket) = client_socket {
             network.serve_clients(socket);
@@ -232,8 +238,8 @@ impl Driver {
         for (peer, addresses) in members.borrow().peers_to_dial(&options.members) {
             network.set_peer(peer, addresses);
         }
-        let mut ports = GroupPorts::new(port.clone());
-        ports.deliver(FIRST_GROUP, Completion::Listening { address: network.local_address() });
+        let mut app_channels = AppChannels::new(app_channel.clone());
+        app_channels.deliver(MAIN_LOG, Completion::Listening { address: network.local_address() });
         if let Some(faults) = &options.faults {
             // Clears a request to crash that was meant for an earlier run of this node.
             faults.take_crash_request(options.id);
@@ -242,7 +248,7 @@ impl Driver {
         let settings = options.node_settings();
         let work_mark = work_mark.map(|mark| Arc::new(mark) as Arc<dyn Send + Sync>);
         if let Some(mark) = &work_mark {
-            port.work_mark.get_or_init(|| Arc::downgrade(mark));
+            app_channel.work_mark.get_or_init(|| Arc::downgrade(mark));
         }
         let captures =
             Captures::new(options.id, snapshots.clone(), Box::new(DriverWaker(wake.clone())), options.dispatch.clone());
@@ -251,11 +257,11 @@ impl Driver {
             id: options.id,
             node: Node::new(
                 settings,
-                Replica::new(engine, port.results.clone(), APPLY_BATCH_BYTES),
-                port.cursor.clone(),
+                Replica::new(engine, app_channel.results.clone(), APPLY_BATCH_BYTES),
+                app_channel.cursor.clone(),
                 groups,
                 members,
-                moment(started_at),
+                clock_reading(started_at),
             ),
             started_at,
             data: DataDir::new(persister, snapshots, captures),
@@ -266,7 +272,7 @@ impl Driver {
                 fault_filter: options.faults.clone().map(|faults| FaultFilter::new(faults, options.id)),
                 event_buffer: Vec::new(),
             },
-            ports,
+            app_channels,
             pending_restores: PendingRestores::new(),
             wake,
             log_limiter: LogLimiter::default(),
@@ -291,7 +297,7 @@ impl Driver {
         self.node.finish(clean);
         // This fails only if a snapshot cannot be read, which no longer matters: the node ends anyway.
         let _ = self.run_outputs();
-        self.ports.close_all(outcome.as_ref());
+        self.app_channels.close_all(outcome.as_ref());
         self.shut_down(clean).await;
         outcome
     }
@@ -352,8 +358,8 @@ impl Driver {
         round(self)
     }
 
-    fn service(&mut self) -> PortService<'_> {
-        PortService { ports: &mut self.ports, node: &mut self.node, network: &self.network }
+    fn service(&mut self) -> AppChannelService<'_> {
+        AppChannelService { app_channels: &mut self.app_channels, node: &mut self.node, network: &self.network }
     }
 
     fn send(&mut self, to: NodeId, packet: &Packet) -> bool {
@@ -363,7 +369,7 @@ impl Driver {
             Packet::Raft(group, message) => batch.raft(*group, message),
             Packet::Forward(group, command) => batch.propose(*group, command),
             Packet::Reject(group, rejected) => batch.rejected(*group, rejected),
-            Packet::Formation(report) => batch.formation(report),
+            Packet::Bootstrap(report) => batch.bootstrap(report),
             Packet::Durable(group, index) => batch.durable(*group, *index),
             Packet::Load(load) => batch.durable(LED_GROUPS, *load),
             Packet::Groups(report) => batch.groups(report),
@@ -372,7 +378,7 @@ impl Driver {
     }
 
     fn send_to_client(&self, connection: u64, answer: &ToClient) {
-        let results_of = |group| self.ports.get(group).map(|port| &*port.results);
+        let results_of = |group| self.app_channels.get(group).map(|app_channel| &*app_channel.results);
         self.node.with_reply(answer, &self.network, results_of, |reply| self.network.send_to_client(connection, reply));
     }
 
@@ -483,7 +489,7 @@ impl Driver {
     }
 }
 
-fn moment(begun: Instant) -> ClockReading {
+fn clock_reading(begun: Instant) -> ClockReading {
     ClockReading { uptime: begun.elapsed(), clock: clock::now() }
 }
 

@@ -43,7 +43,7 @@ pub struct NodeOptions {
     /// Whether the state machine is durable by itself, even if it contains no entry yet.
     pub has_durable_state: bool,
     /// Whether it can make that state durable on request, so that snapshots need not contain it (rule D5).
-    pub takes_bookmarks: bool,
+    pub takes_metadata_snapshots: bool,
     /// The newest version of the state machine that this build knows (rule E18).
     pub known_version: Version,
     /// Its SQL for each version, from the first on; empty if it has none (rules E19, E23).

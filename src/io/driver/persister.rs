@@ -259,7 +259,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::engine::{PersistRequest, FIRST_GROUP};
+    use crate::engine::{PersistRequest, MAIN_LOG};
     use crate::node::DurableReadies;
 
     /// A log that passes each batch to the test, which determines the outcome of the write.
@@ -332,12 +332,12 @@ mod tests {
     }
 
     fn ready(number: u64, sync: bool) -> WriteTask {
-        WriteTask::Ready(FIRST_GROUP, PersistRequest { number, sync, ..Default::default() })
+        WriteTask::Ready(MAIN_LOG, PersistRequest { number, sync, ..Default::default() })
     }
 
     /// The highest numbers of a Ready of the main log, and of a node record, that are durable.
     fn numbers(report: &PersistReport) -> (Option<u64>, Option<u64>) {
-        (report.durable.groups.get(&FIRST_GROUP).map(|readies| readies.through), report.durable.node_record)
+        (report.durable.groups.get(&MAIN_LOG).map(|readies| readies.through), report.durable.node_record)
     }
 
     fn record(number: u64) -> WriteTask {

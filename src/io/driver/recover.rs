@@ -20,10 +20,10 @@ use super::inspect::replay_committed;
 use super::restore::LOST_AND_FOUND;
 use super::start::{open_snapshot, StartError};
 use crate::engine::command::{self, Command, CommandKind};
-use crate::engine::formation::{FormationStage, Identities};
+use crate::engine::formation::{BootstrapStage, Identities};
 use crate::engine::group_table::{GroupStart, TableAction};
 use crate::engine::membership::{encode_changes, Change, Member};
-use crate::engine::{epoch, level, tokens, GroupId, InitialState, NodeId, ReplicatedState, FIRST_GROUP};
+use crate::engine::{epoch, level, tokens, GroupId, InitialState, NodeId, ReplicatedState, MAIN_LOG};
 use crate::former;
 use crate::mutants::{self, Mutant};
 use crate::node::identity::{self, NodeRecord};
@@ -86,7 +86,7 @@ pub struct Recovery {
     pub last_wall_ns: u64,
     /// Kind and name of the groups of which this node has no current replica. They continue with an older state, or
     /// without any.
-    pub groups_without_copy: Vec<(String, String)>,
+    pub groups_without_replica: Vec<(String, String)>,
     /// The path of the copy of the directory.
     pub copy: Option<PathBuf>,
 }
@@ -139,9 +139,9 @@ pub fn replay_log(dir: &Path, opened: &OpenLog) -> Result<ReplayedLog, RecoverEr
     let stored = opened.node_records.get(identity::KEY).ok_or_else(unformed)?;
     let dir_text = || dir.display().to_string();
     let record = NodeRecord::read(stored).map_err(|source| StartError::Record { dir: dir_text(), source })?;
-    let FormationStage::Formed(founders) = &record.stage else { return Err(unformed()) };
-    let state = opened.groups.get(&FIRST_GROUP).cloned().ok_or_else(|| StartError::NoLog(dir_text()))?;
-    let (state, replicated) = apply_all(&record, opened, (FIRST_GROUP, GroupStart::default()), founders, state)?;
+    let BootstrapStage::Formed(initial_members) = &record.stage else { return Err(unformed()) };
+    let state = opened.groups.get(&MAIN_LOG).cloned().ok_or_else(|| StartError::NoLog(dir_text()))?;
+    let (state, replicated) = apply_all(&record, opened, (MAIN_LOG, GroupStart::default()), initial_members, state)?;
     Ok(ReplayedLog { record, state, replicated })
 }
 
@@ -150,7 +150,7 @@ fn apply_all(
     record: &NodeRecord,
     opened: &OpenLog,
     (group, start): (GroupId, GroupStart),
-    founders: &Identities,
+    initial_members: &Identities,
     mut state: GroupState,
 ) -> Result<(GroupState, ReplicatedState), RecoverError> {
     let snapshot = open_snapshot(&state, opened.snapshots.as_ref())?;
@@ -159,7 +159,7 @@ fn apply_all(
     let mut all_committed = state.clone();
     all_committed.hard_state.commit = state.last_index;
     let opening = InitialState { group, start, state: all_committed, snapshot, durable: None, is_new_cluster: false };
-    let replicated = replay_committed((record.id, record.boot), founders, opening, opened.reader.clone())
+    let replicated = replay_committed((record.id, record.boot), initial_members, opening, opened.reader.clone())
         .map_err(RecoverError::Log)?;
     Ok((state, replicated))
 }
@@ -182,22 +182,22 @@ pub fn plan_recovery(dir: &Path, opened: &OpenLog, wall_ns: u64) -> Result<(Writ
     // The recovery takes the next boot number (which counts the node's runs) for its commands. Its nonce can be 0: a
     // nonce distinguishes two runs with the same boot number, and no node runs with this one.
     let next = record.clone().for_next_start(0, opened.writer.stats().found_batch);
-    let (mut others, mut groups_without_copy, mut doubtful) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut others, mut groups_without_replica, mut doubtful) = (Vec::new(), Vec::new(), Vec::new());
     for (group, info) in replicated.groups.iter() {
-        let founders = info.founders.iter().map(|founder| (*founder, 0)).collect();
+        let initial_members = info.initial_members.iter().map(|initial_member| (*initial_member, 0)).collect();
         let stored = opened.groups.get(&group).cloned();
         // The lost members may have committed another entry at this index, and given the same id to another group. This
         // node has no data of the group, so the recovery creates it again, under a new id (rule N1).
         if stored.is_none() && epoch::plain(group) > commit {
-            groups_without_copy.push((info.kind.clone(), info.name.clone()));
+            groups_without_replica.push((info.kind.clone(), info.name.clone()));
             doubtful.push(group);
             continue;
         }
         let first_write = stored.is_none().then(|| info.start.log_id());
         let stored = stored.unwrap_or_else(|| GroupState::bootstrap(info.start.log_id()));
-        let (state, replicated) = apply_all(&record, opened, (group, info.start.clone()), &founders, stored)?;
+        let (state, replicated) = apply_all(&record, opened, (group, info.start.clone()), &initial_members, stored)?;
         if first_write.is_some() || !info.has_replica_on(id) || !replicated.membership.members.contains_key(&id) {
-            groups_without_copy.push((info.kind.clone(), info.name.clone()));
+            groups_without_replica.push((info.kind.clone(), info.name.clone()));
         }
         others.push((group, first_write, state, replicated));
     }
@@ -215,7 +215,7 @@ pub fn plan_recovery(dir: &Path, opened: &OpenLog, wall_ns: u64) -> Result<(Writ
         .filter(|token| *token > 0);
     let token = tokens::beyond_lost_log(known_token.unwrap_or(former::undated_offset(epoch)), wall_ns);
     let beginning = Beginning { epoch, token, wall_ns };
-    let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, beginning, &doubtful)?];
+    let mut groups = vec![recovery_write(&next, MAIN_LOG, &state, &replicated, beginning, &doubtful)?];
     for (group, truncated, state, replicated) in others {
         groups.push(GroupWrite { truncated, ..recovery_write(&next, group, &state, &replicated, beginning, &[])? });
     }
@@ -227,7 +227,7 @@ pub fn plan_recovery(dir: &Path, opened: &OpenLog, wall_ns: u64) -> Result<(Writ
         last_index: state.last_index,
         last_term: state.term(state.last_index).unwrap_or(0),
         last_wall_ns: last_wall_ns(opened.reader.as_ref(), &state)?,
-        groups_without_copy,
+        groups_without_replica,
         copy: None,
     };
     Ok((WriteBatch { groups, node_records: vec![next.as_stored()], sync: true }, recovery))
@@ -261,8 +261,8 @@ fn recovery_write(
         command.into_bytes()
     };
     let known = &replicated.membership.members;
-    let has_copy = known.get(&record.id).is_some_and(|member| !member.is_former);
-    let add_self = (group != FIRST_GROUP && !has_copy).then(|| {
+    let has_replica = known.get(&record.id).is_some_and(|member| !member.is_former);
+    let add_self = (group != MAIN_LOG && !has_replica).then(|| {
         let member = Member { identity: record.identity, ..Member::default() };
         Change::AddLearner { id: record.id, member }
     });
@@ -272,7 +272,7 @@ fn recovery_write(
     let is_non_member = add_self.is_some() && !known.contains_key(&record.id);
     let substitute_origin = known.keys().next().filter(|_| is_non_member);
     let (origin, boot) = substitute_origin.map_or((record.id, record.boot), |member| (*member, u64::MAX >> 8));
-    let follow_placement = (group != FIRST_GROUP).then_some(Change::PlacementVersion(replicated.membership.placement));
+    let follow_placement = (group != MAIN_LOG).then_some(Change::PlacementVersion(replicated.membership.placement));
     let recovery =
         follow_placement.clone().into_iter().chain(add_self).chain([Change::Recover(record.id)]).collect::<Vec<_>>();
     // This comes first, because the locks of the lost members pass to their waiters (rule M4).
@@ -298,7 +298,7 @@ fn recovery_write(
     let again =
         encode_changes(&follow_placement.into_iter().chain([Change::Recover(record.id)]).collect::<Vec<_>>(), false);
     let repetitions = (replicated.membership.recoveries() + 1..epoch).map(|_| (CommandKind::Membership, again.clone()));
-    let groups_lost = (group == FIRST_GROUP).then(|| (CommandKind::Group, TableAction::GroupsLost.encode()));
+    let groups_lost = (group == MAIN_LOG).then(|| (CommandKind::Group, TableAction::GroupsLost.encode()));
     let removals = doubtful.iter().map(|group| (CommandKind::Group, TableAction::Remove { group: *group }.encode()));
     let kept = doubtful.iter().filter(|group| !replicated.groups.is_being_removed(**group));
     let creations = kept.filter_map(|group| replicated.groups.get(*group)).map(|group| {
@@ -337,7 +337,7 @@ fn last_wall_ns(reader: &dyn LogReader, state: &GroupState) -> Result<u64, Stora
         let begin = end.saturating_sub(64).max(state.truncated.0 + 1);
         let (mut at, mut newest) = (begin, None);
         while at < end {
-            let entries = reader.entries(FIRST_GROUP, at, end, READ_BYTES)?;
+            let entries = reader.entries(MAIN_LOG, at, end, READ_BYTES)?;
             at += entries.len().max(1) as u64;
             let headers = entries.iter().filter_map(|entry| command::decode(&entry.data).ok());
             newest = headers.map(|header| header.wall_ns).next_back().or(newest);
@@ -413,11 +413,11 @@ mod tests {
 
     #[test]
     fn entries_in_a_snapshot_count_as_committed_even_if_the_commit_index_is_lower() {
-        let founders = [(1, 10), (2, 20), (3, 30)];
-        let membership = Membership::from_founders(&[1, 2, 3], &founders.into());
+        let initial_members = [(1, 10), (2, 20), (3, 30)];
+        let membership = Membership::from_initial_members(&[1, 2, 3], &initial_members.into());
         let conf_state = ConfState { voters: vec![1, 2, 3], ..Default::default() };
         let meta = Meta { conf_state, membership, ..Default::default() };
-        let head = Head { group: FIRST_GROUP, index: 8, term: 1, form: SnapshotForm::Bytes, meta: meta.encode() };
+        let head = Head { group: MAIN_LOG, index: 8, term: 1, form: SnapshotForm::Bytes, meta: meta.encode() };
         let mut opened = crate::storage::OpenLog::in_memory();
         let written = |head: &Head| {
             let mut writer = opened.snapshots.create(head).unwrap();
@@ -428,19 +428,19 @@ mod tests {
         let mut state = GroupState { truncated: (8, 1), last_index: 8, ..Default::default() };
         (state.hard_state.term, state.hard_state.commit) = (1, BOOTSTRAP.0);
         state.records.insert(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), name.encode_to_vec());
-        opened.groups.insert(FIRST_GROUP, state);
+        opened.groups.insert(MAIN_LOG, state);
         let record = NodeRecord {
             id: 1,
             cluster: "shop".into(),
             identity: 10,
             boot: 1,
-            founding_version: 0,
+            bootstrap_version: 0,
             nonce: 1,
             earlier_nonces: Vec::new(),
             found_batches: Vec::new(),
             levels: Default::default(),
             lingering_boot: 0,
-            stage: FormationStage::Formed(founders.into()),
+            stage: BootstrapStage::Formed(initial_members.into()),
             peers: BTreeMap::new(),
             reached_addresses: BTreeMap::new(),
         };
@@ -453,13 +453,13 @@ mod tests {
 
     #[test]
     fn a_node_that_an_unfinished_joint_change_removes_cannot_be_recovered() {
-        let (cluster, identity, stage) = ("shop".to_owned(), 30, FormationStage::Formed([(3, 30)].into()));
+        let (cluster, identity, stage) = ("shop".to_owned(), 30, BootstrapStage::Formed([(3, 30)].into()));
         let record = |id| NodeRecord {
             id,
             cluster: cluster.clone(),
             identity,
             boot: 1,
-            founding_version: 0,
+            bootstrap_version: 0,
             nonce: 1,
             earlier_nonces: Vec::new(),
             found_batches: Vec::new(),
@@ -470,13 +470,13 @@ mod tests {
             reached_addresses: BTreeMap::new(),
         };
         let conf_state = ConfState { voters: vec![1, 2], voters_outgoing: vec![1, 2, 3], ..Default::default() };
-        let membership = Membership::from_founders(&[1, 2, 3], &BTreeMap::new());
+        let membership = Membership::from_initial_members(&[1, 2, 3], &BTreeMap::new());
         let replicated = ReplicatedState { index: 5, conf_state, membership, ..Default::default() };
         let state = GroupState { truncated: (1, 1), last_index: 5, ..Default::default() };
         let write = |id| {
             recovery_write(
                 &record(id),
-                FIRST_GROUP,
+                MAIN_LOG,
                 &state,
                 &replicated,
                 Beginning { epoch: 1, token: 1 << 52, wall_ns: 0 },

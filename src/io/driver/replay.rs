@@ -25,7 +25,7 @@ pub enum OrderError {
     Storage(#[from] StorageError),
     /// The node has no log of the group.
     #[error("the node has no replica of this group")]
-    NoCopy,
+    NoReplica,
     /// The log does not have the entry.
     #[error("the node's log ends before entry {0}: check the index. If it is right, leave this directory out")]
     Missing(u64),
@@ -61,7 +61,7 @@ pub fn store_order(dir: &Path, groups: &[GroupId], order: Order) -> Result<(), O
     let mut opened = storage::disk::open(dir)?;
     let mut batch = WriteBatch { sync: true, ..WriteBatch::default() };
     for &group in groups {
-        let state = opened.groups.get(&group).ok_or(OrderError::NoCopy)?;
+        let state = opened.groups.get(&group).ok_or(OrderError::NoReplica)?;
         let mut record = record_of(state)?;
         match order {
             Order::Accept => (record.check, record.source) = (None, 0),

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use self::initial_state::RestoreParams;
 use super::clock;
-use crate::engine::formation::FormationStage;
+use crate::engine::formation::BootstrapStage;
 use crate::engine::snapshot::{Meta, MetaError};
-use crate::engine::{NodeId, FIRST_GROUP};
+use crate::engine::{NodeId, MAIN_LOG};
 use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
 use crate::storage::disk::restore_mark;
 use crate::storage::file_error;
@@ -55,7 +55,7 @@ pub enum RestoreError {
     },
     /// The file is a metadata snapshot from a data directory (rule D5).
     #[error("{} does not contain the state, which its state machine stores: use a file from `aioraft backup`", .0.display())]
-    Bookmark(PathBuf),
+    MetadataSnapshot(PathBuf),
     /// The directory cannot be written.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -95,7 +95,7 @@ impl RestoreError {
 
 /// The initial member of the new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founder {
+pub struct InitialMember {
     /// The node's id.
     pub id: NodeId,
     /// The cluster's name.
@@ -114,7 +114,7 @@ pub struct Restored {
     /// How many Raft groups there are besides the main log.
     pub groups: usize,
     /// Kind and name of the groups that the backup lacks. The new cluster does not have them.
-    pub groups_without_copy: Vec<(String, String)>,
+    pub groups_without_replica: Vec<(String, String)>,
     /// Whether this is a point-in-time backup, so that the node's application has a tail to apply (rule A3).
     pub has_tail: bool,
 }
@@ -125,25 +125,25 @@ pub struct Restored {
 /// # Errors
 /// The backup cannot be restored. Files that were written are removed, if possible. The directory of an interrupted
 /// restore stays marked as one.
-pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, RestoreError> {
-    restore_from(|| backup::open(file), file, dir, founder)
+pub fn restore(file: &Path, dir: &Path, initial_member: &InitialMember) -> Result<Restored, RestoreError> {
+    restore_from(|| backup::open(file), file, dir, initial_member)
 }
 
 /// As [`restore`], for a `file` that has only the application's state. The state machine gets its content in chunks.
 ///
 /// # Errors
 /// As for [`restore`].
-pub fn restore_bare_state(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, RestoreError> {
-    let meta = initial_state::initial_meta(Meta::default(), founder.id, 1, 1, 0).encode();
-    let head = Head { group: FIRST_GROUP, index: 1, term: 1, form: SnapshotForm::Chunks, meta };
-    restore_from(|| Ok(backup::of_bare_state(file, head)), file, dir, founder)
+pub fn restore_bare_state(file: &Path, dir: &Path, initial_member: &InitialMember) -> Result<Restored, RestoreError> {
+    let meta = initial_state::initial_meta(Meta::default(), initial_member.id, 1, 1, 0).encode();
+    let head = Head { group: MAIN_LOG, index: 1, term: 1, form: SnapshotForm::Chunks, meta };
+    restore_from(|| Ok(backup::of_bare_state(file, head)), file, dir, initial_member)
 }
 
 fn restore_from(
     open_backup: impl FnOnce() -> Result<Backup, BackupError>,
     file: &Path,
     dir: &Path,
-    founder: &Founder,
+    initial_member: &InitialMember,
 ) -> Result<Restored, RestoreError> {
     let nonces = nonces::draw().map_err(RestoreError::Random)?;
     // `None` for the directory of an interrupted restore, from which nothing is removed.
@@ -158,7 +158,7 @@ fn restore_from(
     })?;
     let restored = open_backup()
         .map_err(RestoreError::from)
-        .and_then(|backup| write_into(&mut opened, file, &backup, dir, founder, &nonces, clock::wall_ns()));
+        .and_then(|backup| write_into(&mut opened, file, &backup, dir, initial_member, &nonces, clock::wall_ns()));
     // The lock keeps other restores out while files are removed. But Windows removes no open file.
     let _locked = cfg!(unix).then_some(opened);
     restored.inspect_err(|_| clear_own_files())
@@ -183,17 +183,17 @@ fn mark_and_open(dir: &Path, needs_mark: bool) -> Result<OpenLog, RestoreError> 
 /// The backup could not be restored.
 pub fn check(file: &Path) -> Result<Restored, RestoreError> {
     let backup = backup::open(file)?;
-    let params = RestoreParams::new(file, backup.first.as_ref(), 1, 1, clock::wall_ns());
-    let first = params.plan_group(backup.first.as_ref(), FIRST_GROUP)?;
-    let (_, groups_without_copy) = groups::table(file, &backup, &first.groups, params.id)?;
+    let params = RestoreParams::new(file, backup.main_log.as_ref(), 1, 1, clock::wall_ns());
+    let main_log = params.plan_group(backup.main_log.as_ref(), MAIN_LOG)?;
+    let (_, groups_without_replica) = groups::table(file, &backup, &main_log.groups, params.id)?;
     let mut groups = 0;
     while let Some(opened) = backup.open_group(groups) {
         let opened = opened?;
         params.plan_group(opened.as_ref(), opened.name().group)?;
         groups += 1;
     }
-    let (index, former) = (backup.first.head().index, first.former.members.into_keys().collect());
-    Ok(Restored { index, begin: first.new.begin, former, groups, groups_without_copy, has_tail: backup.has_tail })
+    let (index, former) = (backup.main_log.head().index, main_log.former.members.into_keys().collect());
+    Ok(Restored { index, begin: main_log.new.begin, former, groups, groups_without_replica, has_tail: backup.has_tail })
 }
 
 /// Returns whether the directory exists. Fails if it is not empty.
@@ -232,28 +232,28 @@ fn write_into(
     file: &Path,
     backup: &Backup,
     dir: &Path,
-    founder: &Founder,
+    initial_member: &InitialMember,
     nonces: &StartNonces,
     wall_ns: u64,
 ) -> Result<Restored, RestoreError> {
-    let params = RestoreParams::new(file, backup.first.as_ref(), founder.id, nonces.identity, wall_ns);
-    let mut first = params.plan_group(backup.first.as_ref(), FIRST_GROUP)?;
-    let former = first.former.members.into_keys().collect();
-    let (table, groups_without_copy) = groups::table(file, backup, &first.groups, founder.id)?;
-    first.new.meta.groups = table;
-    first.new.meta.groups.former = first.groups.former.after_restore(wall_ns, params.token);
-    let begin = first.new.begin;
+    let params = RestoreParams::new(file, backup.main_log.as_ref(), initial_member.id, nonces.identity, wall_ns);
+    let mut main_log = params.plan_group(backup.main_log.as_ref(), MAIN_LOG)?;
+    let former = main_log.former.members.into_keys().collect();
+    let (table, groups_without_replica) = groups::table(file, backup, &main_log.groups, initial_member.id)?;
+    main_log.new.meta.groups = table;
+    main_log.new.meta.groups.former = main_log.groups.former.after_restore(wall_ns, params.token);
+    let begin = main_log.new.begin;
     let mut groups = groups::write(&params, backup, opened.snapshots.as_ref())?;
     let groups_restored = groups.len();
-    groups.push(first.new.write(&backup.first, opened.snapshots.as_ref())?);
-    let record = NodeRecord::for_this_start(None, founder.id, &founder.cluster, nonces, 0);
+    groups.push(main_log.new.write(&backup.main_log, opened.snapshots.as_ref())?);
+    let record = NodeRecord::for_this_start(None, initial_member.id, &initial_member.cluster, nonces, 0);
     // Only a stored record can be invalid, and this one is new.
     let record = record.map_err(|source: RecordError| StorageError::damaged(dir, source.to_string()))?;
-    let record = NodeRecord { stage: FormationStage::Formed([(founder.id, nonces.identity)].into()), ..record };
+    let record = NodeRecord { stage: BootstrapStage::Formed([(initial_member.id, nonces.identity)].into()), ..record };
     // This write commits the restore. Until then, a node refuses the directory.
     opened.writer.write(WriteBatch { groups, node_records: vec![record.as_stored()], sync: true })?;
-    let index = backup.first.head().index;
-    Ok(Restored { index, begin, former, groups: groups_restored, groups_without_copy, has_tail: backup.has_tail })
+    let index = backup.main_log.head().index;
+    Ok(Restored { index, begin, former, groups: groups_restored, groups_without_replica, has_tail: backup.has_tail })
 }
 
 #[cfg(test)]

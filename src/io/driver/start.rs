@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use super::options::{Listen, NodeOptions};
 use super::work_mark::WorkMark;
-use crate::engine::formation::FormationStage;
+use crate::engine::formation::BootstrapStage;
 use crate::engine::snapshot::{Meta, MetaError};
 use crate::engine::versions::OlderBuild;
 use crate::engine::{
-    Engine, EngineSettings, Fault, InitialState, NodeId, PersistRequest, SnapshotPolicy, BOOTSTRAP, FIRST_GROUP,
+    Engine, EngineSettings, Fault, InitialState, NodeId, PersistRequest, SnapshotPolicy, BOOTSTRAP, MAIN_LOG,
 };
 use crate::messages::DurableState;
 use crate::node::gate::Members;
@@ -194,27 +194,27 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     // A joining node must give its data directory the identity (a random number) that the cluster knows for it. So it
     // replaces the record of an earlier run, if that run has neither joined a cluster nor agreed to form one.
     let has_new_identity = options.joins.as_ref().is_some_and(|joins| joins.identity.is_some());
-    let former = stored.filter(|record| has_new_identity && identity::is_unformed(record));
-    let stored = stored.filter(|_| former.is_none());
+    let previous = stored.filter(|record| has_new_identity && identity::is_unformed(record));
+    let stored = stored.filter(|_| previous.is_none());
     let dir = || options.data_dir.as_ref().map(|dir| dir.display().to_string()).unwrap_or_default();
     let damaged = |source| StartError::Record { dir: dir(), source };
     let mut record =
         NodeRecord::for_this_start(stored, options.id, &options.cluster, nonces, writer.stats().found_batch)
             .map_err(damaged)?;
-    if let Some(former) = former {
+    if let Some(previous) = previous {
         // The new record can have the same identity as the old one, so its boot number must be higher (rule S2).
-        record.boot += NodeRecord::read(former).map_err(damaged)?.boot;
+        record.boot += NodeRecord::read(previous).map_err(damaged)?.boot;
     }
     if !options.tuning.release_locks_on_exit {
         record.lingering_boot = record.boot;
     }
     check_members(options, &record.stage)?;
     let mut batch = WriteBatch { sync: true, node_records: vec![record.as_stored()], ..Default::default() };
-    let state = match groups.remove(&FIRST_GROUP) {
+    let state = match groups.remove(&MAIN_LOG) {
         Some(state) => state,
         None if stored.is_some() => return Err(StartError::NoLog(dir())),
         None => {
-            batch.groups.push(PersistRequest::bootstrap(BOOTSTRAP).into_write(FIRST_GROUP));
+            batch.groups.push(PersistRequest::bootstrap(BOOTSTRAP).into_write(MAIN_LOG));
             GroupState::bootstrap(BOOTSTRAP)
         }
     };
@@ -236,10 +236,10 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     let hard_state = &state.hard_state;
     let held = DurableState { term: hard_state.term, vote: hard_state.vote, last_index: state.last_index };
     // If the cluster has yet to be formed, it elects its first leader as soon as it is.
-    let is_new_cluster = !matches!(record.stage, FormationStage::Formed(_));
+    let is_new_cluster = !matches!(record.stage, BootstrapStage::Formed(_));
     let settings = engine_settings(options, &record, nonces);
     let opening = InitialState {
-        group: FIRST_GROUP,
+        group: MAIN_LOG,
         start: Default::default(),
         state,
         snapshot,
@@ -248,7 +248,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     };
     let mut engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
     OlderBuild::check(options.known_version, engine.versions().newest()).map_err(Fault::from)?;
-    engine.admit_application(options.takes_bookmarks)?;
+    engine.admit_application(options.takes_metadata_snapshots)?;
     engine.set_own_sql(options.sql.clone())?;
     // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
     // of thousands of groups.
@@ -262,16 +262,16 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     members.upgrades.presence = options.machine_presence;
     members.keepalive_interval = options.tuning.keepalive_interval();
     members.groups.insert(engine.group());
-    if members.formation.is_formed() {
-        members.formation.set_membership(engine.membership().clone(), engine.is_voter());
+    if members.bootstrap.is_formed() {
+        members.bootstrap.set_membership(engine.membership().clone(), engine.is_voter());
     }
     Ok(Resumed { engine, groups, writer, snapshots, members: Rc::new(RefCell::new(members)) })
 }
 
 /// Checks the configured members. They only matter until the cluster is bootstrapped; then the log contains the
 /// members. Once a node has stored the initial members, the configured ids must match them.
-fn check_members(options: &NodeOptions, stage: &FormationStage) -> Result<(), StartError> {
-    let FormationStage::Prepared(identities) = stage else { return Ok(()) };
+fn check_members(options: &NodeOptions, stage: &BootstrapStage) -> Result<(), StartError> {
+    let BootstrapStage::Prepared(identities) = stage else { return Ok(()) };
     if identities.keys().eq(options.members.keys()) {
         return Ok(());
     }
@@ -298,8 +298,8 @@ fn engine_settings(options: &NodeOptions, record: &NodeRecord, nonces: &StartNon
         boot: record.boot,
         nonce: record.nonce,
         voters: match &record.stage {
-            FormationStage::Formed(founders) => founders.keys().copied().collect(),
-            FormationStage::Unformed | FormationStage::Prepared(_) => {
+            BootstrapStage::Formed(initial_members) => initial_members.keys().copied().collect(),
+            BootstrapStage::Unformed | BootstrapStage::Prepared(_) => {
                 options.members.keys().copied().collect::<Vec<NodeId>>()
             }
         },

@@ -96,15 +96,19 @@ impl TestNode {
             // The status can change without a completion, so check it at intervals.
             let _ = self.woken.recv_timeout(left.min(Duration::from_millis(20)));
             if left.is_zero() && !done(self) {
-                panic!("never: {what}; stopped: {:?}, status: {:?}", self.stopped, self.spawned.port.status.lock());
+                panic!(
+                    "never: {what}; stopped: {:?}, status: {:?}",
+                    self.stopped,
+                    self.spawned.app_channel.status.lock()
+                );
             }
         }
     }
 
     fn drain(&mut self) {
-        let port = self.spawned.port.clone();
-        port.completions.acknowledge_wake();
-        port.completions.take(&mut self.queue);
+        let app_channel = self.spawned.app_channel.clone();
+        app_channel.completions.acknowledge_wake();
+        app_channel.completions.take(&mut self.queue);
         while let Some(completion) = self.queue.pop_front() {
             match completion {
                 Completion::Apply { entries, through, bytes } => {
@@ -116,7 +120,7 @@ impl TestNode {
                             (None, Some(token)) => assert_eq!(self.resolved.insert(token, index), None),
                             (None, None) => {}
                             (Some(client), token) => {
-                                port.results.insert(client, index, payload);
+                                app_channel.results.insert(client, index, payload);
                                 answers.extend(token.map(|token| port::ApplicationAnswer {
                                     token,
                                     index,
@@ -125,12 +129,12 @@ impl TestNode {
                             }
                         }
                     }
-                    port.cursor.set_applied(through);
+                    app_channel.cursor.set_applied(through);
                     if !answers.is_empty() {
-                        port.inbox.request(Request::ApplicationAnswers(answers));
+                        app_channel.inbox.request(Request::ApplicationAnswers(answers));
                     }
-                    port.completions.mark_applied(bytes);
-                    port.inbox.wake_driver();
+                    app_channel.completions.mark_applied(bytes);
+                    app_channel.inbox.wake_driver();
                 }
                 Completion::Ended(token, CallEnd::Failed(failure)) => {
                     self.failed.insert(token, failure);
@@ -168,19 +172,24 @@ impl TestNode {
 
     fn propose(&self, token: Token, payload: &[u8]) {
         let command = Command::new(payload);
-        self.spawned.port.inbox.propose(port::Proposal { token, command, deadline_ns: None });
+        self.spawned.app_channel.inbox.propose(port::Proposal { token, command, deadline_ns: None });
     }
 
     /// Requests a change of the members, and waits until it is done.
     fn change(&mut self, token: Token, changes: Vec<Change>) -> Vec<u64> {
-        self.spawned.port.inbox.request(Request::Change { token, changes, is_guarded: false, deadline_ns: None });
+        self.spawned.app_channel.inbox.request(Request::Change {
+            token,
+            changes,
+            is_guarded: false,
+            deadline_ns: None,
+        });
         self.until("changed", |host| host.changed.contains_key(&token) || host.failed.contains_key(&token));
         assert_eq!(self.failed.get(&token), None);
         self.changed[&token].clone()
     }
 
     fn close(mut self) -> Option<Fatal> {
-        self.spawned.port.inbox.request(Request::Close { drain: Duration::ZERO });
+        self.spawned.app_channel.inbox.request(Request::Close { drain: Duration::ZERO });
         self.until("stopped", |host| host.stopped.is_some());
         self.spawned.thread.unwrap().join().unwrap();
         self.stopped.unwrap()
@@ -215,7 +224,7 @@ pub(super) fn options(
         client_socket: None,
         durable_applied: None,
         has_durable_state: false,
-        takes_bookmarks: false,
+        takes_metadata_snapshots: false,
         known_version: 1,
         sql: Vec::new(),
         machine_presence: Default::default(),
@@ -259,8 +268,8 @@ fn three_nodes_form_a_cluster_and_agree() {
     for host in hosts.values_mut() {
         host.until("resolved", |host| host.resolved.len() == 100);
         let deadline_ns = Some(now_ns() + 10_000_000_000);
-        host.spawned.port.inbox.request(Request::ReadBarrier { token: 1_000, deadline_ns });
-        host.spawned.port.inbox.request(Request::ReadApplied { token: 1_001, after: 0, max_bytes: 1 << 20 });
+        host.spawned.app_channel.inbox.request(Request::ReadBarrier { token: 1_000, deadline_ns });
+        host.spawned.app_channel.inbox.request(Request::ReadApplied { token: 1_001, after: 0, max_bytes: 1 << 20 });
         host.until("barrier and range", |host| host.barriers.len() == 1 && host.ranges.len() == 1);
         assert_eq!(host.ranges[&1_001], 100 * 3);
     }
@@ -273,7 +282,7 @@ fn three_nodes_form_a_cluster_and_agree() {
     let listen = Listen::Address(members[&2].clone());
     hosts.insert(2, TestNode::start(options(2, &members, listen, Some(dir.path()))));
     all_apply(&mut hosts, 301);
-    let boot = hosts[&2].spawned.port.status.lock().boot;
+    let boot = hosts[&2].spawned.app_channel.status.lock().boot;
     assert_eq!(boot, 2);
     for (_, host) in hosts {
         assert_eq!(host.close(), None);
@@ -322,7 +331,7 @@ fn m1_a_wiped_directory_does_not_come_back_under_its_old_id() {
         hosts.get_mut(&1).unwrap().until("goes on", |host| host.applied.len() as u64 == n + 1);
     }
     wiped.drain();
-    let status = wiped.spawned.port.status.lock().clone();
+    let status = wiped.spawned.app_channel.status.lock().clone();
     assert_eq!((status.role, status.commit), ("forming", 1));
     assert!(wiped.applied.is_empty());
 }
@@ -332,7 +341,7 @@ fn a_call_ends_at_its_deadline_and_at_close() {
     let (_sockets, members) = sockets(3);
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut host = TestNode::start(options(1, &members, Listen::Socket(socket), None));
-    let inbox = host.spawned.port.inbox.clone();
+    let inbox = host.spawned.app_channel.inbox.clone();
     let deadline_ns = Some(now_ns() + 1_000_000);
     inbox.propose(port::Proposal { token: 1, command: Command::new(b""), deadline_ns });
     inbox.request(Request::ReadBarrier { token: 2, deadline_ns });
@@ -381,7 +390,7 @@ fn a_member_restarted_with_a_shorter_list_of_members_does_not_lead_alone() {
     let mut split = TestNode::start(options(3, &alone, Listen::Address(members[&3].clone()), Some(dir.path())));
     split.propose(5, b"y");
     split.until("taken by the others", |host| host.resolved.contains_key(&5));
-    let peers = split.spawned.port.status.lock().peers.iter().map(|peer| peer.id).collect::<Vec<_>>();
+    let peers = split.spawned.app_channel.status.lock().peers.iter().map(|peer| peer.id).collect::<Vec<_>>();
     assert_eq!(peers, [1, 2], "the members come from the log, not from the shorter list");
     split.close();
     // The addresses in the list may change.
@@ -420,7 +429,7 @@ fn a_new_node_waits_to_be_added_is_promoted_and_takes_the_place_of_another() {
         let host = hosts.get_mut(&id).unwrap();
         host.until("applied", |host| host.applied.len() == 2);
         host.until("voters", |host| {
-            let status = host.spawned.port.status.lock();
+            let status = host.spawned.app_channel.status.lock();
             status.votes && status.peers.len() == 2 && status.peers.iter().all(|peer| peer.votes && peer.id != 1)
         });
     }
@@ -480,7 +489,7 @@ fn a_node_that_joins_by_name_becomes_a_voter_and_replaces_the_stopped_member_of_
         hosts.insert(id, TestNode::start(joining_by_name(id, "app-3", Some(identity), start)));
         members.insert(id, address.clone());
         let voters = |host: &TestNode| {
-            let status = host.spawned.port.status.lock();
+            let status = host.spawned.app_channel.status.lock();
             let peers = status.peers.iter().filter(|peer| peer.votes).map(|peer| peer.id);
             peers.chain(status.votes.then_some(status.id)).collect::<std::collections::BTreeSet<_>>()
         };
@@ -509,14 +518,14 @@ fn a_node_that_joins_by_name_becomes_a_voter_and_replaces_the_stopped_member_of_
                 tls: None,
             };
             hosts.get_mut(&1).unwrap().until("connected", |host| {
-                host.spawned.port.status.lock().peers.iter().any(|peer| peer.id == 4 && peer.connected)
+                host.spawned.app_channel.status.lock().peers.iter().any(|peer| peer.id == 4 && peer.connected)
             });
             let problem = call.run(&AtomicBool::new(false)).unwrap_err().to_string();
             assert!(problem.contains("app-3") && problem.contains("stop it first"), "{problem}");
             restarted.close();
             members.remove(&4);
             hosts.get_mut(&1).unwrap().until("gone", |host| {
-                host.spawned.port.status.lock().peers.iter().any(|peer| peer.id == 4 && !peer.connected)
+                host.spawned.app_channel.status.lock().peers.iter().any(|peer| peer.id == 4 && !peer.connected)
             });
         }
     }
@@ -692,7 +701,7 @@ fn a_node_is_dialled_where_it_advertises_itself() {
     let two = NodeOptions { advertise, ..options(2, &members, sockets.next().unwrap(), None) };
     let mut two = TestNode::start(two);
     one.until("leads", |host| host.leadership.leading_from.is_some());
-    let shown = |host: &TestNode| host.spawned.port.status.lock().peers[0].address.clone();
+    let shown = |host: &TestNode| host.spawned.app_channel.status.lock().peers[0].address.clone();
     one.propose(1, b"x");
     one.until("resolved", |host| host.resolved.len() == 1);
     assert_eq!(shown(&one), actual);
@@ -742,15 +751,15 @@ fn an_engine_panic_stops_the_whole_node_and_leaves_its_files_unchanged() {
             hosts[&1].propose(n, &n.to_le_bytes());
         }
         all_apply(&mut hosts, 20);
-        let role = |host: &TestNode| host.spawned.port.status.lock().role;
+        let role = |host: &TestNode| host.spawned.app_channel.status.lock().role;
         let id = *hosts.iter().find(|(_, host)| role(host) == victim).expect(victim).0;
         let (mut one, peer) = (hosts.remove(&id).unwrap(), 1 + id % 3);
         let before = wait_until_files_settle(&dir.path().join(id.to_string()));
         // raft-rs 0.7 panics on this message (tikv#994).
-        let term = one.spawned.port.status.lock().term + 1;
+        let term = one.spawned.app_channel.status.lock().term + 1;
         let mut beyond = Message { from: peer, to: id, term, commit: 1_000, ..Default::default() };
         beyond.set_msg_type(MessageType::MsgHeartbeat);
-        let inbox = one.spawned.port.inbox.clone();
+        let inbox = one.spawned.app_channel.inbox.clone();
         inbox.request(Request::Unguarded(Box::new(beyond)));
         one.propose(100, b"behind it");
         inbox.request(Request::ReadBarrier { token: 101, deadline_ns: None });
@@ -788,7 +797,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 fn is_connected(host: &TestNode, peer: u64) -> bool {
-    let status = host.spawned.port.status.lock();
+    let status = host.spawned.app_channel.status.lock();
     status.peers.iter().any(|other| other.id == peer && other.connected)
 }
 
@@ -843,7 +852,7 @@ impl RolledBackCluster {
         let copied = self.hosts.get_mut(&3).unwrap();
         copied.drain();
         assert!(!copied.applied.iter().any(|(_, payload)| payload == b"without it"), "{known}");
-        let status = copied.spawned.port.status.lock().clone();
+        let status = copied.spawned.app_channel.status.lock().clone();
         assert!(status.peers.iter().all(|peer| peer.trouble.as_ref().unwrap().contains(reason)), "{status:?}");
     }
 }
@@ -885,7 +894,7 @@ fn s2_a_copy_of_a_running_node_is_refused_by_peers_that_were_restarted_since() {
         hosts[&2].propose(n, b"acknowledged by it, and not in the copy");
     }
     all_apply(&mut hosts, 21);
-    let last = hosts[&3].spawned.port.status.lock().last_index;
+    let last = hosts[&3].spawned.app_channel.status.lock().last_index;
     let reason = format!("acknowledged entry {last}, and its log ends at {}", last - 20);
     roll_back_node_3(hosts, &members, dir.path(), &older).assert_refusal_logged_on_both_sides(&reason);
 }

@@ -1,5 +1,5 @@
 //! Starts the thread of a node or of a client. The thread runs the *driver*, the loop of that node or client. The
-//! application talks to the driver through an application channel ([`Port`]).
+//! application talks to the driver through an application channel ([`AppChannel`]).
 
 use std::future::Future;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -9,13 +9,13 @@ use std::thread::JoinHandle;
 use tokio::sync::Notify;
 use tokio::task::LocalSet;
 
-use crate::port::{Completion, Completions, Fatal, Port, Status, UnstartedClient, Wake};
+use crate::port::{AppChannel, Completion, Completions, Fatal, Status, UnstartedClient, Wake};
 use crate::system::panics::message_of;
 
 /// A node or a client that is starting.
 pub struct Spawned {
     /// The queues to and from its driver.
-    pub port: Port,
+    pub app_channel: AppChannel,
     /// The driver's thread. It ends after [`Completion::Stopped`]. `None` for a client that runs on another driver's
     /// thread.
     pub thread: Option<JoinHandle<()>>,
@@ -60,15 +60,15 @@ pub struct SpawnOptions {
 pub fn spawn<F, R>(start: SpawnOptions, run: R) -> Result<Spawned, SpawnError>
 where
     F: Future<Output = Option<Fatal>>,
-    R: FnOnce(Port, Arc<Notify>) -> F + Send + 'static,
+    R: FnOnce(AppChannel, Arc<Notify>) -> F + Send + 'static,
 {
     let SpawnOptions { what, name, dispatch, applied, status, application } = start;
-    let (port, wake) = new_port(applied, status, application);
-    let driver_port = port.clone();
+    let (app_channel, wake) = new_app_channel(applied, status, application);
+    let driver_channel = app_channel.clone();
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let _logging = tracing::dispatcher::set_default(&dispatch);
-        let completions = driver_port.completions.clone();
-        let ended = catch_unwind(AssertUnwindSafe(|| block_on(what, || run(driver_port, wake))));
+        let completions = driver_channel.completions.clone();
+        let ended = catch_unwind(AssertUnwindSafe(|| block_on(what, || run(driver_channel, wake))));
         let fatal = ended.unwrap_or_else(|panic| {
             let reason = message_of(panic.as_ref());
             Some(Fatal::new(format!(
@@ -77,27 +77,27 @@ where
         });
         completions.push(&mut vec![Completion::Stopped { fatal }]);
     })?;
-    Ok(Spawned { port, thread: Some(thread) })
+    Ok(Spawned { app_channel, thread: Some(thread) })
 }
 
 /// As [`spawn`], but on the thread of another driver. The caller must send the [`UnstartedClient`] to that driver.
-pub fn create_unstarted<F, R>(status: Status, application: Box<dyn Wake>, run: R) -> (Port, UnstartedClient)
+pub fn create_unstarted<F, R>(status: Status, application: Box<dyn Wake>, run: R) -> (AppChannel, UnstartedClient)
 where
     F: Future<Output = Option<Fatal>> + 'static,
-    R: FnOnce(Port, Arc<Notify>) -> F + Send + 'static,
+    R: FnOnce(AppChannel, Arc<Notify>) -> F + Send + 'static,
 {
-    let (port, wake) = new_port(0, status, application);
-    let driver_port = port.clone();
+    let (app_channel, wake) = new_app_channel(0, status, application);
+    let driver_channel = app_channel.clone();
     let start = move || {
         let fatal = Some(Fatal::new("this client shares the thread of a node or client that has stopped".to_owned()));
-        let stopped = StopGuard { completions: driver_port.completions.clone(), fatal };
+        let stopped = StopGuard { completions: driver_channel.completions.clone(), fatal };
         tokio::task::spawn_local(async move {
             let mut stopped = stopped;
-            let ended = tokio::task::spawn_local(run(driver_port, wake)).await;
+            let ended = tokio::task::spawn_local(run(driver_channel, wake)).await;
             stopped.fatal = ended.unwrap_or_else(|panic| Some(Fatal::new(format!("{panic}; please report this"))));
         });
     };
-    (port, UnstartedClient(Box::new(start)))
+    (app_channel, UnstartedClient(Box::new(start)))
 }
 
 /// Sends [`Completion::Stopped`] when it is dropped, which also happens when the thread ends.
@@ -112,9 +112,9 @@ impl Drop for StopGuard {
     }
 }
 
-fn new_port(applied: u64, status: Status, application: Box<dyn Wake>) -> (Port, Arc<Notify>) {
+fn new_app_channel(applied: u64, status: Status, application: Box<dyn Wake>) -> (AppChannel, Arc<Notify>) {
     let wake = Arc::new(Notify::new());
-    (Port::new(applied, status, Box::new(DriverWaker(wake.clone())), application), wake)
+    (AppChannel::new(applied, status, Box::new(DriverWaker(wake.clone())), application), wake)
 }
 
 fn block_on<F: Future<Output = Option<Fatal>>>(what: &str, run: impl FnOnce() -> F) -> Option<Fatal> {

@@ -154,7 +154,7 @@ struct LogOptions {
     guard_period: Duration,
     /// The interval between two updates of the guard is at least this many times the duration of the last update, so
     /// that updates do not keep a slow disk busy.
-    guard_pause_factor: u32,
+    guard_interval_factor: u32,
     /// How often the log checks that the data directory still has its files; `None` for never.
     presence_period: Option<Duration>,
     retention: Option<Retention>,
@@ -193,7 +193,7 @@ impl Default for LogOptions {
             purge_threshold_bytes: LOG_BYTES,
             reserve_bytes: 0,
             guard_period: Duration::from_millis(100),
-            guard_pause_factor: 10,
+            guard_interval_factor: 10,
             presence_period: None,
             retention: None,
             retention_setting: None,
@@ -244,7 +244,7 @@ pub fn open_simulated(
     let options = LogOptions {
         file_bytes,
         guard_period: Duration::ZERO,
-        guard_pause_factor: 0,
+        guard_interval_factor: 0,
         retention,
         ..LogOptions::default()
     };
@@ -299,12 +299,12 @@ fn open_with(dir: &Path, mut options: LogOptions) -> Result<(DiskWriter, DiskRea
 
     remove_engine_lock(&log_dir)?;
     let files = LogFiles::new(Arc::new(Mutex::new(guard_file)), reserve);
-    cut_torn_batches(&log_dir, &listing, &files)?;
+    truncate_torn_batches(&log_dir, &listing, &files)?;
     let engine = open_engine(&log_dir, &log_dir, &files, options)?;
     let store = LogStore::new(engine, Some(lock), files, &log_dir);
     let sequence = check_tail(&store, &listing, guard)?;
-    for cut in store.files.deferred_cuts() {
-        tracing::info!(file = %cut.path.display(), bytes = cut.bytes, "truncated the incomplete end of the log");
+    for truncation in store.files.deferred_truncations() {
+        tracing::info!(file = %truncation.path.display(), bytes = truncation.bytes, "truncated the incomplete end of the log");
     }
     let mut recovered = read_records(&store, sequence)?;
     let mut history = HistoryRecord::read(&recovered.node_records);
@@ -357,14 +357,14 @@ fn check_files(log_dir: &Path, listing: &Listing, guard: Guard) -> Result<(), St
 }
 
 /// Truncates torn batches from the newest file of each queue. Only that file can hold data that was not synced.
-fn cut_torn_batches(log_dir: &Path, listing: &Listing, files: &LogFiles) -> Result<(), StorageError> {
+fn truncate_torn_batches(log_dir: &Path, listing: &Listing, files: &LogFiles) -> Result<(), StorageError> {
     for queue in [FileQueue::Append, FileQueue::Rewrite] {
         let Some(&number) = listing.files_of(queue).last() else { continue };
         let path = log_dir.join(directory::file_name(queue, number));
         let Some(header) = directory::header_len(&directory::read_header(&path)?) else { continue };
         let torn = torn_batch::find_first_torn(&path, header as u64);
         if let Some(bytes) = torn.map_err(|error| file_error::io(&path, "read", error))? {
-            files.cut_before_opening(queue, number, bytes);
+            files.truncate_before_opening(queue, number, bytes);
         }
     }
     Ok(())
@@ -413,19 +413,22 @@ struct Recovered {
 
 /// Compares the recovered data with the guard (rule D3). Returns the sequence number of the last batch.
 fn check_tail(store: &LogStore, listing: &Listing, guard: Guard) -> Result<u64, StorageError> {
-    let cuts = store.files.deferred_cuts();
-    for cut in &cuts {
+    let truncations = store.files.deferred_truncations();
+    for truncation in &truncations {
         // Only the newest file can have a torn end: the others were synced when the next one was created.
-        if listing.files_of(cut.queue).last() != Some(&cut.number) {
-            let detail = format!("it was written completely, but can be read only up to byte {}", cut.bytes);
-            return Err(StorageError::damaged(&cut.path, detail));
+        if listing.files_of(truncation.queue).last() != Some(&truncation.number) {
+            let detail = format!("it was written completely, but can be read only up to byte {}", truncation.bytes);
+            return Err(StorageError::damaged(&truncation.path, detail));
         }
     }
     let log_dir = &store.log_dir;
     let sequence = read_sequence(store)?;
     if sequence < guard.sequence {
         let newest = listing.append.last().map(|number| log_dir.join(directory::file_name(FileQueue::Append, *number)));
-        let file = cuts.iter().find(|cut| cut.queue == FileQueue::Append).map(|cut| cut.path.clone());
+        let file = truncations
+            .iter()
+            .find(|truncation| truncation.queue == FileQueue::Append)
+            .map(|truncation| truncation.path.clone());
         let file = file.or(newest).unwrap_or_else(|| log_dir.clone());
         return Err(StorageError::LostTail { file, expected: guard.sequence, found: sequence });
     }

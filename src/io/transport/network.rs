@@ -23,7 +23,7 @@ use crate::messages::client::Reply;
 use crate::messages::wire::WireError;
 use crate::messages::MemoryReport;
 use crate::messages::{Addresses, Source};
-use crate::messages::{Gate, Refusal};
+use crate::messages::{PeerAdmission, Refusal};
 use crate::port::measures::LimitCounters;
 use crate::port::PeerTraffic;
 use crate::storage::snapshot::{SnapshotFile, SnapshotStore};
@@ -66,7 +66,7 @@ impl Network {
     pub fn start(
         listener: std::net::TcpListener,
         me: NodeId,
-        gate: Rc<dyn Gate>,
+        peer_admission: Rc<dyn PeerAdmission>,
         options: NetworkOptions,
         events: Events,
         snapshots: Arc<dyn SnapshotStore>,
@@ -74,7 +74,7 @@ impl Network {
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
         let address = listener.local_addr()?;
-        let peers = Rc::new(Peers::new(me, gate, options, events, snapshots));
+        let peers = Rc::new(Peers::new(me, peer_admission, options, events, snapshots));
         let listener = peers.tasks.spawn(listener::run(Rc::clone(&peers), listener));
         peers.tasks.spawn(idle::run(Rc::clone(&peers)));
         peers.tasks.spawn(secure::watch_certificates(Rc::clone(&peers)));
@@ -117,7 +117,7 @@ impl Network {
         self.peers.stop_dialling(peer);
     }
 
-    /// Stops dialling `peer` and closes its connections. The [`Gate`] decides whether it may connect again.
+    /// Stops dialling `peer` and closes its connections. The [`PeerAdmission`] decides whether it may connect again.
     pub fn remove_peer(&mut self, peer: NodeId) {
         self.peers.remove(peer);
     }

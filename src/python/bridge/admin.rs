@@ -21,14 +21,14 @@ use super::log_rows::{self, EntryRow};
 use super::machines;
 use super::rare_calls::{run_blocking, RareCalls};
 use super::settings::{duration, tls_files};
-use crate::driver::moment::cut::{Moment, MomentError};
+use crate::driver::moment::cut::{PointInTime, PointInTimeError};
 use crate::driver::moment::{self, Order, Written};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{encode_changes, Metadata};
-use crate::engine::{GroupId, NodeId, FIRST_GROUP};
+use crate::engine::{GroupId, NodeId, MAIN_LOG};
 use crate::hints::{AnyDict, FutureOf};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
-use crate::messages::admin::groups::{Filter, GroupOperation, ListGroups, RemoveGroup, ReviveGroup};
+use crate::messages::admin::groups::{Filter, GroupOperation, ListGroups, RecoverGroupQuorum, RemoveGroup};
 use crate::messages::admin::{
     self as messages, AdminOperation, Answer, Changed, Join, ListLocks, Member, MemberList, Release, Repair, Status,
 };
@@ -138,7 +138,7 @@ impl AdminClient {
             (true, true, _) => Scope::Stale,
             (true, false, _) => Scope::All,
             (false, _, Some((kind, name))) => Scope::Group(kind, name),
-            (false, _, None) => Scope::FirstGroup,
+            (false, _, None) => Scope::MainLog,
         };
         let call = self.prepare_call(AdminOperation::Backup(stale), timeout)?;
         let downloaded = self.run_on_thread(py, move |cancelled| match call.download(&file, scope, cancelled) {
@@ -159,7 +159,7 @@ impl AdminClient {
         has_groups: "bool" = true
     ))]
     #[allow(clippy::too_many_arguments)] // they are the options of one command
-    fn backup_moment(
+    fn backup_point_in_time(
         &self,
         py: Python<'_>,
         file: PathBuf,
@@ -173,19 +173,19 @@ impl AdminClient {
         let logs = match group {
             Some((kind, name)) => moment::WantedLogs::Group(kind, name),
             None if has_groups => moment::WantedLogs::All,
-            None => moment::WantedLogs::First,
+            None => moment::WantedLogs::MainLog,
         };
         let call = self.prepare_call(AdminOperation::Status(()), timeout)?;
-        let moment = if is_index { Moment::Index(at) } else { Moment::Time(at) };
+        let point_in_time = if is_index { PointInTime::Index(at) } else { PointInTime::Time(at) };
         let written = self.run_on_thread(py, move |cancelled| {
-            Ok(moment::write(&call, &Order { base: &base, file: &file, moment, logs }, cancelled))
+            Ok(moment::write(&call, &Order { base: &base, file: &file, point_in_time, logs }, cancelled))
         })?;
         match written {
             Ok(Written { backup, wall_ns }) => Ok((backup_row(backup), wall_ns)),
-            Err(MomentError::Call(error)) => Err(to_exception(error)),
-            Err(MomentError::File(error)) => Err(PyOSError::new_err(error.to_string())),
-            Err(MomentError::Refused(reason)) => Err(AdminError::new_err((reason, "refused"))),
-            Err(MomentError::OutOfReach(reason, reach)) => {
+            Err(PointInTimeError::Call(error)) => Err(to_exception(error)),
+            Err(PointInTimeError::File(error)) => Err(PyOSError::new_err(error.to_string())),
+            Err(PointInTimeError::Refused(reason)) => Err(AdminError::new_err((reason, "refused"))),
+            Err(PointInTimeError::OutOfReach(reason, reach)) => {
                 let error = AdminError::new_err((reason, "refused"));
                 error.value(py).setattr("reach", (reach.node, reach.since_ns, reach.until_ns, reach.has_retention))?;
                 Err(error)
@@ -204,7 +204,7 @@ impl AdminClient {
         since_ns: u64,
         timeout: f64,
     ) -> PyResult<(String, u64, u64, Option<u64>)> {
-        let (call, group) = (self.prepare_call(AdminOperation::Status(()), timeout)?, group.unwrap_or(FIRST_GROUP));
+        let (call, group) = (self.prepare_call(AdminOperation::Status(()), timeout)?, group.unwrap_or(MAIN_LOG));
         let ListingStart { address, after, end, oldest_ns } =
             self.run_on_thread(py, move |cancelled| call.find_listing(group, since_ns, cancelled))?;
         Ok((address, after, end, oldest_ns))
@@ -222,7 +222,7 @@ impl AdminClient {
         through: u64,
         timeout: f64,
     ) -> PyResult<(u64, Vec<EntryRow<'py>>)> {
-        let (call, group) = (self.prepare_call(AdminOperation::Status(()), timeout)?, group.unwrap_or(FIRST_GROUP));
+        let (call, group) = (self.prepare_call(AdminOperation::Status(()), timeout)?, group.unwrap_or(MAIN_LOG));
         let page = self.run_on_thread(py, move |cancelled| {
             GroupLog::open(&mut call.logs(cancelled), group)?.map(|mut log| log.read(after, through)).transpose()
         })?;
@@ -246,7 +246,7 @@ impl AdminClient {
         }
     }
 
-    /// Return at most `most` holders of locks as `Core.locks` does, and whether there may be more. If `name` is not
+    /// Return at most `most` holders of locks as `DriverHandle.locks` does, and whether there may be more. If `name` is not
     /// empty, return only the holders of that lock.
     #[pyo3(signature = (most: "int", name: "str", timeout: "float", group: "tuple[str, str] | None" = None))]
     fn locks(
@@ -259,8 +259,8 @@ impl AdminClient {
     ) -> PyResult<(Vec<LockRow>, bool)> {
         match self.call(py, GroupOperation::Locks(ListLocks { most, name }).into_request(group), timeout)? {
             Answer::Locks(locks) => {
-                let (now_ns, is_cut) = (locks.now_ns, locks.is_cut);
-                Ok((locks::rows(locks.held(), now_ns), is_cut))
+                let (now_ns, is_truncated) = (locks.now_ns, locks.is_truncated);
+                Ok((locks::rows(locks.held(), now_ns), is_truncated))
             }
             _ => Err(wrong_answer_error()),
         }
@@ -283,8 +283,8 @@ impl AdminClient {
     #[pyo3(signature = (timeout: "float"))]
     fn clients(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<ClientRow>, bool)> {
         match self.call(py, AdminOperation::Clients(()), timeout)? {
-            Answer::Clients(ClientList { clients, is_cut }) => {
-                Ok((clients.into_iter().map(client_row).collect(), is_cut))
+            Answer::Clients(ClientList { clients, is_truncated }) => {
+                Ok((clients.into_iter().map(client_row).collect(), is_truncated))
             }
             _ => Err(wrong_answer_error()),
         }
@@ -294,9 +294,9 @@ impl AdminClient {
     #[pyo3(signature = (timeout: "float"))]
     fn group_clients(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<(String, ClientRow)>, bool)> {
         match self.call(py, AdminOperation::GroupClients(()), timeout)? {
-            Answer::Clients(ClientList { clients, is_cut }) => {
+            Answer::Clients(ClientList { clients, is_truncated }) => {
                 let rows = clients.into_iter().map(|mut it| (it.group.take().unwrap_or_default(), client_row(it)));
-                Ok((rows.collect(), is_cut))
+                Ok((rows.collect(), is_truncated))
             }
             _ => Err(wrong_answer_error()),
         }
@@ -304,7 +304,7 @@ impl AdminClient {
 
     /// Return the holders of the groups' locks with `text` in their names, whether the node knows more, and whether
     /// other nodes have more than they have reported to it. Each is ("kind/name", the node from whose replica it was
-    /// read, the holder as in `Core.locks`).
+    /// read, the holder as in `DriverHandle.locks`).
     #[pyo3(signature = (text: "str", timeout: "float"))]
     fn group_locks(&self, py: Python<'_>, text: String, timeout: f64) -> PyResult<(Vec<GroupLockRow>, bool, bool)> {
         match self.call(py, AdminOperation::GroupLocks(text), timeout)? {
@@ -326,7 +326,7 @@ impl AdminClient {
     /// Recover a group's quorum without its lost replicas, or without `confirmed` only plan that. Return "node",
     /// "lost", "commit" and "last_index".
     #[pyo3(signature = (group: "tuple[str, str]", confirmed: "bool", timeout: "float"))]
-    fn revive_group<'py>(
+    fn recover_group_quorum<'py>(
         &self,
         py: Python<'py>,
         group: GroupName,
@@ -336,10 +336,10 @@ impl AdminClient {
         let (kind, name) = group;
         match self.call(
             py,
-            AdminOperation::ReviveGroup(ReviveGroup { kind, name, is_confirmed: confirmed }),
+            AdminOperation::RecoverGroupQuorum(RecoverGroupQuorum { kind, name, is_confirmed: confirmed }),
             timeout,
         )? {
-            Answer::Revival(revival) => Ok(AnyDict(AsDict(revival).into_pyobject(py)?)),
+            Answer::QuorumRecovery(revival) => Ok(AnyDict(AsDict(revival).into_pyobject(py)?)),
             _ => Err(wrong_answer_error()),
         }
     }
@@ -425,7 +425,7 @@ impl AdminClient {
     }
 
     /// Change the members, all of `changes` at once. Return the index of the change and the ids of the changed members,
-    /// in order. `changes` and `force` are as for `Core.change_members`.
+    /// in order. `changes` and `force` are as for `DriverHandle.change_members`.
     #[pyo3(signature = (
         changes: "list[tuple[str, int, str, dict[str, str] | None]]", timeout: "float", force: "bool" = false
     ))]
@@ -493,8 +493,8 @@ impl AdminClient {
 }
 
 fn backup_row(downloaded: Downloaded) -> BackupRow {
-    let Downloaded { index, written: BackupSummary { bytes, checksum }, groups, groups_without_copy } = downloaded;
-    (index, bytes, checksum, groups, groups_without_copy)
+    let Downloaded { index, written: BackupSummary { bytes, checksum }, groups, groups_without_replica } = downloaded;
+    (index, bytes, checksum, groups, groups_without_replica)
 }
 
 fn client_row(ListedClient { session, silent_ns, connection, .. }: ListedClient) -> ClientRow {

@@ -110,7 +110,7 @@ impl CallStats {
     }
 
     /// Records how long one slice of [`super::drain`] blocked the event loop.
-    pub fn record_drain(&mut self, took_ns: u64) {
+    pub fn record_dispatch(&mut self, took_ns: u64) {
         self.drain.observe(took_ns);
         self.longest_drain_ns = self.longest_drain_ns.max(took_ns);
     }

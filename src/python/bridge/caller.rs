@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 
-use crate::caller::{self, lease, shards, CopyChange, Route};
+use crate::caller::{self, lease, shards, ReplicaChange, Route};
 use crate::ids::GroupId;
 use crate::port::ClaimId;
 
@@ -20,8 +20,8 @@ impl GroupRoutes {
 
     /// Record what `Groups.follow` has reported. Return True if this node's replica must be opened, False if it must be
     /// closed, and otherwise None.
-    fn record(&self, group: GroupId, kind: &str, name: &str, has_copy: bool, is_leaving: bool) -> Option<bool> {
-        self.0.lock().record(group, kind, name, has_copy, is_leaving).map(|change| change == CopyChange::Open)
+    fn record(&self, group: GroupId, kind: &str, name: &str, has_replica: bool, is_leaving: bool) -> Option<bool> {
+        self.0.lock().record(group, kind, name, has_replica, is_leaving).map(|change| change == ReplicaChange::Open)
     }
 
     /// Forget a removed group. Return its kind and name, if it was known.
@@ -33,7 +33,7 @@ impl GroupRoutes {
     /// this node's replica, and whether that session tries this node first.
     fn route(&self, kind: &str, name: &str) -> Option<(GroupId, bool, bool)> {
         let (group, route) = self.0.lock().route(kind, name)?;
-        Some((group, route != Route::Copy, route == Route::HostHereFirst))
+        Some((group, route != Route::Replica, route == Route::HostHereFirst))
     }
 
     /// Return the kind and name of a group, if it is known.
@@ -52,8 +52,8 @@ impl GroupRoutes {
     }
 
     /// Return the numbers for the claims of this node's newest replica of a group. Call this once for each replica.
-    fn claims_for_copy(&self, group: GroupId) -> ClaimNumbers {
-        ClaimNumbers(self.0.lock().claims_for_copy(group))
+    fn claims_for_replica(&self, group: GroupId) -> ClaimNumbers {
+        ClaimNumbers(self.0.lock().claims_for_replica(group))
     }
 }
 
@@ -106,8 +106,8 @@ pub fn lease_renewal_due(ttl: f64, delay: f64, renewed_at: f64, sent_at: f64) ->
 
 /// Return the seconds between two checks of the leases, of which the shortest has this `ttl`.
 #[pyfunction]
-pub fn lease_check_pause(ttl: f64) -> f64 {
-    seconds(lease::check_pause_ns(ns(ttl)))
+pub fn lease_check_interval(ttl: f64) -> f64 {
+    seconds(lease::check_interval_ns(ns(ttl)))
 }
 
 /// Return the shards that the member `me` gives up, those that it takes, and whether it needs more. None if it is not

@@ -10,11 +10,11 @@ use crate::port::{Proposal, Token, DRIVER_TOKEN, URGENT_TOKEN};
 
 /// Marks the token of a proposal whose caller gets its result encoded, before a later entry can change what `apply` has
 /// returned.
-pub const COPY_TOKEN: Token = LOWEST_FLAG;
+pub const ENCODE_TOKEN: Token = LOWEST_FLAG;
 
-/// Whether this is the token of a call with [`COPY_TOKEN`].
-pub fn wants_copy(token: Token) -> bool {
-    token & (COPY_TOKEN | DRIVER_TOKEN) == COPY_TOKEN
+/// Whether this is the token of a call with [`ENCODE_TOKEN`].
+pub fn wants_encoded_result(token: Token) -> bool {
+    token & (ENCODE_TOKEN | DRIVER_TOKEN) == ENCODE_TOKEN
 }
 
 /// A proposal that was sent to the driver.
@@ -118,7 +118,7 @@ impl PendingCalls {
 
     /// Removes the waiter of `token`.
     pub fn take(&mut self, token: Token) -> Option<Waiter> {
-        let waiter = self.waiters.remove(token & !(URGENT_TOKEN | COPY_TOKEN))?;
+        let waiter = self.waiters.remove(token & !(URGENT_TOKEN | ENCODE_TOKEN))?;
         if let Waiter::Call(_, Call::Proposal(sent)) | Waiter::Item { sent, .. } = &waiter {
             self.pending -= 1;
             self.pending_bytes -= sent.bytes;
@@ -143,7 +143,7 @@ impl PendingCalls {
     }
 
     /// How many more proposals of the average size fit; 0 when full.
-    pub fn room_left(&self, max_pending_proposals: usize, max_pending_bytes: usize) -> usize {
+    pub fn capacity_left(&self, max_pending_proposals: usize, max_pending_bytes: usize) -> usize {
         if self.is_full(max_pending_proposals, max_pending_bytes) {
             return 0;
         }

@@ -8,7 +8,7 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 
 use super::owner::{ForeignThread, Owner};
-use crate::engine::bookmark::Bookmark;
+use crate::engine::bookmark::MetadataSnapshot;
 use crate::engine::epoch;
 use crate::hints::Chunk;
 use crate::port::capture;
@@ -61,14 +61,14 @@ impl Capture {
 
     /// Whether the state machine must make its state durable instead of writing it.
     #[getter]
-    fn is_bookmark(&self) -> bool {
-        self.inner.is_bookmark()
+    fn is_metadata_snapshot(&self) -> bool {
+        self.inner.is_metadata_snapshot()
     }
 
     /// Set the position of the state that a metadata snapshot refers to. Call this before `open`.
     #[pyo3(signature = (index: "int", term: "int"))]
     fn set_position(&self, index: u64, term: u64) {
-        self.inner.set_extra_meta(Bookmark { index: epoch::plain(index), term }.encode_for_snapshot());
+        self.inner.set_extra_meta(MetadataSnapshot { index: epoch::plain(index), term }.encode_for_snapshot());
     }
 
     /// Whether the snapshot was finished or has failed, or its node has ended.
@@ -85,7 +85,7 @@ impl Capture {
     }
 
     /// Write a chunk. A large one is kept alive and not copied. Never blocks. Returns False if the buffer is full: then
-    /// wait with `Core.wait_capture_room` or `wait_room` before the next chunk.
+    /// wait with `DriverHandle.wait_capture_space` or `wait_space` before the next chunk.
     fn write(&self, chunk: Chunk<'_, '_>) -> PyResult<bool> {
         let bytes = chunk.0.cast_exact::<PyBytes>()?;
         if bytes.as_bytes().len() <= COPIED_BYTES_MAX {
@@ -97,7 +97,7 @@ impl Capture {
     }
 
     /// Block until the buffer has free space, without the GIL. Do not call this on the event loop's thread.
-    fn wait_room(&self, py: Python<'_>) {
+    fn wait_space(&self, py: Python<'_>) {
         py.detach(|| self.inner.wait_for_room());
     }
 

@@ -42,7 +42,7 @@ impl Restoring {
 
     /// Takes a step in restoring the state. Returns whether this was the last one. `snapshots` is
     /// `aioraft._binding._replica._snapshots`.
-    pub fn step(&mut self, snapshots: &Bound<'_, PyModule>, machine: &Py<PyAny>) -> PyResult<bool> {
+    pub fn step(&mut self, snapshots: &Bound<'_, PyModule>, state_machine: &Py<PyAny>) -> PyResult<bool> {
         let py = snapshots.py();
         let mut steps = match self.steps.take() {
             Some(steps) => steps.into_bound(py),
@@ -50,7 +50,9 @@ impl Restoring {
                 let state = tail::read_state(&self.file).inspect_err(|error| self.read_error = Some(error.to_string()));
                 let Ok(Some(State { form, chunks })) = state else { return Ok(true) };
                 let chunks = self.chunks.insert(Py::new(py, Chunks::new(chunks))?);
-                snapshots.call_method1("restore", (machine, &*chunks, form == SnapshotForm::Chunks))?.try_iter()?
+                snapshots
+                    .call_method1("restore", (state_machine, &*chunks, form == SnapshotForm::Chunks))?
+                    .try_iter()?
             }
         };
         let step = steps.next().transpose()?;

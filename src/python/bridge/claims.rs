@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use pyo3::PyTraverseError;
 
 use super::calls::Call;
-use super::core::Core;
+use super::core::DriverHandle;
 use super::errors::LockLostError;
 use super::settings::duration;
 use crate::engine::clients::{SessionAction, CLIENT_BIT};
@@ -38,17 +38,17 @@ type TickRow = (u64, u64, bool, u64, bool);
 /// immediately, and `ReentrantCallError` inside `apply`.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct Claims {
-    core: Py<Core>,
-    /// See [`crate::port::Port::work_mark`].
+    handle: Py<DriverHandle>,
+    /// See [`crate::port::AppChannel::work_mark`].
     work_mark: Mutex<Option<Arc<dyn Send + Sync>>>,
 }
 
 #[pymethods]
 impl Claims {
     #[new]
-    fn new(core: Py<Core>) -> Self {
-        let work_mark = core.get().port.get().and_then(|port| port.work_mark.get()?.upgrade());
-        Self { core, work_mark: Mutex::new(work_mark) }
+    fn new(handle: Py<DriverHandle>) -> Self {
+        let work_mark = handle.get().app_channel.get().and_then(|app_channel| app_channel.work_mark.get()?.upgrade());
+        Self { handle, work_mark: Mutex::new(work_mark) }
     }
 
     /// Call this once the node has ended, and all work under its locks too. Until then, or until this process exits, a
@@ -114,14 +114,14 @@ impl Claims {
     fn renew<'py>(&self, py: Python<'py>) -> PyResult<FutureOf<'py, Nothing>> {
         // Not in a batch, which would wait for all other tasks of this turn of the event loop.
         let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
-        self.core.get().propose_coordination(py, command, URGENT_TOKEN)
+        self.handle.get().propose_coordination(py, command, URGENT_TOKEN)
     }
 
     /// Keep a client's locks after it has closed, as if it were killed. Call this if work under the locks goes on.
     /// Without this call, closing frees them at once. On a node this does nothing: closing keeps its remaining locks
     /// anyway.
     fn keep_session(&self, py: Python<'_>) -> PyResult<()> {
-        self.core.get().port_for_call(py)?.inbox.request(Request::KeepSession);
+        self.handle.get().channel_for_call(py)?.inbox.request(Request::KeepSession);
         Ok(())
     }
 
@@ -130,11 +130,11 @@ impl Claims {
     fn close_session<'py>(&self, py: Python<'py>, client: u64) -> PyResult<FutureOf<'py, u64>> {
         // Without the bit, the id would be that of a node.
         let action = SessionAction::Close { client: client | CLIENT_BIT };
-        self.core.get().propose_coordination(py, Command::of(CommandKind::Client, &action.encode()), 0)
+        self.handle.get().propose_coordination(py, Command::of(CommandKind::Client, &action.encode()), 0)
     }
 
     /// Wait until the fencing tokens of the holders of `name`, as this node knows them, differ from `seen`. With None,
-    /// do not wait. Return a number for `Core.cancel_wait`, and a future that resolves with (node, fencing token) for
+    /// do not wait. Return a number for `DriverHandle.cancel_wait`, and a future that resolves with (node, fencing token) for
     /// each holder.
     #[pyo3(signature = (name: "str", seen: "list[int] | None"))]
     fn wait_holders<'py>(
@@ -170,7 +170,7 @@ impl Claims {
         keep: u64,
     ) -> PyResult<FutureOf<'py, TickRow>> {
         let action =
-            CoordinationAction::Tick { claim, at_ns: at, is_replicated: replicated, is_done: done, keep_ns: keep };
+            CoordinationAction::Tick { claim, at_ns: at, is_cluster_time: replicated, is_done: done, keep_ns: keep };
         self.propose(py, &action)
     }
 
@@ -191,33 +191,33 @@ impl Claims {
         dead_clients: Vec<u64>,
     ) -> PyResult<FutureOf<'py, u64>> {
         let action = SessionAction::SkipTime { by_ns: by, live_nodes, dead_clients };
-        self.core.get().propose_coordination(py, Command::of(CommandKind::Client, &action.encode()), 0)
+        self.handle.get().propose_coordination(py, Command::of(CommandKind::Client, &action.encode()), 0)
     }
 
     fn __traverse__(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.core)
+        visit.call(&self.handle)
     }
 }
 
 impl Claims {
     /// Proposes `action` together with the proposals of other tasks.
     fn propose<'py, T>(&self, py: Python<'py>, action: &CoordinationAction) -> PyResult<FutureOf<'py, T>> {
-        let core = self.core.bind(py);
-        let port = core.get().port_for_call(py)?;
+        let handle = self.handle.bind(py);
+        let app_channel = handle.get().channel_for_call(py)?;
         let command = Command::of(CommandKind::Coordination, &action.encode());
-        core.get().call(py, Call::ClaimAnswer, |token| {
-            Core::send_in_batch(core, port, Proposal { token, command, deadline_ns: None });
+        handle.get().call(py, Call::ClaimAnswer, |token| {
+            DriverHandle::send_in_batch(handle, app_channel, Proposal { token, command, deadline_ns: None });
         })
     }
 
     fn watch<'py, T>(&self, py: Python<'py>, request: impl FnOnce(Token) -> Request) -> PyResult<FutureOf<'py, T>> {
-        let core = self.core.get();
-        let port = core.port_for_call(py)?;
-        core.call(py, Call::ClaimAnswer, |token| port.inbox.request(request(token)))
+        let handle = self.handle.get();
+        let app_channel = handle.channel_for_call(py)?;
+        handle.call(py, Call::ClaimAnswer, |token| app_channel.inbox.request(request(token)))
     }
 }
 
-impl Core {
+impl DriverHandle {
     /// Proposes a command about locks, sessions or groups at once. Its future resolves with the cluster's answer. `urgency` is 0
     /// or [`URGENT_TOKEN`].
     pub(super) fn propose_coordination<'py, T>(
@@ -226,9 +226,9 @@ impl Core {
         command: Command,
         urgency: Token,
     ) -> PyResult<FutureOf<'py, T>> {
-        let port = self.port_for_call(py)?;
+        let app_channel = self.channel_for_call(py)?;
         self.call(py, Call::ClaimAnswer, |token| {
-            port.inbox.propose(Proposal { token: token | urgency, command, deadline_ns: None });
+            app_channel.inbox.propose(Proposal { token: token | urgency, command, deadline_ns: None });
         })
     }
 }

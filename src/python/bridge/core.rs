@@ -1,4 +1,4 @@
-//! `Core`: the Python class of a node or a client. Its methods are in one module per subject:
+//! `DriverHandle`: the Python class of a node or a client. Its methods are in one module per subject:
 //!
 //! | module | methods |
 //! |---|---|
@@ -36,15 +36,15 @@ use pyo3::prelude::*;
 use pyo3::PyTraverseError;
 
 use super::futures::Futures;
-use super::groups::GroupCores;
+use super::groups::GroupHandles;
 use super::logging::Logs;
 use super::loop_waker::LoopWaker;
-use super::machine::Machine;
+use super::machine::PyStateMachine;
 use super::owner::Owner;
 use super::settings::Settings;
 use super::state::State;
 use crate::engine::epoch;
-use crate::port::{Activity, Port, Work};
+use crate::port::{Activity, AppChannel, Work};
 
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
 ///
@@ -64,23 +64,23 @@ use crate::port::{Activity, Port, Work};
 /// node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
 /// name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
 /// calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay.ReplayCheck`.
-/// `bookmarks` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
+/// `metadata_snapshots` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
 #[pyclass(frozen, weakref, module = "aioraft._core")]
-pub struct Core {
+pub struct DriverHandle {
     pub(super) owner: Owner,
-    pub(super) identity: CoreIdentity,
+    pub(super) identity: HandleIdentity,
     /// Set only for a client of a group. The first value is the node or client whose driver thread this client shares.
-    /// The second is this `Core`'s number in the `groups` of that node or client.
+    /// The second is this `DriverHandle`'s number in the `groups` of that node or client.
     host: Option<(Py<Self>, u64)>,
     /// The other groups of this node.
-    pub(super) groups: GroupCores,
+    pub(super) groups: GroupHandles,
     pub(super) settings: Arc<Settings>,
     pub(super) futures: Futures,
-    pub(super) machine: Machine,
+    pub(super) state_machine: PyStateMachine,
     pub(super) waker: Arc<LoopWaker>,
     pub(super) logs: Logs,
     /// The application channel: the queues to and from the driver's thread. Set by `start`.
-    pub(super) port: OnceLock<Port>,
+    pub(super) app_channel: OnceLock<AppChannel>,
     /// The context in which `apply` runs: a copy of the one in which the node was started.
     pub(super) context: OnceLock<Py<PyAny>>,
     pub(super) callbacks: ActiveCallbacks,
@@ -89,8 +89,8 @@ pub struct Core {
     pub(super) state: Mutex<State>,
 }
 
-/// Identifies a `Core`: a node or a client, in the main log or in another Raft group.
-pub(super) struct CoreIdentity {
+/// Identifies a `DriverHandle`: a node or a client, in the main log or in another Raft group.
+pub(super) struct HandleIdentity {
     pub node_id: u64,
     takes_snapshots: bool,
     /// A client has no state machine of its own.
@@ -99,10 +99,10 @@ pub(super) struct CoreIdentity {
     pub group_name: Option<String>,
 }
 
-/// Which of a `Core`'s callbacks are running. Python code in them may call the `Core` again.
+/// Which of a `DriverHandle`'s callbacks are running. Python code in them may call the `DriverHandle` again.
 #[derive(Default)]
 pub(super) struct ActiveCallbacks {
-    pub is_draining: AtomicBool,
+    pub is_dispatching: AtomicBool,
     is_applying: AtomicBool,
 }
 
@@ -120,7 +120,7 @@ impl Drop for ApplyGuard<'_> {
 }
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     fn __clear__(&self) {
         self.groups.clear();
     }
@@ -128,7 +128,7 @@ impl Core {
     fn __traverse__(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         self.context.get().map_or(Ok(()), |context| visit.call(context))?;
         self.futures.traverse(visit)?;
-        self.machine.traverse(visit)?;
+        self.state_machine.traverse(visit)?;
         self.groups.traverse(visit)?;
         self.host.as_ref().map_or(Ok(()), |(host, _)| visit.call(host))?;
         // Skipping a locked `state` is safe: the garbage collector sees fewer references, and so only collects less.
@@ -136,8 +136,8 @@ impl Core {
     }
 }
 
-impl Core {
-    /// A waker for the group's `Core` with this number. It wakes the loop through the waker of this node or client.
+impl DriverHandle {
+    /// A waker for the group's `DriverHandle` with this number. It wakes the loop through the waker of this node or client.
     pub(super) fn waker_of_group(&self, number: u64) -> LoopWaker {
         LoopWaker::of_group(number, Arc::clone(&self.waker), self.groups.woken())
     }

@@ -7,9 +7,9 @@ use crate::driver::inspect::{EntryCounts, LogReport};
 use crate::engine::replay::Stop;
 use crate::engine::SessionStatus;
 use crate::hints::dict;
-use crate::messages::admin::groups::{GroupCounts, GroupHealth, Revival};
+use crate::messages::admin::groups::{GroupCounts, GroupHealth, QuorumRecovery};
 use crate::messages::admin::{Drain, ListedPeer, Member, Status};
-use crate::messages::{MachineReport, MemoryReport, MigrationReport};
+use crate::messages::{MemoryReport, MigrationReport, StateMachineReport};
 
 /// A value that becomes a dict, with the names of its fields as keys.
 pub struct AsDict<T>(pub T);
@@ -51,7 +51,7 @@ impl<'py> IntoPyObject<'py> for AsDict<Stop> {
     }
 }
 
-as_dict!(MachineReport {
+as_dict!(StateMachineReport {
     folder_bytes,
     undeclared_exceptions,
     last_exception,
@@ -69,7 +69,7 @@ as_dict!(LogReport { first_index, last_index, truncated_term, last_term, files, 
 as_dict!(GroupCounts { known, copies, led, leaderless, failed });
 as_dict!(GroupHealth { leaderless, failed, failures_tolerated, commits_per_s, trouble });
 as_dict!(Drain { node, is_finished as finished, has_failed as failed, detail });
-as_dict!(Revival { node, lost, commit, last_index });
+as_dict!(QuorumRecovery { node, lost, commit, last_index });
 as_dict!(Member { id, address, votes, connected, identity, metadata });
 as_dict!(ListedPeer { id, address, connected, trouble, matched, state, impairment, known_version, stall });
 as_dict!(MemoryReport {
@@ -120,8 +120,8 @@ pub fn read_memory(memory: &Bound<'_, PyAny>) -> PyResult<MemoryReport> {
 }
 
 /// Reads an `aioraft.MachineStatus`.
-pub fn read_machine(machine: &Bound<'_, PyAny>) -> PyResult<MachineReport> {
-    Ok(MachineReport {
+pub fn read_state_machine_report(machine: &Bound<'_, PyAny>) -> PyResult<StateMachineReport> {
+    Ok(StateMachineReport {
         folder_bytes: machine.getattr("folder_bytes")?.extract()?,
         undeclared_exceptions: machine.getattr("undeclared_exceptions")?.extract()?,
         last_exception: machine.getattr("last_exception")?.extract()?,

@@ -17,10 +17,10 @@ use crate::driver::captures::Captures;
 use crate::driver::thread::{SpawnError, Spawned};
 use crate::driver::{Listen, NodeOptions};
 use crate::engine::command::CommandKind;
-use crate::engine::FIRST_GROUP;
+use crate::engine::MAIN_LOG;
 use crate::port::{
-    AppliedCommand, CallEnd, Completion, Completions, Cursor, Failure, Fatal, Inbox, InboxBatch, Leadership, Port,
-    Proposal, Request, Status, Token, Wake,
+    AppChannel, AppliedCommand, CallEnd, Completion, Completions, Cursor, Failure, Fatal, Inbox, InboxBatch,
+    Leadership, Proposal, Request, Status, Token, Wake,
 };
 use crate::storage::snapshot::{FolderStore, SnapshotFile, SnapshotStore};
 use crate::system::clock;
@@ -37,7 +37,7 @@ pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned
     let store = Arc::new(FolderStore::without_log(options.data_dir.as_deref()));
     let newest = store.newest().filter(|name| name.index > durable_index).and_then(|name| store.open(&name).ok());
     let waker = Box::new(Unparker(Arc::clone(&parker)));
-    let port = Port {
+    let app_channel = AppChannel {
         activity: Default::default(),
         inbox: Arc::new(Inbox::new(Box::new(Unparker(Arc::clone(&parker))))),
         completions: Arc::new(Completions::new(application)),
@@ -48,7 +48,7 @@ pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned
         work_mark: Arc::default(),
     };
     let echo = Echo {
-        port: port.clone(),
+        app_channel: app_channel.clone(),
         is_single_member: options.members.len() <= 1,
         id: options.id,
         waiting: VecDeque::new(),
@@ -76,7 +76,7 @@ pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned
     let thread = thread::Builder::new()
         .name("aioraft-echo".to_owned())
         .spawn(move || tracing::dispatcher::with_default(&dispatch, || echo.run(listen, &parker)))?;
-    Ok(Spawned { port, thread: Some(thread) })
+    Ok(Spawned { app_channel, thread: Some(thread) })
 }
 
 #[derive(Default)]
@@ -144,7 +144,7 @@ impl History {
 }
 
 struct Echo {
-    port: Port,
+    app_channel: AppChannel,
     is_single_member: bool,
     id: u64,
     /// Proposals that are not committed yet, because the application has too many entries to apply.
@@ -191,7 +191,7 @@ impl Echo {
     fn serve(&mut self) {
         let mut batch = InboxBatch::default();
         loop {
-            self.port.inbox.take(&mut batch);
+            self.app_channel.inbox.take(&mut batch);
             let is_idle = batch.proposals.is_empty() && batch.requests.is_empty();
             self.handle_inbox(&mut batch);
             self.commit();
@@ -201,7 +201,7 @@ impl Echo {
                 self.end();
                 return;
             }
-            self.port.completions.push(&mut self.outputs);
+            self.app_channel.completions.push(&mut self.outputs);
             if is_idle {
                 Parker::sleep_until(self.next_deadline_ns());
             }
@@ -209,7 +209,7 @@ impl Echo {
     }
 
     fn publish_leadership(&mut self) {
-        let mut status = self.port.status.lock();
+        let mut status = self.app_channel.status.lock();
         status.term = TERM;
         if self.is_single_member {
             status.role = "leader";
@@ -246,7 +246,7 @@ impl Echo {
                     self.commit();
                     self.snapshots.waiters.push(PendingCall { token, deadline_ns });
                     if !std::mem::replace(&mut self.snapshots.is_capturing, true) {
-                        let capture = self.snapshots.captures.begin(FIRST_GROUP, self.index, TERM, Vec::new());
+                        let capture = self.snapshots.captures.begin(MAIN_LOG, self.index, TERM, Vec::new());
                         self.outputs.push(Completion::Capture(capture));
                     }
                 }
@@ -274,13 +274,13 @@ impl Echo {
                 | Request::ReportRefusal { .. }
                 | Request::ReportFailedJobs { .. }
                 | Request::ReportMemory { .. }
-                | Request::ReportMachine(_)
+                | Request::ReportStateMachine(_)
                 | Request::CancelQuery { .. }
                 | Request::CancelWait { .. }
                 | Request::Follow
                 | Request::KeepSession
                 | Request::KeepDialling
-                | Request::Roam(_)
+                | Request::EnableFailover(_)
                 | Request::Seen(_)
                 | Request::PrepareToClose
                 | Request::ApplicationAnswers(_)
@@ -310,7 +310,7 @@ impl Echo {
     }
 
     fn commit(&mut self) {
-        if self.waiting.is_empty() || self.port.completions.unapplied_bytes() > self.max_unapplied_bytes {
+        if self.waiting.is_empty() || self.app_channel.completions.unapplied_bytes() > self.max_unapplied_bytes {
             return;
         }
         let (time_ns, wall_ns) = (now_ns(), clock::wall_ns());
@@ -325,7 +325,7 @@ impl Echo {
         }
         self.history.add(&entries);
         self.outputs.push(Completion::Apply { entries, through: self.index, bytes });
-        let mut status = self.port.status.lock();
+        let mut status = self.app_channel.status.lock();
         (status.commit, status.applied, status.last_index) = (self.index, self.index, self.index);
         status.first_index = self.index + 1 - self.history.entries.len() as u64;
         status.timestamp_ns = time_ns;
@@ -355,7 +355,7 @@ impl Echo {
         if after + 1 < first {
             return Err(first - 1);
         }
-        let applied = self.port.cursor.applied();
+        let applied = self.app_channel.cursor.applied();
         let (mut entries, mut through, mut bytes) = (Vec::new(), after, 0);
         let from = (after + 1 - first) as usize;
         for entry in self.history.entries.iter().skip(from).take_while(|entry| entry.index <= applied) {
@@ -403,7 +403,7 @@ impl Echo {
 
     fn stop(&mut self, fatal: Option<Fatal>) {
         self.outputs.push(Completion::Stopped { fatal });
-        self.port.completions.push(&mut self.outputs);
+        self.app_channel.completions.push(&mut self.outputs);
     }
 }
 

@@ -215,7 +215,7 @@ pub fn no_time_for_snapshot() -> PyErr {
 pub enum PendingOutcome {
     /// It is unknown whether the proposal is or will be applied.
     Unknown,
-    /// The call was still waiting in `Core.wait_room`, so nothing is committed.
+    /// The call was still waiting in `DriverHandle.wait_capacity`, so nothing is committed.
     NotCommitted,
     /// Any other call, such as a read.
     NoProposal,

@@ -1,4 +1,4 @@
-//! `FirstCalls`: caches the outcomes of the commands with an idempotency key that this node has applied (rule S6).
+//! `IdempotencyCache`: caches the outcomes of the commands with an idempotency key that this node has applied (rule S6).
 //!
 //! The replicated state only knows that a key is used ([`crate::engine::keys`]). The outcome of `apply` for the command
 //! is known to each node that has applied it, and stays in that node's memory: no log or snapshot has it.
@@ -49,14 +49,14 @@ struct Queued {
 
 /// The first calls of one node.
 #[derive(Debug, Default)]
-pub struct FirstCalls {
+pub struct IdempotencyCache {
     calls: BTreeMap<CallId, FirstCall>,
     oldest_first: VecDeque<Queued>,
     bytes: usize,
     last_stretch: Stretch,
 }
 
-impl FirstCalls {
+impl IdempotencyCache {
     /// Returns a stretch without calls. Those of a stretch that is no longer used are forgotten in their turn.
     pub fn new_stretch(&mut self) -> Stretch {
         self.last_stretch += 1;
@@ -85,11 +85,11 @@ impl FirstCalls {
         self.bytes -= forgotten.map_or(CALL_BYTES, |call| call.bytes());
     }
 
-    /// The original call, of which the entry at index `repeat` is a duplicate. The stretch must have reached that
+    /// The original call, of which the entry at index `duplicate` is a duplicate. The stretch must have reached that
     /// entry.
-    pub fn find(&self, stretch: Stretch, digest: [u8; 16], repeat: u64) -> Option<&FirstCall> {
+    pub fn find(&self, stretch: Stretch, digest: [u8; 16], duplicate: u64) -> Option<&FirstCall> {
         // A later call has used the key again, after it had expired.
-        self.calls.get(&(stretch, digest)).filter(|call| call.index <= repeat)
+        self.calls.get(&(stretch, digest)).filter(|call| call.index <= duplicate)
     }
 }
 
@@ -99,18 +99,25 @@ mod tests {
 
     const LIFETIME_NS: u64 = 1000;
 
-    fn insert(calls: &mut FirstCalls, stretch: Stretch, digest: u128, index: u64, kept_bytes: usize, now_ns: u64) {
+    fn insert(
+        calls: &mut IdempotencyCache,
+        stretch: Stretch,
+        digest: u128,
+        index: u64,
+        kept_bytes: usize,
+        now_ns: u64,
+    ) {
         let call = FirstCall { index, is_accepted: true, kept: Some(vec![0; kept_bytes].into()) };
         calls.insert(stretch, Key { digest, ttl_ns: LIFETIME_NS }, call, now_ns);
     }
 
-    fn index_of(calls: &FirstCalls, stretch: Stretch, digest: u128, repeat: u64) -> Option<u64> {
-        calls.find(stretch, digest.to_le_bytes(), repeat).map(|call| call.index)
+    fn index_of(calls: &IdempotencyCache, stretch: Stretch, digest: u128, duplicate: u64) -> Option<u64> {
+        calls.find(stretch, digest.to_le_bytes(), duplicate).map(|call| call.index)
     }
 
     #[test]
     fn s6_a_retry_never_gets_the_outcome_of_another_use_of_its_key() {
-        let mut calls = FirstCalls::default();
+        let mut calls = IdempotencyCache::default();
         let (stretch, later_stretch) = (calls.new_stretch(), calls.new_stretch());
         insert(&mut calls, stretch, 7, 10, 0, 0);
         assert_eq!(index_of(&calls, stretch, 7, 11), Some(10));
@@ -121,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_end_of_a_keys_first_use_does_not_end_its_second() {
-        let mut calls = FirstCalls::default();
+        let mut calls = IdempotencyCache::default();
         insert(&mut calls, 1, 7, 10, 500, 0);
         insert(&mut calls, 1, 7, 20, 30, LIFETIME_NS);
         insert(&mut calls, 1, 8, 30, 0, 2 * LIFETIME_NS + 1);
@@ -133,7 +140,7 @@ mod tests {
 
     #[test]
     fn beyond_the_limit_the_oldest_calls_of_any_log_are_forgotten() {
-        let mut calls = FirstCalls::default();
+        let mut calls = IdempotencyCache::default();
         for number in 1..=40 {
             insert(&mut calls, number % 2, number.into(), number, (1 << 20) - CALL_BYTES, 0);
             assert!(calls.bytes <= BYTES_MAX);

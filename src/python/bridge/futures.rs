@@ -10,7 +10,7 @@ use super::task_future::{self, TaskFuture};
 use crate::exit::PythonCall;
 
 /// An asyncio future, or an object with the methods `end(result, exception)` and `done()`: a [`TaskFuture`], or the
-/// `call` of `Core.propose_for_thread`.
+/// `call` of `DriverHandle.propose_for_thread`.
 pub type Future = Py<PyAny>;
 
 /// Creates, resolves and fails futures of one event loop, on its thread only.

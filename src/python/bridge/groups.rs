@@ -1,6 +1,6 @@
-//! `Groups`: all Raft groups of a node except the main log. Each group has its own `Core`, the Python object that takes
+//! `Groups`: all Raft groups of a node except the main log. Each group has its own `DriverHandle`, the Python object that takes
 //! its calls and handles its completions (committed entries and results of calls). The event loop calls only the node's
-//! `Core`, which then lets the groups' `Core`s handle their completions.
+//! `DriverHandle`, which then lets the groups' `DriverHandle`s handle their completions.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -16,7 +16,7 @@ use pyo3::PyTraverseError;
 use super::call_stats::CallStats;
 use super::calls::Call;
 use super::clock::instant;
-use super::core::Core;
+use super::core::DriverHandle;
 use super::drain;
 use super::group_rows::GroupRow;
 use super::lifecycle::Phase;
@@ -35,14 +35,14 @@ use crate::port::{GroupListing, GroupOrder, Listing, Request};
 /// are `None` for a removed group.
 type ChangeRow = (GroupId, Option<String>, Option<String>, bool, bool);
 
-/// The `Core`s of a node's groups.
+/// The `DriverHandle`s of a node's groups.
 #[derive(Default)]
-pub struct GroupCores {
+pub struct GroupHandles {
     /// The proposals to all replicas that this node has had.
     pub stats: Arc<Mutex<CallStats>>,
     woken: Arc<WokenGroups>,
-    cores: Mutex<BTreeMap<u64, Py<Core>>>,
-    /// The number of the `Core` that was served last. The next number is served first, so that a busy group delays no
+    handles: Mutex<BTreeMap<u64, Py<DriverHandle>>>,
+    /// The number of the `DriverHandle` that was served last. The next number is served first, so that a busy group delays no
     /// other for long.
     last_served: AtomicU64,
     /// The callback of `Groups.follow`, for created and removed groups.
@@ -53,7 +53,7 @@ pub struct GroupCores {
     buffered_changes: Mutex<Vec<ChangeRow>>,
 }
 
-impl GroupCores {
+impl GroupHandles {
     /// Reports a created, moved or removed group to the callback of `Groups.follow`.
     pub fn report_change(&self, py: Python<'_>, change: ChangeRow) {
         let Some(on_change) = self.on_change.get() else { return self.buffered_changes.lock().push(change) };
@@ -69,9 +69,9 @@ impl GroupCores {
         }
     }
 
-    /// Adds the `Core` of a group, which [`drain()`] serves from now on.
-    pub fn add(&self, number: u64, core: Py<Core>) {
-        self.cores.lock().insert(number, core);
+    /// Adds the `DriverHandle` of a group, which [`dispatch()`] serves from now on.
+    pub fn add(&self, number: u64, handle: Py<DriverHandle>) {
+        self.handles.lock().insert(number, handle);
     }
 
     /// The set of groups that have completions to handle. Each group's `LoopWaker` adds its group to it.
@@ -87,14 +87,14 @@ impl GroupCores {
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         [&self.on_change, &self.on_rebuilt].iter().filter_map(|it| it.get()).try_for_each(|it| visit.call(it))?;
-        // Skipping a locked `cores` is safe: the garbage collector sees fewer references, and so only collects less.
-        self.cores.try_lock().map_or(Ok(()), |cores| cores.values().try_for_each(|core| visit.call(core)))
+        // Skipping a locked `handles` is safe: the garbage collector sees fewer references, and so only collects less.
+        self.handles.try_lock().map_or(Ok(()), |handles| handles.values().try_for_each(|handle| visit.call(handle)))
     }
 
-    /// Releases the groups' `Core`s, which may be in a reference cycle with this node.
+    /// Releases the groups' `DriverHandle`s, which may be in a reference cycle with this node.
     pub fn clear(&self) {
-        let cores = self.cores.try_lock().map(|mut cores| std::mem::take(&mut *cores));
-        drop(cores);
+        let handles = self.handles.try_lock().map(|mut handles| std::mem::take(&mut *handles));
+        drop(handles);
     }
 
     /// Removes and returns the number of the next woken group, in round-robin order.
@@ -107,7 +107,7 @@ impl GroupCores {
     }
 }
 
-/// A new number for the `Core` of a group. It is not the group's id: if a replica moves away and back, its new `Core`
+/// A new number for the `DriverHandle` of a group. It is not the group's id: if a replica moves away and back, its new `DriverHandle`
 /// can exist before the old one has stopped.
 pub fn next_number() -> u64 {
     static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
@@ -116,23 +116,23 @@ pub fn next_number() -> u64 {
 
 /// Handles the completions of the groups other than the main log, for about `length` in total. Returns only errors that
 /// the event loop must raise.
-pub fn drain(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
-    let (py, core) = (this.py(), this.get());
-    let (groups, started) = (&core.groups, instant());
+pub fn dispatch(this: &Bound<'_, DriverHandle>, length: Duration) -> PyResult<()> {
+    let (py, handle) = (this.py(), this.get());
+    let (groups, started) = (&handle.groups, instant());
     // Once the node has stopped, the event loop does not call this function again, so this call must end all groups.
-    let has_node_stopped = core.state.lock().lifecycle.phase() == Phase::Stopped;
+    let has_node_stopped = handle.state.lock().lifecycle.phase() == Phase::Stopped;
     let (mut outcome, mut ends_turn) = (Ok(()), false);
     while let Some(group) = groups.pop_woken() {
-        let found = groups.cores.lock().get(&group).map(|core| core.clone_ref(py));
+        let found = groups.handles.lock().get(&group).map(|handle| handle.clone_ref(py));
         if let Some(found) = found {
             if has_node_stopped {
-                found.get().close_with(core);
+                found.get().close_with(handle);
             }
             outcome = drain::run(found.bind(py), SLICE).map(|ends| ends_turn = ends);
             let has_stopped = found.get().state.lock().lifecycle.phase() == Phase::Stopped;
             if has_stopped {
-                drop(groups.cores.lock().remove(&group));
-                outcome = outcome.and(Core::reap(found.bind(py)));
+                drop(groups.handles.lock().remove(&group));
+                outcome = outcome.and(DriverHandle::reap(found.bind(py)));
             }
         }
         if outcome.is_err() || (ends_turn || instant() - started >= length) && !has_node_stopped {
@@ -140,15 +140,15 @@ pub fn drain(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
         }
     }
     if has_node_stopped {
-        // Some groups remain in `cores` if the driver ended before it opened them, or if an error ended the loop above.
-        let reason = core.state.lock().lifecycle.failure.as_ref().map(|(reason, _)| reason.clone());
-        let remaining = std::mem::take(&mut *groups.cores.lock());
+        // Some groups remain in `handles` if the driver ended before it opened them, or if an error ended the loop above.
+        let reason = handle.state.lock().lifecycle.failure.as_ref().map(|(reason, _)| reason.clone());
+        let remaining = std::mem::take(&mut *groups.handles.lock());
         for group in remaining.into_values() {
             group.get().end(py, reason.clone());
-            outcome = outcome.and(Core::reap(group.bind(py)));
+            outcome = outcome.and(DriverHandle::reap(group.bind(py)));
         }
     } else if groups.has_work() {
-        core.waker.wake();
+        handle.waker.wake();
     }
     outcome
 }
@@ -159,14 +159,14 @@ pub fn drain(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
 /// applied, and takes effect once.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct Groups {
-    core: Py<Core>,
+    handle: Py<DriverHandle>,
 }
 
 #[pymethods]
 impl Groups {
     #[new]
-    fn new(core: Py<Core>) -> Self {
-        Self { core }
+    fn new(handle: Py<DriverHandle>) -> Self {
+        Self { handle }
     }
 
     /// Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
@@ -174,12 +174,12 @@ impl Groups {
     /// removed group, kind and name are None. `on_rebuilt` gets the id of a group whose failed replica can be opened
     /// again. Call `follow` only once.
     fn follow(&self, py: Python<'_>, follower: Py<PyAny>, on_rebuilt: Py<PyAny>) -> PyResult<()> {
-        let core = self.core.get();
-        core.check_loop(py)?;
-        core.groups.on_change.get_or_init(|| follower);
-        core.groups.on_rebuilt.get_or_init(|| on_rebuilt);
-        let buffered_changes = std::mem::take(&mut *core.groups.buffered_changes.lock());
-        buffered_changes.into_iter().for_each(|change| core.groups.report_change(py, change));
+        let handle = self.handle.get();
+        handle.check_loop(py)?;
+        handle.groups.on_change.get_or_init(|| follower);
+        handle.groups.on_rebuilt.get_or_init(|| on_rebuilt);
+        let buffered_changes = std::mem::take(&mut *handle.groups.buffered_changes.lock());
+        buffered_changes.into_iter().for_each(|change| handle.groups.report_change(py, change));
         Ok(())
     }
 
@@ -187,7 +187,7 @@ impl Groups {
     /// `replicas` members; 0 means all.
     #[pyo3(signature = (kind: "str", replicas: "int"))]
     fn offer(&self, py: Python<'_>, kind: String, replicas: u64) -> PyResult<()> {
-        self.core.get().running_port(py)?.inbox.request(Request::OfferGroups { kind, replicas });
+        self.handle.get().running_channel(py)?.inbox.request(Request::OfferGroups { kind, replicas });
         Ok(())
     }
 
@@ -195,9 +195,9 @@ impl Groups {
     /// `upgrade`. The empty kind stands for the cluster's own log.
     #[pyo3(signature = (kind: "str", version: "int", upgrade_digest: "int"))]
     fn state_build(&self, py: Python<'_>, kind: String, version: u64, upgrade_digest: u64) -> PyResult<()> {
-        let sql = if kind.is_empty() { self.core.get().machine.versions.sql.clone() } else { Vec::new() };
+        let sql = if kind.is_empty() { self.handle.get().state_machine.versions.sql.clone() } else { Vec::new() };
         let build = Build { version, upgrade_digest, ready_types: 0, sql };
-        self.core.get().running_port(py)?.inbox.request(Request::StateBuild { kind, build });
+        self.handle.get().running_channel(py)?.inbox.request(Request::StateBuild { kind, build });
         Ok(())
     }
 
@@ -205,7 +205,7 @@ impl Groups {
     #[pyo3(signature = (kind: "str", ready_types: "int"))]
     fn state_ready(&self, py: Python<'_>, kind: String, ready_types: u64) -> PyResult<()> {
         let build = Build { version: versions::FIRST, ready_types, ..Build::default() };
-        self.core.get().running_port(py)?.inbox.request(Request::StateBuild { kind, build });
+        self.handle.get().running_channel(py)?.inbox.request(Request::StateBuild { kind, build });
         Ok(())
     }
 
@@ -251,32 +251,37 @@ impl Groups {
             "rate" => GroupOrder::Rate,
             _ => GroupOrder::Name,
         };
-        let core = self.core.get();
-        let port = core.port_for_call(py)?;
-        core.call(py, Call::Read, |token| {
-            port.inbox.list_groups(Listing::Groups(GroupListing { token, filter: Filter { kind, name }, order, most }));
+        let handle = self.handle.get();
+        let app_channel = handle.channel_for_call(py)?;
+        handle.call(py, Call::Read, |token| {
+            app_channel.inbox.list_groups(Listing::Groups(GroupListing {
+                token,
+                filter: Filter { kind, name },
+                order,
+                most,
+            }));
         })
     }
 
     /// List at most `most` holders of locks in all groups, as `AdminClient.group_locks` does. Only for nodes.
     #[pyo3(signature = (most: "int"))]
     fn locks<'py>(&self, py: Python<'py>, most: usize) -> PyResult<FutureOf<'py, (Vec<GroupLockRow>, bool, bool)>> {
-        let core = self.core.get();
-        let port = core.port_for_call(py)?;
-        core.call(py, Call::Read, |token| port.inbox.list_groups(Listing::Locks(token, most)))
+        let handle = self.handle.get();
+        let app_channel = handle.channel_for_call(py)?;
+        handle.call(py, Call::Read, |token| app_channel.inbox.list_groups(Listing::Locks(token, most)))
     }
 
     /// List at most `most` timers of this node's replicas, without waking any. Each is (id of the group, name of the
     /// lock, `at` of the last tick, whether that is done, `keep`, the holder's note or None, cluster time now).
     #[pyo3(signature = (most: "int"))]
     fn timers<'py>(&self, py: Python<'py>, most: usize) -> PyResult<FutureOf<'py, Vec<TimerRow>>> {
-        let core = self.core.get();
-        let port = core.port_for_call(py)?;
-        core.call(py, Call::Read, |token| port.inbox.list_groups(Listing::Timers(token, most)))
+        let handle = self.handle.get();
+        let app_channel = handle.channel_for_call(py)?;
+        handle.call(py, Call::Read, |token| app_channel.inbox.list_groups(Listing::Timers(token, most)))
     }
 
-    /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
-    /// name in errors. Call this once each time this node gets a replica of the group. The group's `Core` ends with
+    /// Let `state_machine` apply the entries of a group, and return the `DriverHandle` for calls to it. `name` is the group's
+    /// name in errors. Call this once each time this node gets a replica of the group. The group's `DriverHandle` ends with
     /// that of the node.
     #[pyo3(signature = (
         group: "int", name: "str", state_machine, batch: "bool" = false, snapshots: "bool" = false
@@ -289,13 +294,13 @@ impl Groups {
         state_machine: &Bound<'_, PyAny>,
         batch: bool,
         snapshots: bool,
-    ) -> PyResult<Py<Core>> {
-        let node = self.core.get();
-        let port = node.running_port(py)?;
+    ) -> PyResult<Py<DriverHandle>> {
+        let node = self.handle.get();
+        let app_channel = node.running_channel(py)?;
         let number = next_number();
         let waker = Arc::new(node.waker_of_group(number));
         let event_loop = node.futures.event_loop(py);
-        let mut core = Core::new_unstarted(
+        let mut handle = DriverHandle::new_unstarted(
             event_loop,
             Arc::clone(&node.settings),
             node.identity.node_id,
@@ -304,33 +309,33 @@ impl Groups {
             snapshots,
             waker,
         )?;
-        core.machine.group = Some(name.clone());
-        core.identity.group_name = Some(name);
-        core.logs.queue = Arc::clone(&node.logs.queue);
-        core.state.get_mut().lifecycle.set_phase(Phase::Running);
-        core.state.get_mut().node_stats = Some(Arc::clone(&node.groups.stats));
-        core.state.get_mut().first_calls = Arc::clone(&node.state.lock().first_calls);
-        core.state.get_mut().begin_stretch();
+        handle.state_machine.group = Some(name.clone());
+        handle.identity.group_name = Some(name);
+        handle.logs.queue = Arc::clone(&node.logs.queue);
+        handle.state.get_mut().lifecycle.set_phase(Phase::Running);
+        handle.state.get_mut().node_stats = Some(Arc::clone(&node.groups.stats));
+        handle.state.get_mut().idempotency_cache = Arc::clone(&node.state.lock().idempotency_cache);
+        handle.state.get_mut().begin_stretch();
         if let Some(context) = node.context.get() {
-            core.context.get_or_init(|| context.clone_ref(py));
+            handle.context.get_or_init(|| context.clone_ref(py));
         }
-        let port_of_group =
-            port.of_group(group, node.identity.node_id, Box::new(LoopWakerHandle(Arc::clone(&core.waker))));
-        core.port.get_or_init(|| port_of_group.clone());
-        let core = Py::new(py, core)?;
-        node.groups.add(number, core.clone_ref(py));
-        port.inbox.request(Request::OpenGroup { group, port: port_of_group, takes_snapshots: snapshots });
-        Ok(core)
+        let group_channel =
+            app_channel.of_group(group, node.identity.node_id, Box::new(LoopWakerHandle(Arc::clone(&handle.waker))));
+        handle.app_channel.get_or_init(|| group_channel.clone());
+        let handle = Py::new(py, handle)?;
+        node.groups.add(number, handle.clone_ref(py));
+        app_channel.inbox.request(Request::OpenGroup { group, app_channel: group_channel, takes_snapshots: snapshots });
+        Ok(handle)
     }
 
     fn __traverse__(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.core)
+        visit.call(&self.handle)
     }
 }
 
 impl Groups {
     fn propose<'py>(&self, py: Python<'py>, action: &TableAction) -> PyResult<FutureOf<'py, u64>> {
-        self.core.get().propose_coordination(py, Command::of(CommandKind::Group, &action.encode()), 0)
+        self.handle.get().propose_coordination(py, Command::of(CommandKind::Group, &action.encode()), 0)
     }
 }
 
@@ -340,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_busy_group_does_not_keep_others_waiting() {
-        let groups = GroupCores::default();
+        let groups = GroupHandles::default();
         groups.woken.lock().extend([1, 2, 3]);
         let mut served = Vec::new();
         while let Some(next) = groups.pop_woken() {

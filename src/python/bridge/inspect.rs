@@ -11,10 +11,10 @@ use super::errors::{ConfigError, FatalError, RaftError};
 use super::payload::to_bytes;
 use crate::driver::inspect::{GroupName, GroupReport, GuardReport, Report};
 use crate::driver::start::StartError;
-use crate::engine::formation::{FormationStage, Identity};
+use crate::engine::formation::{BootstrapStage, Identity};
 use crate::engine::membership::Membership;
 use crate::engine::replay::ReplayRecord;
-use crate::engine::{NodeId, FIRST_GROUP};
+use crate::engine::{NodeId, MAIN_LOG};
 use crate::hints::{dict, AnyDict};
 use crate::node::identity::NodeRecord;
 use crate::node::peer_record::PeerRecord;
@@ -86,7 +86,7 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
     let is_notable = |record: &ReplayRecord| record.stop.is_some() || record.source != 0 || !record.skips.is_empty();
     let replays = report.replays.iter().filter(|(_, record)| is_notable(record)).map(|(group, record)| {
         Ok(dict!(py, {
-            group: (*group != FIRST_GROUP).then_some(group),
+            group: (*group != MAIN_LOG).then_some(group),
             stop: record.stop.clone().map(AsDict),
             skips: &record.skips,
             source: (record.source != 0).then_some(record.source),
@@ -113,7 +113,7 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
         timestamp_ns: replicated.map(|replicated| replicated.timestamp_ns),
         snapshots: report.snapshots.iter().map(|file| file_to_dict(py, file)).collect::<PyResult<Vec<_>>>()?,
         bookmark: report.bookmark.filter(|_| shown.is_none()),
-        sqlite: report.replays.get(&FIRST_GROUP).is_some_and(|record| record.first_sql != 0),
+        sqlite: report.replays.get(&MAIN_LOG).is_some_and(|record| record.first_sql != 0),
         replays: replays.collect::<PyResult<Vec<_>>>()?,
         // It contains the application's data, so `read_report` removes it before anything is printed.
         suspect_command: report.suspect_command.as_ref().map(|command| to_bytes(py, command.payload())).transpose()?,
@@ -122,7 +122,7 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
 }
 
 fn node_to_dict<'py>(py: Python<'py>, node: &NodeRecord) -> PyResult<Bound<'py, PyDict>> {
-    let founder = |(id, identity): (&NodeId, &Identity)| Ok(dict!(py, { id: id, identity: hex(*identity) }));
+    let initial_member = |(id, identity): (&NodeId, &Identity)| Ok(dict!(py, { id: id, identity: hex(*identity) }));
     let peer = |(id, record): (&NodeId, &PeerRecord)| {
         Ok(dict!(py, {
             id: id,
@@ -139,11 +139,11 @@ fn node_to_dict<'py>(py: Python<'py>, node: &NodeRecord) -> PyResult<Bound<'py, 
         identity: hex(node.identity),
         boot: node.boot,
         stage: match node.stage {
-            FormationStage::Unformed => "unformed",
-            FormationStage::Prepared(_) => "prepared",
-            FormationStage::Formed(_) => "formed",
+            BootstrapStage::Unformed => "unformed",
+            BootstrapStage::Prepared(_) => "prepared",
+            BootstrapStage::Formed(_) => "formed",
         },
-        founders: node.stage.identities().into_iter().flatten().map(founder).collect::<PyResult<Vec<_>>>()?,
+        founders: node.stage.identities().into_iter().flatten().map(initial_member).collect::<PyResult<Vec<_>>>()?,
         peers: node.peers.iter().map(peer).collect::<PyResult<Vec<_>>>()?,
     }))
 }
@@ -192,7 +192,7 @@ fn member_details_to_list<'py>(py: Python<'py>, membership: &Membership) -> PyRe
 fn file_to_dict<'py>(py: Python<'py>, file: &FileView) -> PyResult<Bound<'py, PyDict>> {
     Ok(dict!(py, {
         file: &file.file,
-        group: (file.group != FIRST_GROUP).then_some(file.group),
+        group: (file.group != MAIN_LOG).then_some(file.group),
         state: match file.state {
             FileState::Complete => "whole",
             FileState::Receiving => "receiving",

@@ -57,7 +57,7 @@ impl ObservedLeadership {
         self.set(Leadership { term: self.newest.term, leader: None, leading_from: None }, 0);
     }
 
-    /// What `Core.leadership` returns.
+    /// What `DriverHandle.leadership` returns.
     pub fn view(&self) -> LeadershipView {
         (self.version, self.visible.0, self.visible.1, self.visible.2)
     }

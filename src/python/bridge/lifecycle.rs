@@ -1,4 +1,4 @@
-//! Stops a `Core`, and connects it to its event loop.
+//! Stops a `DriverHandle`, and connects it to its event loop.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use super::clock::instant;
-use super::core::Core;
+use super::core::DriverHandle;
 use super::errors::{self, PendingOutcome};
 use super::futures::Future;
 use super::owner::ForeignThread;
@@ -43,7 +43,7 @@ pub enum Phase {
 #[derive(Default)]
 pub struct Lifecycle {
     phase: Phase,
-    /// Set permanently once the node may stop applying entries. The `Core` reads it before each entry, without the
+    /// Set permanently once the node may stop applying entries. The `DriverHandle` reads it before each entry, without the
     /// lock.
     is_ending: Arc<AtomicBool>,
     /// The options of the driver, until `start` takes them.
@@ -131,25 +131,25 @@ impl Lifecycle {
     }
 }
 
-impl Core {
+impl DriverHandle {
     /// See [`Lifecycle::has_stopped_applying`].
     #[inline]
     pub(super) fn has_stopped_applying(&self) -> bool {
         self.is_ending.load(Ordering::Acquire) && self.state.lock().lifecycle.has_stopped_applying()
     }
 
-    /// Makes the event loop call `_drain`, which handles the driver's messages (completions), while the waker is set.
+    /// Makes the event loop call `_dispatch`, which handles the driver's messages (completions), while the waker is set.
     /// The driver's thread sets the waker when it has sent a completion.
     pub(super) fn watch(&self, this: &Bound<'_, Self>) -> PyResult<()> {
         let _call = PythonCall::begin();
         let py = this.py();
         let event_loop = self.futures.event_loop(py);
         // The loop runs the callback of `add_reader` with a copy of the current context variables. On a loop without
-        // `add_reader`, a thread of the waker schedules `_drain` instead. Save a copy of the context for those calls.
+        // `add_reader`, a thread of the waker schedules `_dispatch` instead. Save a copy of the context for those calls.
         let context = py.import("contextvars")?.call_method0("copy_context")?;
         self.context.get_or_init(|| context.unbind());
         let Some(fd) = self.waker.fd() else { return Ok(()) };
-        let added = event_loop.call_method1("add_reader", (fd, this.getattr("_drain")?));
+        let added = event_loop.call_method1("add_reader", (fd, this.getattr("_dispatch")?));
         match added {
             Ok(_) => Ok(()),
             Err(error) if error.is_instance_of::<PyNotImplementedError>(py) => {
@@ -160,8 +160,8 @@ impl Core {
         }
     }
 
-    /// Makes `event_loop` call `_drain` once, through its method `method_name`.
-    pub(super) fn call_drain(
+    /// Makes `event_loop` call `_dispatch` once, through its method `method_name`.
+    pub(super) fn schedule_dispatch(
         &self,
         this: &Bound<'_, Self>,
         event_loop: &Bound<'_, PyAny>,
@@ -170,11 +170,11 @@ impl Core {
         let _call = PythonCall::begin();
         let keywords = PyDict::new(this.py());
         keywords.set_item("context", self.context.get())?;
-        event_loop.call_method(method_name, (this.getattr("_drain")?,), Some(&keywords))?;
+        event_loop.call_method(method_name, (this.getattr("_dispatch")?,), Some(&keywords))?;
         Ok(())
     }
 
-    /// Stops the event loop from calling `_drain`.
+    /// Stops the event loop from calling `_dispatch`.
     pub(super) fn unwatch(&self, py: Python<'_>) {
         let _call = PythonCall::begin();
         if let Some(fd) = self.waker.fd().filter(|_| !self.waker.has_thread()) {
@@ -189,8 +189,8 @@ impl Core {
     /// Asks the driver to end after it has taken everything that was proposed.
     pub(super) fn request_close(&self, drain: Duration) {
         self.flush();
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::Close { drain });
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::Close { drain });
         }
     }
 
@@ -236,7 +236,7 @@ impl Core {
     /// was asked to end.
     pub(super) fn end(&self, py: Python<'_>, reason: Option<Fatal>) {
         self.unwatch(py);
-        self.machine.end(py);
+        self.state_machine.end(py);
         let mut state = self.state.lock();
         // Set the phase first: a call that another thread adds after `fail_all` would wait for ever.
         state.lifecycle.set_phase(Phase::Stopped);
@@ -273,7 +273,7 @@ impl Core {
         state.leadership.clear();
         let lists = state.calls.lists.take_all();
         let futures = state.take_futures();
-        let captures = std::mem::take(&mut state.capture_room_waiters);
+        let captures = std::mem::take(&mut state.capture_space_waiters);
         drop(state);
         drop(unused);
         let cause = self.failure_cause(py);
@@ -318,13 +318,13 @@ impl Core {
     /// Completes `close` when the driver's thread has ended or `JOIN_TIMEOUT` is over. Until then, schedules the next
     /// check.
     pub(super) fn reap(this: &Bound<'_, Self>) -> PyResult<()> {
-        let (py, core) = (this.py(), this.get());
-        let mut state = core.state.lock();
+        let (py, handle) = (this.py(), this.get());
+        let mut state = handle.state.lock();
         let has_ended = state.lifecycle.thread.as_ref().is_none_or(JoinHandle::is_finished);
         let has_timed_out = state.lifecycle.join_until.is_some_and(|until| instant() >= until);
         if !has_ended && !has_timed_out {
             drop(state);
-            return core.reap_later(this);
+            return handle.reap_later(this);
         }
         let thread = state.lifecycle.thread.take();
         let close_waiters = std::mem::take(&mut state.lifecycle.close_waiters);
@@ -333,8 +333,8 @@ impl Core {
             // The driver has sent its last completion, so even a panic after that changes nothing.
             let _ = thread.join();
         }
-        core.logs.emit(py, usize::MAX);
-        core.futures.resolve_all(py, close_waiters);
+        handle.logs.emit(py, usize::MAX);
+        handle.futures.resolve_all(py, close_waiters);
         Ok(())
     }
 
@@ -345,7 +345,7 @@ impl Core {
     }
 }
 
-impl Drop for Core {
+impl Drop for DriverHandle {
     fn drop(&mut self) {
         let state = self.state.get_mut();
         let thread = state.lifecycle.thread.take();
@@ -355,8 +355,8 @@ impl Drop for Core {
             return;
         }
         self.waker.close();
-        if let (Phase::Running | Phase::Closing, Some(port)) = (state.lifecycle.phase, self.port.get()) {
-            port.inbox.request(Request::Close { drain: Duration::ZERO });
+        if let (Phase::Running | Phase::Closing, Some(app_channel)) = (state.lifecycle.phase, self.app_channel.get()) {
+            app_channel.inbox.request(Request::Close { drain: Duration::ZERO });
         }
         // The thread ends by itself. Joining it here could block the interpreter.
         drop(thread);
@@ -365,6 +365,6 @@ impl Drop for Core {
 
 /// For the waker's thread. Fails if `target` is None, because the node or client has been freed.
 fn schedule_threadsafe(target: &Bound<'_, PyAny>, event_loop: &Bound<'_, PyAny>) -> PyResult<()> {
-    let target = target.cast::<Core>()?;
-    target.get().call_drain(target, event_loop, "call_soon_threadsafe")
+    let target = target.cast::<DriverHandle>()?;
+    target.get().schedule_dispatch(target, event_loop, "call_soon_threadsafe")
 }

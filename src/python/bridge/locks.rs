@@ -3,7 +3,7 @@
 use crate::messages::admin::groups::GroupLockList;
 use crate::port::{HeldClaim, ListedTimer};
 
-/// The holder of a lock, as `Core.locks` returns it.
+/// The holder of a lock, as `DriverHandle.locks` returns it.
 pub type LockRow = (String, u64, u64, Option<u64>, usize, String);
 
 /// The holder of a lock in a group: "kind/name", the node from whose replica it was read, and the holder.
@@ -26,7 +26,7 @@ pub fn rows(held: Vec<HeldClaim>, now_ns: u64) -> Vec<LockRow> {
 /// The result of `AdminClient.group_locks`.
 pub fn group_rows(list: GroupLockList) -> (Vec<GroupLockRow>, bool, bool) {
     let rows = list.locks.into_iter().map(|it| (it.group, it.node, row(it.lock.into(), it.now_ns)));
-    (rows.collect(), list.is_cut, list.lacks_reported)
+    (rows.collect(), list.is_truncated, list.lacks_reported)
 }
 
 fn row(HeldClaim { name, holder, since_ns, waiting, note }: HeldClaim, now_ns: u64) -> LockRow {

@@ -13,7 +13,7 @@ use crate::exit::attach;
 use crate::once::intern;
 use crate::port::Wake;
 
-/// The groups that have completions to handle, by the numbers of their `Core`s.
+/// The groups that have completions to handle, by the numbers of their `DriverHandle`s.
 pub type WokenGroups = Mutex<BTreeSet<u64>>;
 
 /// The simulated descriptors that have become readable.
@@ -23,7 +23,7 @@ pub type Readable = Arc<Mutex<Vec<i32>>>;
 /// or client, and its loop.
 pub type ScheduleThreadsafe = fn(&Bound<'_, PyAny>, &Bound<'_, PyAny>) -> PyResult<()>;
 
-/// Makes the event loop call `Core._drain`, which handles the node's completions: committed entries and call results.
+/// Makes the event loop call `DriverHandle._dispatch`, which handles the node's completions: committed entries and call results.
 ///
 /// Loops without `add_reader` get a thread that calls `call_soon_threadsafe`. Only that thread takes the GIL, so
 /// the callers of [`Self::wake`] do not need it.
@@ -37,7 +37,7 @@ enum Target {
     Descriptor(Descriptor),
     /// The same in a simulated process. Its loop calls the reader once for each time that it is added to the list.
     Simulated(i32, Readable),
-    /// For a group: the number of its `Core`, and the node's waker and set of woken groups. The node's `_drain` handles
+    /// For a group: the number of its `DriverHandle`, and the node's waker and set of woken groups. The node's `_dispatch` handles
     /// the completions of the groups in that set.
     OfGroup(u64, Arc<LoopWaker>, Arc<WokenGroups>),
 }
@@ -67,7 +67,7 @@ impl LoopWaker {
         }
     }
 
-    /// Makes the loop call `_drain` soon. Repeated calls are cheap.
+    /// Makes the loop call `_dispatch` soon. Repeated calls are cheap.
     pub fn wake(&self) {
         match (&self.target, self.thread.get()) {
             (_, Some(thread)) => thread.wake(),
@@ -103,7 +103,7 @@ impl LoopWaker {
         }
     }
 
-    /// Whether the loop calls `_drain` repeatedly until the waker is cleared. If not, an unfinished dispatch must
+    /// Whether the loop calls `_dispatch` repeatedly until the waker is cleared. If not, an unfinished dispatch must
     /// schedule the next one.
     pub fn is_level_triggered(&self) -> bool {
         !self.has_thread() && matches!(self.target, Target::Descriptor(_))
@@ -174,12 +174,12 @@ impl WakerThread {
 
 fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>, schedule: ScheduleThreadsafe) {
     while thread.wait() {
-        // This is `None` if the interpreter is exiting, and an error if the loop was closed or the `Core` is gone.
+        // This is `None` if the interpreter is exiting, and an error if the loop was closed or the `DriverHandle` is gone.
         // The thread ends in both cases.
         let is_closed = attach(|py| -> PyResult<bool> {
             let target = target.bind(py).call0()?;
             schedule(&target, event_loop.bind(py))?;
-            // A loop that closes during that call may keep the callback, and so this thread would keep the `Core`.
+            // A loop that closes during that call may keep the callback, and so this thread would keep the `DriverHandle`.
             event_loop.bind(py).call_method0(intern!(py, "is_closed"))?.is_truthy()
         });
         if !matches!(is_closed, Some(Ok(false))) {

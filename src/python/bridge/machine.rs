@@ -24,7 +24,7 @@ use super::long_answer::LongAnswer;
 use super::payload::to_bytes;
 use super::query_caller::QueryCaller;
 use super::replay::Replay;
-use super::result_copies::ResultCopies;
+use super::result_copies::ResultEncoder;
 use super::tail::Tail;
 use super::unchecked::{self, ReusableEntry};
 use crate::engine::command::CommandKind;
@@ -66,7 +66,7 @@ fn suspects_in(batch: &[AppliedCommand]) -> &[AppliedCommand] {
 }
 
 /// The user's state machine.
-pub struct Machine {
+pub struct PyStateMachine {
     object: Py<PyAny>,
     // `apply`, `apply_batch`, or if `takes_steps`, `APPLY_STEP`.
     apply_method: Py<PyAny>,
@@ -83,7 +83,7 @@ pub struct Machine {
     // `collections.abc.Coroutine`
     coroutine: Py<PyAny>,
     /// Set if the user's state machine is one part of `object`, beside replicated objects.
-    pub result_copies: Option<ResultCopies>,
+    pub result_encoder: Option<ResultEncoder>,
     /// `Replica.is_fault`, if the state machine has exceptions of its own that are no results.
     is_fault: Option<Py<PyAny>>,
     /// `Replica.keep_outcome`, if the state machine keeps the outcomes of keyed commands.
@@ -116,7 +116,7 @@ pub fn encoded_result<'py>(py: Python<'py>, answer: &AppliedCommand) -> Option<B
     (epoch::qualify(answer.index, answer.term), to_bytes(py, result).ok()?).into_bound_py_any(py).ok()
 }
 
-/// Saves a Python call if `Machine::object` is a `ComparedMachine`, the wrapper with which nodes periodically compare
+/// Saves a Python call if `PyStateMachine::object` is a `ComparedMachine`, the wrapper with which nodes periodically compare
 /// their states. Until the next comparison is due, the wrapper only forwards the entries of `Node.propose`. So these
 /// entries go directly to the user's own `apply`.
 struct FastPath {
@@ -138,7 +138,7 @@ pub struct ApplyFailed {
     pub stop: Option<Box<Stop>>,
 }
 
-impl Machine {
+impl PyStateMachine {
     /// Calls `object.apply`, or `object.apply_batch` if `is_batch`.
     pub fn new(object: &Bound<'_, PyAny>, is_batch: bool) -> PyResult<Self> {
         // Only the object's own class counts: a subclass may override `apply_batch`.
@@ -157,7 +157,7 @@ impl Machine {
         };
         Ok(Self {
             versions: Versions::new(object.py(), of_replica("upgrades")?)?,
-            result_copies: ResultCopies::of(object)?,
+            result_encoder: ResultEncoder::of(object)?,
             has_schedule: of_replica("schedule")?.is_some(),
             is_fault: of_replica("is_fault")?,
             keep_outcome: of_replica("keep_outcome")?,
@@ -177,7 +177,7 @@ impl Machine {
     }
 
     /// Encodes a result for a caller on this node that has named its type.
-    pub fn copy_result<'py>(&self, result: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    pub fn encode_result<'py>(&self, result: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
         self.outcomes.bind(result.py()).call_method1(intern!(result.py(), "copy_result"), (result,))
     }
 
@@ -349,17 +349,17 @@ impl Machine {
     }
 
     /// Answers a client's query. If the application raises a BaseException that is not an Exception, the node stops, as
-    /// for `apply`. Returns `None` if a thread finishes the query: Python then calls `Core.answer_wait`.
+    /// for `apply`. Returns `None` if a thread finishes the query: Python then calls `DriverHandle.answer_wait`.
     pub fn query(
         &self,
         py: Python<'_>,
         kind: CommandKind,
-        question: &[u8],
+        query: &[u8],
         caller: QueryCaller,
     ) -> Result<Option<Vec<u8>>, ApplyFailed> {
-        let answer = match to_bytes(py, question) {
-            Ok(question) => {
-                self.outcomes.bind(py).call_method1(intern!(py, "ask"), (&self.object, kind as u8, question, caller))
+        let answer = match to_bytes(py, query) {
+            Ok(query) => {
+                self.outcomes.bind(py).call_method1(intern!(py, "ask"), (&self.object, kind as u8, query, caller))
             }
             Err(error) => self.outcomes.bind(py).call_method1(intern!(py, "of_error"), (error.value(py),)),
         };
@@ -375,15 +375,15 @@ impl Machine {
         answer.and_then(|answer| answer.is_truthy()).map_err(|cause| self.query_error(py, cause))
     }
 
-    /// Begins a client's wait, or ends it if there is no `question`. Python calls `Core.answer_wait` later.
+    /// Begins a client's wait, or ends it if there is no `query`. Python calls `DriverHandle.answer_wait` later.
     pub fn wait(
         &self,
-        core: &Bound<'_, PyAny>,
+        handle: &Bound<'_, PyAny>,
         caller: QueryCaller,
-        question: Option<Vec<u8>>,
+        query: Option<Vec<u8>>,
     ) -> Result<(), ApplyFailed> {
-        let py = core.py();
-        let begun = self.outcomes.bind(py).call_method1(intern!(py, "wait"), (&self.object, core, caller, question));
+        let py = handle.py();
+        let begun = self.outcomes.bind(py).call_method1(intern!(py, "wait"), (&self.object, handle, caller, query));
         begun.map(drop).map_err(|cause| self.query_error(py, cause))
     }
 
@@ -504,10 +504,10 @@ impl Machine {
 
     /// Takes a snapshot of the applied state. `capture` gets the snapshot, or the reason why it failed. Returns only
     /// errors that the event loop must raise, such as KeyboardInterrupt.
-    pub fn capture(&self, core: &Bound<'_, PyAny>, capture: Arc<dyn capture::Capture>) -> PyResult<()> {
-        let py = core.py();
+    pub fn capture(&self, handle: &Bound<'_, PyAny>, capture: Arc<dyn capture::Capture>) -> PyResult<()> {
+        let py = handle.py();
         let capture = Bound::new(py, Capture::new(capture))?;
-        self.snapshots.bind(py).call_method1("take", (core, &self.object, capture)).map(drop)
+        self.snapshots.bind(py).call_method1("take", (handle, &self.object, capture)).map(drop)
     }
 
     /// Takes the next step in replacing the state with a snapshot. Returns whether the state is replaced now; until
@@ -605,7 +605,7 @@ impl Machine {
         visit.call(&self.object)?;
         self.replay.traverse(&visit)?;
         visit.call(self.fast_path.as_ref().map(|fast_path| &fast_path.apply))?;
-        self.result_copies.iter().try_for_each(|copies| copies.traverse(&visit))?;
+        self.result_encoder.iter().try_for_each(|encoder| encoder.traverse(&visit))?;
         visit.call(&self.is_fault)?;
         visit.call(&self.versions.upgrades)?;
         visit.call(&self.keep_outcome)?;

@@ -17,7 +17,7 @@ use super::loop_waker::{LoopWaker, Readable};
 use super::start::Start;
 use crate::messages::admin::{AdminOperation, Answer};
 use crate::node::identity::NodeRecord;
-use crate::port::{Port, Wake};
+use crate::port::{AppChannel, Wake};
 use crate::transport::admin::client::ToolCall;
 
 /// Each machine has an address in one network of 256.
@@ -67,7 +67,7 @@ pub fn new_waker() -> Option<LoopWaker> {
 }
 
 /// In a simulated process: starts a node or a client on its machine.
-pub fn start(start: Start, application: Box<dyn Wake>) -> Option<Port> {
+pub fn start(start: Start, application: Box<dyn Wake>) -> Option<AppChannel> {
     in_process(|Simulation { host, .. }, owner| match start {
         Start::Node(options) => host.start_node(owner, &options, application),
         #[cfg(feature = "echo")]

@@ -1,4 +1,4 @@
-//! Builds the result of `Core.metrics()`.
+//! Builds the result of `DriverHandle.metrics()`.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
@@ -9,7 +9,7 @@ use crate::port::measures::{Histogram, BOUNDS_NS, LIMITS};
 use crate::port::Progress;
 use crate::port::{PeerStatus, Status};
 
-/// The metrics that `Core` itself collects.
+/// The metrics that `DriverHandle` itself collects.
 pub struct ApplicationMetrics {
     /// Counters of calls.
     pub calls: CallStats,

@@ -2,8 +2,8 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | [`core`] | `Core`, the class behind `aioraft.Node`: checks a call, creates its future, sends it to the driver |
-//! | `lifecycle` | the phases of a `Core`: connects it to its event loop, and stops it |
+//! | [`core`] | `DriverHandle`, the class behind `aioraft.Node`: checks a call, creates its future, sends it to the driver |
+//! | `lifecycle` | the phases of a `DriverHandle`: connects it to its event loop, and stops it |
 //! | [`drain`] | handles the driver's messages (completions) on the loop's thread, in bounded slices |
 //! | [`share`] | how long those slices are on a busy loop |
 //! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
@@ -47,8 +47,8 @@
 //!
 //! Two rules hold in this module. First, the driver's threads never take the GIL, so they own no Python objects. The
 //! only exception is large `bytes` of a snapshot: the driver's threads read them, and PyO3 releases them on the next
-//! thread that takes the GIL. Second, no Python code runs while the [`state`] of a `Core` is locked, because it could
-//! call the same `Core`. Even the release of an object can run Python code, though not that of `bytes`.
+//! thread that takes the GIL. Second, no Python code runs while the [`state`] of a `DriverHandle` is locked, because it could
+//! call the same `DriverHandle`. Even the release of an object can run Python code, though not that of `bytes`.
 //!
 //! Free-threaded CPython has no GIL; there, "holds the GIL" means "is attached to the interpreter". A garbage
 //! collection or a fork stops each attached thread at its next Python code, and waits for that. By the second rule,

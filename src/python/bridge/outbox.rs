@@ -1,9 +1,9 @@
 //! Collects calls that are made together, so that the driver (the node's main loop) gets them as one batch.
 //!
 //! A proposal that is sent by itself wakes the driver, which costs more than the rest of `propose`. It also needs its
-//! own append, fsync and message to each peer. `Core._drain` resolves the futures of finished calls. If it has resolved
+//! own append, fsync and message to each peer. `DriverHandle._dispatch` resolves the futures of finished calls. If it has resolved
 //! several, their tasks are likely to propose next. So the outbox keeps their proposals until the event loop has run
-//! all these tasks and calls `Core._flush`. A single proposal is sent immediately.
+//! all these tasks and calls `DriverHandle._flush`. A single proposal is sent immediately.
 //!
 //! Reads have an outbox of their own, because a batch of them shares its messages and its ReadIndex round.
 
@@ -49,7 +49,7 @@ impl<T> Outbox<T> {
                 OutboxAction::SendAll(std::mem::take(&mut self.batch))
             };
         }
-        // The first call since the last `Core._drain` may be the only one, so it is sent at once. A second call
+        // The first call since the last `DriverHandle._dispatch` may be the only one, so it is sent at once. A second call
         // starts a batch.
         if !std::mem::replace(&mut self.has_sent_one, true) {
             return OutboxAction::Send(call);
@@ -69,9 +69,9 @@ impl<T> Outbox<T> {
         None
     }
 
-    /// Called at the end of `Core._drain`. `expects_more` is true if it has resolved several futures. Returns
+    /// Called at the end of `DriverHandle._dispatch`. `expects_more` is true if it has resolved several futures. Returns
     /// whether the caller must schedule a flush.
-    pub fn after_drain(&mut self, expects_more: bool) -> bool {
+    pub fn after_dispatch(&mut self, expects_more: bool) -> bool {
         self.has_sent_one = false;
         expects_more && !std::mem::replace(&mut self.is_batching, true)
     }
@@ -99,7 +99,7 @@ mod tests {
         let mut outbox = Outbox::default();
         for token in 0..3 {
             assert!(matches!(outbox.put(proposal(token)), OutboxAction::Send(sent) if sent.token == token));
-            assert!(!outbox.after_drain(false));
+            assert!(!outbox.after_dispatch(false));
         }
     }
 
@@ -109,7 +109,7 @@ mod tests {
         assert!(matches!(outbox.put(proposal(0)), OutboxAction::Send(_)));
         assert!(matches!(outbox.put(proposal(1)), OutboxAction::Schedule));
         assert!(matches!(outbox.put(proposal(2)), OutboxAction::Wait));
-        assert!(!outbox.after_drain(true), "a flush is on its way already");
+        assert!(!outbox.after_dispatch(true), "a flush is on its way already");
         assert!(outbox.add_to_batch(proposal(3)).is_none());
         assert_eq!(outbox.flush().iter().map(|batch| batch.token).collect::<Vec<_>>(), [1, 2, 3]);
         assert!(outbox.add_to_batch(proposal(4)).is_some(), "there is no batch");
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn proposals_after_a_dispatch_that_resolved_several_futures_are_one_batch() {
         let mut outbox = Outbox::default();
-        assert!(outbox.after_drain(true));
+        assert!(outbox.after_dispatch(true));
         for token in 1..BATCH_MAX as u64 {
             assert!(matches!(outbox.put(proposal(token)), OutboxAction::Wait));
         }

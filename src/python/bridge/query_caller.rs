@@ -10,7 +10,7 @@ use crate::port::Token;
 /// The client of a query or a wait. Any thread may use this, even while the event loop is blocked. Private.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct QueryCaller {
-    /// The pending call, for `Core.answer_wait`.
+    /// The pending call, for `DriverHandle.answer_wait`.
     #[pyo3(get)]
     pub token: Token,
     /// The driver drops its end when the client cancels the call or disconnects.

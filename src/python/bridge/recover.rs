@@ -26,7 +26,7 @@ pub fn recover<'py>(
         true => preview(&data_dir),
         false => recover_directory(&data_dir, copies.as_deref()),
     });
-    let Recovery { id, cluster, lost, commit, last_index, last_term, last_wall_ns, groups_without_copy, copy } =
+    let Recovery { id, cluster, lost, commit, last_index, last_term, last_wall_ns, groups_without_replica, copy } =
         done.map_err(|error| RaftError::new_err(error.to_string()))?;
     let dict = PyDict::new(py);
     dict.set_item("id", id)?;
@@ -36,7 +36,7 @@ pub fn recover<'py>(
     dict.set_item("last_index", last_index)?;
     dict.set_item("last_term", last_term)?;
     dict.set_item("last_wall_ns", (last_wall_ns > 0).then_some(last_wall_ns))?;
-    dict.set_item("groups_without_copy", groups_without_copy)?;
+    dict.set_item("groups_without_copy", groups_without_replica)?;
     dict.set_item("copy", copy.map(|copy| copy.display().to_string()))?;
     Ok(AnyDict(dict))
 }

@@ -13,7 +13,7 @@ use super::errors::RaftError;
 use super::machine::{optional_attribute, ApplyFailed, ApplyOutcome, BATCH};
 use crate::driver::replay::{store_order, Order};
 use crate::engine::replay::{ReplayRecord, Stop};
-use crate::ids::{GroupId, NodeId, FIRST_GROUP};
+use crate::ids::{GroupId, NodeId, MAIN_LOG};
 use crate::port::AppliedCommand;
 
 /// How much of a long text or `bytes` counts for the digest of a result, besides its length.
@@ -22,7 +22,7 @@ const DIGESTED_BYTES_MAX: usize = 64;
 /// Of a longer container, only the length counts.
 const DIGESTED_ITEMS_MAX: usize = 8;
 
-/// The part of a `Core` that serves its `aioraft._binding._replica._checks._replay.ReplayCheck`. Only the event loop's thread uses it.
+/// The part of a `DriverHandle` that serves its `aioraft._binding._replica._checks._replay.ReplayCheck`. Only the event loop's thread uses it.
 #[derive(Default)]
 pub struct Replay {
     /// The `ReplayCheck`; `None` if the application has none.
@@ -44,8 +44,8 @@ pub struct Replay {
 
 impl Replay {
     /// Uses the attributes `replay`, `_raised` and `_row_checks` of the state machine's wrapper, if it has them.
-    pub fn new(machine: &Bound<'_, PyAny>) -> PyResult<Self> {
-        let part = |name| PyResult::Ok(optional_attribute(machine, name)?.map(Bound::unbind));
+    pub fn new(state_machine: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let part = |name| PyResult::Ok(optional_attribute(state_machine, name)?.map(Bound::unbind));
         Ok(Self {
             check: part("replay")?,
             raised: part("_raised")?,
@@ -244,7 +244,7 @@ pub fn order_replay(
     skip: Option<u64>,
     source: Option<NodeId>,
 ) -> PyResult<()> {
-    let groups = groups.into_iter().map(|group| group.unwrap_or(FIRST_GROUP)).collect::<Vec<_>>();
+    let groups = groups.into_iter().map(|group| group.unwrap_or(MAIN_LOG)).collect::<Vec<_>>();
     let order = skip.map(Order::Skip).or(source.map(Order::TakeState)).unwrap_or(Order::Accept);
     py.detach(|| store_order(&data_dir, &groups, order)).map_err(|error| RaftError::new_err(error.to_string()))
 }

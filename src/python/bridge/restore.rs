@@ -9,7 +9,7 @@ use pyo3::types::PyDict;
 use super::chunks::Chunks;
 use super::errors::{ConfigError, RaftError};
 use super::tail::TailEntries;
-use crate::driver::restore::{check, restore as restore_into, restore_bare_state, Founder, Restored};
+use crate::driver::restore::{check, restore as restore_into, restore_bare_state, InitialMember, Restored};
 use crate::engine::snapshot::Meta;
 use crate::engine::versions::VersionHistory;
 use crate::engine::NodeId;
@@ -33,16 +33,16 @@ pub fn restore<'py>(
     cluster: String,
     is_bare: bool,
 ) -> PyResult<AnyDict<'py>> {
-    let founder = Founder { id, cluster };
+    let initial_member = InitialMember { id, cluster };
     let write = if is_bare { restore_bare_state } else { restore_into };
-    let done = py.detach(|| write(&file, &data_dir, &founder));
+    let done = py.detach(|| write(&file, &data_dir, &initial_member));
     let restored = done.map_err(|error| match error.is_directory_error() {
         true => ConfigError::new_err(error.to_string()),
         false => RaftError::new_err(error.to_string()),
     })?;
     let dict = PyDict::new(py);
-    dict.set_item("id", founder.id)?;
-    dict.set_item("cluster", founder.cluster)?;
+    dict.set_item("id", initial_member.id)?;
+    dict.set_item("cluster", initial_member.cluster)?;
     describe(dict, Some(restored.begin), restored)
 }
 
@@ -59,14 +59,14 @@ pub fn check_backup(py: Python<'_>, file: PathBuf) -> PyResult<AnyDict<'_>> {
 
 /// Adds what a backup holds to `dict`, in the order of `aioraft restore --json`. Only a written log has a `begin`.
 fn describe(dict: Bound<'_, PyDict>, begin: Option<u64>, restored: Restored) -> PyResult<AnyDict<'_>> {
-    let Restored { index, former, groups, groups_without_copy, has_tail, .. } = restored;
+    let Restored { index, former, groups, groups_without_replica, has_tail, .. } = restored;
     dict.set_item("index", index)?;
     if let Some(begin) = begin {
         dict.set_item("begin", begin)?;
     }
     dict.set_item("former", former)?;
     dict.set_item("groups", groups)?;
-    dict.set_item("groups_without_copy", groups_without_copy)?;
+    dict.set_item("groups_without_copy", groups_without_replica)?;
     dict.set_item("has_tail", has_tail)?;
     Ok(AnyDict(dict))
 }
@@ -122,9 +122,9 @@ fn open_snapshot(
     group: Option<(String, String)>,
 ) -> PyResult<(Arc<dyn SnapshotFile>, usize)> {
     let backup = py.detach(|| backup::open(file)).map_err(unreadable)?;
-    let table = Meta::decode(&backup.first.head().meta).map_err(unreadable)?.groups;
+    let table = Meta::decode(&backup.main_log.head().meta).map_err(unreadable)?.groups;
     let snapshot = match group {
-        None => backup.first,
+        None => backup.main_log,
         Some((kind, name)) => {
             let id = table.find(&kind, &name);
             let position = backup.groups().position(|group| Some(group) == id);

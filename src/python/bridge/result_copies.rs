@@ -1,4 +1,4 @@
-//! `ResultCopies`: has Python encode the results of a state machine that runs beside replicated objects.
+//! `ResultEncoder`: has Python encode the results of a state machine that runs beside replicated objects.
 //!
 //! One step applies many entries there, and a later one may change the result of an earlier one. Ending the step at
 //! each such result would cost several times as much. `aioraft._binding._replica._result_copies` is the other half.
@@ -19,34 +19,34 @@ pub struct Wants {
     /// A caller on this node has named the result's type.
     pub typed_call: bool,
     /// The command has a key, and the state machine keeps its results.
-    pub repeats: bool,
+    pub retries: bool,
 }
 
 impl Wants {
     fn bits(self) -> u8 {
-        u8::from(self.client) | u8::from(self.typed_call) << 1 | u8::from(self.repeats) << 2
+        u8::from(self.client) | u8::from(self.typed_call) << 1 | u8::from(self.retries) << 2
     }
 }
 
 /// A result as it was right after its `apply`.
-pub struct ResultCopy<'py> {
+pub struct EncodedResult<'py> {
     /// The encoded answer for a client, or the `CopiedResult` for a typed call; otherwise None.
     pub for_caller: Bound<'py, PyAny>,
-    /// As [`super::machine::Machine::keep_outcome`] returns it.
+    /// As [`super::machine::PyStateMachine::keep_outcome`] returns it.
     pub kept: Option<Box<[u8]>>,
 }
 
-/// The two dictionaries of Python's `ResultCopies`.
-pub struct ResultCopies {
+/// The two dictionaries of Python's `ResultEncoder`.
+pub struct ResultEncoder {
     wanted: Py<PyDict>,
     made: Py<PyDict>,
 }
 
-impl ResultCopies {
-    /// Returns `None` unless `machine` has objects and a state machine of the user.
-    pub fn of(machine: &Bound<'_, PyAny>) -> PyResult<Option<Self>> {
-        let Some(copies) = optional_attribute(machine, "_result_copies")? else { return Ok(None) };
-        let part = |name| PyResult::Ok(copies.getattr(name)?.cast_into::<PyDict>()?.unbind());
+impl ResultEncoder {
+    /// Returns `None` unless `state_machine` has objects and a state machine of the user.
+    pub fn of(state_machine: &Bound<'_, PyAny>) -> PyResult<Option<Self>> {
+        let Some(encoder) = optional_attribute(state_machine, "_result_copies")? else { return Ok(None) };
+        let part = |name| PyResult::Ok(encoder.getattr(name)?.cast_into::<PyDict>()?.unbind());
         Ok(Some(Self { wanted: part("wanted")?, made: part("made")? }))
     }
 
@@ -63,12 +63,12 @@ impl ResultCopies {
     }
 
     /// Removes an entry's encoded result. There is none if the result cannot change, such as a number.
-    pub fn take<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> PyResult<Option<ResultCopy<'py>>> {
+    pub fn take<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> PyResult<Option<EncodedResult<'py>>> {
         let (made, index) = (self.made.bind(py), epoch::qualify(applied.index, applied.term));
         let Some(pair) = (if made.is_empty() { None } else { made.get_item(index)? }) else { return Ok(None) };
         made.del_item(index)?;
         let kept = pair.get_item(1)?.extract::<Option<&[u8]>>()?.map(Box::from);
-        Ok(Some(ResultCopy { for_caller: pair.get_item(0)?, kept }))
+        Ok(Some(EncodedResult { for_caller: pair.get_item(0)?, kept }))
     }
 
     /// For the garbage collector.

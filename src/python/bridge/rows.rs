@@ -24,7 +24,7 @@ use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use self::key::Key;
 use self::keyed::Keyed;
 use self::listed::Listed;
-use self::memory::{check_room, discard};
+use self::memory::{check_memory, discard};
 use self::page::Row;
 pub use self::parts::RowParts;
 pub use self::ready_items::ReadyItems;
@@ -91,7 +91,7 @@ impl Rows {
     fn put(&self, key: &Bound<'_, PyAny>, value: &Bound<'_, PyBytes>) -> PyResult<bool> {
         let key = to_key(key)?;
         let value = value.as_bytes();
-        check_room(key.size_bytes() + value.len())?;
+        check_memory(key.size_bytes() + value.len())?;
         match &mut *self.0.lock() {
             Store::Keyed(keyed) => Ok(keyed.set(&key, &value.into())),
             Store::Listed(listed) => key.as_i64().and_then(|position| listed.set(position, value)).ok_or_else(gap),
@@ -269,7 +269,7 @@ impl Rows {
     /// Add a row. To open a gap, the keys up to `position` decrease by one, or those from there on increase.
     #[pyo3(signature = (position, value, *, moves_earlier))]
     fn insert(&self, position: i64, value: &Bound<'_, PyBytes>, moves_earlier: bool) -> PyResult<()> {
-        check_room(value.as_bytes().len())?;
+        check_memory(value.as_bytes().len())?;
         self.0.lock().listed()?.insert(position, value.as_bytes(), moves_earlier).ok_or_else(gap)
     }
 

@@ -17,7 +17,7 @@ pub struct Settings {
     pub tuning: Tuning,
     /// The certificate files; without them, connections are not encrypted.
     pub tls: Option<TlsFiles>,
-    /// The limit on pending proposals. Once it is reached, `Core.full` is true.
+    /// The limit on pending proposals. Once it is reached, `DriverHandle.full` is true.
     pub max_pending_proposals: usize,
     /// The same limit for the bytes of pending proposals.
     pub max_pending_bytes: usize,

@@ -1,9 +1,9 @@
 //! `Start`: which driver a node or client runs, with its options.
 
 use crate::driver::{client, NodeOptions};
-use crate::port::Port;
+use crate::port::AppChannel;
 
-/// The driver that a `Core` runs. The options are boxed to keep `Core` small: each further Raft group has a `Core` too,
+/// The driver that a `DriverHandle` runs. The options are boxed to keep `DriverHandle` small: each further Raft group has a `DriverHandle` too,
 /// which starts no driver and needs no options.
 pub enum Start {
     /// A node of a cluster.
@@ -14,5 +14,5 @@ pub enum Start {
     /// A client of a cluster.
     Client(Box<client::ClientOptions>),
     /// A client that shares the thread of another driver. The second value is that driver's application channel.
-    SharedThreadClient(Box<client::ClientOptions>, Box<Port>),
+    SharedThreadClient(Box<client::ClientOptions>, Box<AppChannel>),
 }

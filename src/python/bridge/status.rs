@@ -1,4 +1,4 @@
-//! Builds the result of `Core.status()`. `Core` is Python's handle to the driver, the thread that runs the node.
+//! Builds the result of `DriverHandle.status()`. `DriverHandle` is Python's handle to the driver, the thread that runs the node.
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -12,7 +12,7 @@ use crate::node::impairments::Impairment;
 use crate::port::PeerTraffic;
 use crate::port::{PeerStatus, Status};
 
-/// The parts of the status that `Core` itself knows.
+/// The parts of the status that `DriverHandle` itself knows.
 pub struct ApplicationStatus {
     /// The application's applied index.
     pub python_applied: u64,
@@ -96,7 +96,7 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
     Ok(dict)
 }
 
-/// An item of `Core.peers_memory()`.
+/// An item of `DriverHandle.peers_memory()`.
 pub fn peer_memory<'py>(py: Python<'py>, peer: &PeerStatus) -> PyResult<Bound<'py, PyDict>> {
     Ok(
         dict!(py, { id: peer.id, votes: peer.votes, connected: peer.connected, memory: peer.traffic.memory.map(AsDict) }),

@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 
 use super::errors::RaftError;
-use super::machine::{ApplyFailed, Machine, BATCH};
+use super::machine::{ApplyFailed, PyStateMachine, BATCH};
 use crate::hints::AnyDict;
 use crate::once::intern;
 use crate::port::AppliedCommand;
@@ -112,7 +112,7 @@ struct PythonGuest {
 
 struct Replica {
     object: Py<PyAny>,
-    machine: Machine,
+    state_machine: PyStateMachine,
     settle: Py<PyAny>,
     refuse: Py<PyAny>,
 }
@@ -142,7 +142,7 @@ impl PythonGuest {
         let replica = self.guest.bind(py).call_method1("start", (now, machine + 1))?;
         let is_batch = replica.getattr("is_batch")?.is_truthy()?;
         Ok(Replica {
-            machine: Machine::new(&replica, is_batch)?,
+            state_machine: PyStateMachine::new(&replica, is_batch)?,
             settle: replica.getattr("settle")?.unbind(),
             refuse: replica.getattr("refuse")?.unbind(),
             object: replica.unbind(),
@@ -155,11 +155,11 @@ impl Replica {
     fn apply(&self, py: Python<'_>, now: u64, entries: &[AppliedCommand]) -> PyResult<usize> {
         self.object.bind(py).setattr(intern!(py, "now"), now)?;
         let mut applied = 0;
-        let size = if self.machine.is_batch { BATCH } else { 1 };
+        let size = if self.state_machine.is_batch { BATCH } else { 1 };
         for part in entries.chunks(size) {
             let outcomes = match part {
-                [one] if !self.machine.is_batch => self.machine.apply(py, one).map(|outcome| vec![outcome]),
-                many => self.machine.apply_batch(py, many),
+                [one] if !self.state_machine.is_batch => self.state_machine.apply(py, one).map(|outcome| vec![outcome]),
+                many => self.state_machine.apply_batch(py, many),
             };
             match outcomes {
                 Ok(outcomes) => {

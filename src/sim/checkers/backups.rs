@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
-use crate::engine::{GroupId, Token, FIRST_GROUP};
+use crate::engine::{GroupId, Token, MAIN_LOG};
 use crate::event::MachineEvent;
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ impl Backups {
 impl Checker for Backups {
     fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         match *event {
-            MachineEvent::AppliedThrough { through } => self.note_applied(FIRST_GROUP, through),
+            MachineEvent::AppliedThrough { through } => self.note_applied(MAIN_LOG, through),
             MachineEvent::GroupAppliedThrough { group, through, .. } => self.note_applied(group, through),
             MachineEvent::ToolCalled { call, backs_up: Some(group), .. } => {
                 self.pending.insert(call, (group, self.applied.get(&group).copied().unwrap_or(0)));

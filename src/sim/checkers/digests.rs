@@ -21,7 +21,7 @@ impl Checker for Digests {
     }
 
     fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
-        if let MachineEvent::Moment { index, engine, application } = event {
+        if let MachineEvent::PointInTimeBackup { index, engine, application } = event {
             // Replicas report at the end of each batch, so an index may have no report.
             let differs = |reported: &BTreeMap<u64, u64>, digest| reported.get(index).is_some_and(|it| it != digest);
             return match (differs(&self.engine, engine), differs(&self.application, application)) {

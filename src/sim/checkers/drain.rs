@@ -14,7 +14,7 @@ use crate::plan::{Fault, Plan};
 /// The time to clear the backlog. The calls from before have ended after [`LOAD_TIMEOUT`]. The calls that have come
 /// meanwhile, at 60 % of the capacity, are served with the other 40 %, in 1.5 times that time. The rest is a margin for
 /// chance.
-const DRAINED_WITHIN: Time = 3 * LOAD_TIMEOUT;
+const BACKLOG_CLEARED_WITHIN: Time = 3 * LOAD_TIMEOUT;
 
 /// How long a call may take in a cluster without a backlog. A queue of this length does not form by chance.
 const LATENCY_MAX: Time = SECOND;
@@ -24,7 +24,7 @@ const LATENCY_MAX: Time = SECOND;
 const OVERLOAD_PERCENT_MIN: u64 = 60;
 
 #[derive(Default)]
-pub struct Drain {
+pub struct OverloadRecovery {
     is_loaded: bool,
     /// The periods in which a call may be slow or fail.
     disturbed: Vec<Range<Time>>,
@@ -34,26 +34,26 @@ pub struct Drain {
     pending: BTreeMap<Token, Time>,
 }
 
-impl Drain {
+impl OverloadRecovery {
     pub fn new(plan: &Plan) -> Self {
-        let mut drain = Self { is_loaded: plan.is_loaded(), ..Self::default() };
+        let mut checker = Self { is_loaded: plan.is_loaded(), ..Self::default() };
         for planned in &plan.faults {
             let lasts = match planned.fault {
                 // The last slow write begins just before the fault ends.
                 Fault::SlowDisk { fsync, lasts, .. } => lasts + fsync,
                 Fault::Load { percent: 101.., lasts, .. } => {
-                    drain.overloads.push((planned.at + LOAD_TIMEOUT..planned.at + lasts, 0));
+                    checker.overloads.push((planned.at + LOAD_TIMEOUT..planned.at + lasts, 0));
                     lasts
                 }
                 _ => continue,
             };
-            drain.disturbed.push(planned.at.saturating_sub(LATENCY_MAX)..planned.at + lasts + DRAINED_WITHIN);
+            checker.disturbed.push(planned.at.saturating_sub(LATENCY_MAX)..planned.at + lasts + BACKLOG_CLEARED_WITHIN);
         }
-        drain
+        checker
     }
 }
 
-impl Checker for Drain {
+impl Checker for OverloadRecovery {
     fn on_event(&mut self, &EventContext { now, .. }: &EventContext, event: &MachineEvent) -> Verdict {
         match *event {
             _ if !self.is_loaded => {}

@@ -13,7 +13,7 @@ use crate::plan::Plan;
 
 /// Of 100 commands that one leader appends, this many may be duplicates. A leader remembers what it has appended, and
 /// forgets that only when raft-rs refuses entries, or when the members change. The latter is not counted.
-const COPIES_PERCENT_MAX: usize = 1;
+const DUPLICATES_PERCENT_MAX: usize = 1;
 
 /// The most entries in the log of a loaded run, for 100 acknowledged commands. The others are mostly the commands that
 /// were in flight when the disks paused: their callers gave up, but they were committed.
@@ -28,7 +28,7 @@ struct TermEntries {
     /// The sender, boot number and sequence number of each command since the members last changed.
     commands: BTreeSet<(NodeId, u64, u64)>,
     /// The duplicates among them.
-    copies: usize,
+    duplicates: usize,
 }
 
 pub struct Entries {
@@ -51,7 +51,7 @@ impl Entries {
         }
         term.last_index = entry.index;
         if let Some(header) = command::decode(&entry.data).ok().filter(|it| it.kind == CommandKind::Application) {
-            term.copies += usize::from(!term.commands.insert((header.origin, header.boot, header.number)));
+            term.duplicates += usize::from(!term.commands.insert((header.origin, header.boot, header.number)));
         }
     }
 }
@@ -63,11 +63,11 @@ impl Checker for Entries {
             MachineEvent::Members(view) if view.cursors.is_leader => {
                 let term = self.terms.entry(view.cursors.term).or_default();
                 if std::mem::replace(&mut term.members_version, view.membership.version) != view.membership.version {
-                    (term.commands, term.copies) = (BTreeSet::new(), 0);
+                    (term.commands, term.duplicates) = (BTreeSet::new(), 0);
                 }
-                let (copies, commands) = (term.copies, term.commands.len());
-                if copies > (commands * COPIES_PERCENT_MAX).div_ceil(100) {
-                    return Err(format!("it has appended {commands} commands, and {copies} second copies of them"));
+                let (duplicates, commands) = (term.duplicates, term.commands.len());
+                if duplicates > (commands * DUPLICATES_PERCENT_MAX).div_ceil(100) {
+                    return Err(format!("it has appended {commands} commands, and {duplicates} second copies of them"));
                 }
             }
             MachineEvent::AppliedThrough { through } => self.applied = self.applied.max(*through),

@@ -4,7 +4,7 @@
 use super::{Checker, EventContext, Verdict};
 use crate::clock::Time;
 use crate::costs::SETTLED;
-use crate::engine::FIRST_GROUP;
+use crate::engine::MAIN_LOG;
 use crate::event::{IdleWork, MachineEvent};
 use crate::plan::Plan;
 
@@ -26,7 +26,7 @@ impl Checker for Idle {
     fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         let MachineEvent::WorksWhileIdle(work) = *event else { return Ok(()) };
         match work {
-            IdleWork::Message(FIRST_GROUP) | IdleWork::Report => {
+            IdleWork::Message(MAIN_LOG) | IdleWork::Report => {
                 self.packets += 1;
                 match self.packets > self.packets_max {
                     true => Err(format!("the idle cluster sends more than {} packets", self.packets_max)),

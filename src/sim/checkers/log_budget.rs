@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, Verdict};
-use crate::engine::FIRST_GROUP;
+use crate::engine::MAIN_LOG;
 use crate::event::{FinalClusterState, MachineEvent};
 use crate::plan::Plan;
 
@@ -24,7 +24,7 @@ impl Checker for LogBudget {
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         let (allowed, mut sums) = (self.allowed, BTreeMap::<_, u64>::new());
-        for log in ending.logs.iter().filter(|log| ending.must_recover && log.group != FIRST_GROUP) {
+        for log in ending.logs.iter().filter(|log| ending.must_recover && log.group != MAIN_LOG) {
             *sums.entry(log.machine).or_default() +=
                 if log.is_taking_snapshot { 0 } else { log.bytes_with_trail.saturating_sub(log.allowance) };
         }

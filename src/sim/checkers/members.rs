@@ -53,7 +53,7 @@ impl MembersChecker {
             if membership.version > BOOTSTRAP.0 {
                 return Err(format!("the members have changed by entry {} already", membership.version));
             }
-            self.model = Model::founded(membership);
+            self.model = Model::bootstrapped(membership);
             self.states.insert(BOOTSTRAP.0, self.model.state.clone());
             self.through = BOOTSTRAP.0;
         }

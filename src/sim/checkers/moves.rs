@@ -12,7 +12,7 @@ pub struct Moves {
 impl Checker for Moves {
     fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
-            MachineEvent::CopyMoved { group, holds_lock: true }
+            MachineEvent::ReplicaMoved { group, holds_lock: true }
                 if self.faulty.is_some_and(|it| it != context.machine) =>
             {
                 Err(format!("its copy of group {group} has moved away while it held a lock there"))

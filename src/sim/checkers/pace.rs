@@ -26,10 +26,10 @@ const RECONNECT: Time = 4 * SECOND;
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 
 /// An entry with a timestamp, when it was first appended.
-struct Stamped {
+struct TimestampedEntry {
     at: Time,
     term: u64,
-    stamp_ns: u64,
+    timestamp_ns: u64,
     /// The time that entries up to this one have skipped, and that the timestamps do not show yet.
     skipped: Time,
     machines: BTreeSet<MachineId>,
@@ -55,7 +55,7 @@ pub struct Pace {
     /// The leader of each term.
     leaders: BTreeMap<u64, MachineId>,
     /// All entries by the hash of the log up to them; `None` for those without a timestamp.
-    entries: BTreeMap<u64, Option<Stamped>>,
+    entries: BTreeMap<u64, Option<TimestampedEntry>>,
 }
 
 impl Pace {
@@ -112,16 +112,16 @@ impl Pace {
     }
 
     /// The last entry with a timestamp before `index`, in the log of the event's machine.
-    fn previous(&self, context: &EventContext, index: u64) -> Option<&Stamped> {
+    fn previous(&self, context: &EventContext, index: u64) -> Option<&TimestampedEntry> {
         let earlier = (0..index).rev().map_while(|at| self.entries.get(&context.logs.at(context.machine, at)?.chain));
         earlier.flatten().next()
     }
 
-    /// See [`Stamped::skipped`]. Runs that skip time have no other nodes than the initial members, numbered from 1.
-    fn skipped(&self, context: &EventContext, entry: &Entry, stamp_ns: u64) -> Time {
+    /// See [`TimestampedEntry::skipped`]. Runs that skip time have no other nodes than the initial members, numbered from 1.
+    fn skipped(&self, context: &EventContext, entry: &Entry, timestamp_ns: u64) -> Time {
         let earlier = self.previous(context, entry.index).map_or(0, |before| {
             let passed = context.now - before.at;
-            let jump = stamp_ns.saturating_sub(before.stamp_ns + passed + passed / DRIFT_DIVISOR + MS);
+            let jump = timestamp_ns.saturating_sub(before.timestamp_ns + passed + passed / DRIFT_DIVISOR + MS);
             before.skipped.saturating_sub(if before.is_relayed { 0 } else { jump })
         });
         let leader = self.leaders.get(&entry.term).unwrap_or(&context.machine);
@@ -133,9 +133,9 @@ impl Pace {
         }
     }
 
-    fn check(&self, context: &EventContext, entry: &Entry, stamp_ns: u64) -> Verdict {
+    fn check(&self, context: &EventContext, entry: &Entry, timestamp_ns: u64) -> Verdict {
         let Some(before) = self.previous(context, entry.index).filter(|it| !it.is_relayed) else { return Ok(()) };
-        let (passed, counted) = (context.now - before.at, stamp_ns.saturating_sub(before.stamp_ns));
+        let (passed, counted) = (context.now - before.at, timestamp_ns.saturating_sub(before.timestamp_ns));
         let drift = passed / DRIFT_DIVISOR + MS;
         let is_early = counted > passed + drift + before.skipped && !self.has_jumps;
         // A leader that has restarted may find only voters that lack the entry, and so do not know its age.
@@ -181,19 +181,21 @@ impl Checker for Pace {
                         known.iter_mut().for_each(|known| known.machines.extend([machine]));
                         continue;
                     }
-                    let stamp_ns = stamp_of(entry);
+                    let timestamp_ns = timestamp_of(entry);
                     let is_relayed = self.leaders.get(&entry.term).is_some_and(|leader| *leader != machine);
-                    stamp_ns.filter(|_| !is_relayed).map_or(Ok(()), |stamp_ns| self.check(context, entry, stamp_ns))?;
-                    let stamped = |stamp_ns| Stamped {
+                    timestamp_ns
+                        .filter(|_| !is_relayed)
+                        .map_or(Ok(()), |timestamp_ns| self.check(context, entry, timestamp_ns))?;
+                    let timestamped = |timestamp_ns| TimestampedEntry {
                         at: now,
                         term: entry.term,
-                        stamp_ns,
-                        skipped: self.skipped(context, entry, stamp_ns),
+                        timestamp_ns,
+                        skipped: self.skipped(context, entry, timestamp_ns),
                         machines: [machine].into(),
                         is_relayed,
                     };
-                    let stamped = stamp_ns.map(stamped);
-                    self.entries.insert(chain, stamped);
+                    let timestamped = timestamp_ns.map(timestamped);
+                    self.entries.insert(chain, timestamped);
                 }
             }
             _ => {}
@@ -202,7 +204,7 @@ impl Checker for Pace {
     }
 }
 
-fn stamp_of(entry: &Entry) -> Option<u64> {
+fn timestamp_of(entry: &Entry) -> Option<u64> {
     let is_change = entry.entry_type == EntryType::EntryConfChangeV2 as i32;
     let context = is_change.then(|| ConfChangeV2::decode(entry.data.as_slice()).unwrap_or_default().context);
     command::decode(context.as_deref().unwrap_or(&entry.data)).ok().map(|header| header.timestamp_ns)

@@ -12,13 +12,13 @@ pub struct Sessions {
     /// The sessions whose commands were applied.
     known: BTreeSet<NodeId>,
     /// Those that were known before the last recovery, and the index at which the recovered log ended.
-    former: BTreeSet<NodeId>,
+    previous: BTreeSet<NodeId>,
     recovered_through: u64,
 }
 
 impl Checker for Sessions {
     fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
-        self.former.append(&mut self.known);
+        self.previous.append(&mut self.known);
         self.recovered_through = kept.last.0;
         Ok(())
     }
@@ -27,7 +27,7 @@ impl Checker for Sessions {
         let MachineEvent::Applied { applied } = event else { return Ok(()) };
         let Some(session) = applied.command.client_header().map(|header| header.client) else { return Ok(()) };
         self.known.insert(session);
-        match applied.index > self.recovered_through && self.former.contains(&session) {
+        match applied.index > self.recovered_through && self.previous.contains(&session) {
             true => Err(format!("entry {} belongs to session {session}, from before the recovery", applied.index)),
             false => Ok(()),
         }

@@ -17,10 +17,13 @@ impl Checker for TimeChecker {
                 self.0.insert(context.machine, 0);
             }
             MachineEvent::Applied { applied } => {
-                let stamp = applied.command.header().timestamp_ns;
-                let before = self.0.insert(context.machine, stamp).unwrap_or(0);
-                if stamp < before {
-                    return Err(format!("entry {} has timestamp {stamp}, but an earlier one {before}", applied.index));
+                let timestamp = applied.command.header().timestamp_ns;
+                let before = self.0.insert(context.machine, timestamp).unwrap_or(0);
+                if timestamp < before {
+                    return Err(format!(
+                        "entry {} has timestamp {timestamp}, but an earlier one {before}",
+                        applied.index
+                    ));
                 }
             }
             _ => {}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{HostedEvent, Mailbox};
-use crate::engine::bookmark::Bookmark;
+use crate::engine::bookmark::MetadataSnapshot;
 use crate::engine::{GroupId, SnapshotMarker};
 use crate::network::ProcessId;
 use crate::port::capture::{Capture, Piece};
@@ -36,7 +36,7 @@ struct MemoryCapture {
     pid: ProcessId,
     mailbox: Mailbox,
     index: u64,
-    is_bookmark: bool,
+    is_metadata_snapshot: bool,
     /// `None` once it is over.
     written: Mutex<Option<Captured>>,
 }
@@ -54,8 +54,8 @@ impl Capture for MemoryCapture {
         self.index
     }
 
-    fn is_bookmark(&self) -> bool {
-        self.is_bookmark
+    fn is_metadata_snapshot(&self) -> bool {
+        self.is_metadata_snapshot
     }
 
     fn set_extra_meta(&self, extra_meta: Vec<u8>) {
@@ -71,11 +71,11 @@ impl Capture for MemoryCapture {
         true
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         true
     }
 
-    fn wake_when_room(&self, _: Arc<dyn Wake>) -> bool {
+    fn wake_on_capacity(&self, _: Arc<dyn Wake>) -> bool {
         false
     }
 
@@ -120,7 +120,7 @@ impl World {
             pid,
             mailbox: self.hosting().mailbox.clone(),
             index: head.index,
-            is_bookmark: Bookmark::is_in(&head.meta),
+            is_metadata_snapshot: MetadataSnapshot::is_in(&head.meta),
             written: Mutex::new(Some(Captured { head, chunks: Vec::new(), failure: None })),
         })
     }

@@ -10,7 +10,7 @@ use crate::clock::{Time, MS};
 use crate::driver::client::ClientOptions;
 use crate::messages::NetworkEvent;
 use crate::network::{ConnectionId, MachineId};
-use crate::port::{Completion, Fatal, Port, Wake};
+use crate::port::{AppChannel, Completion, Fatal, Wake};
 use crate::remote_round::{RemoteEvent, RunningClient};
 use crate::remotes::Remote;
 use crate::world::{ScheduledEvent, World};
@@ -18,17 +18,17 @@ use crate::world::{ScheduledEvent, World};
 /// The state of a remote client while it runs for a real application.
 pub(crate) struct HostedClient {
     owner: Owner,
-    port: Port,
+    app_channel: AppChannel,
     /// For the client of a group: the application channel of the node or client that has opened it.
-    home: Option<Port>,
+    home: Option<AppChannel>,
     options: ClientOptions,
 }
 
 impl HostedClient {
     /// Takes the application's calls. Until the result is dropped, the application gets what is logged.
     pub fn begin_round(&self, running: &mut RunningClient) -> DefaultGuard {
-        self.port.inbox.take(&mut running.inbox);
-        running.unapplied_bytes = self.port.completions.unapplied_bytes();
+        self.app_channel.inbox.take(&mut running.inbox);
+        running.unapplied_bytes = self.app_channel.completions.unapplied_bytes();
         if let Some(home) = &self.home {
             running.client.learn_addresses(|| home.status.lock());
         }
@@ -37,8 +37,8 @@ impl HostedClient {
 
     /// Passes the status and all completions to the application.
     pub fn deliver(&self, running: &mut RunningClient) {
-        running.client.update_status(|| self.port.status.lock());
-        self.port.completions.push(running.client.completions());
+        running.client.update_status(|| self.app_channel.status.lock());
+        self.app_channel.completions.push(running.client.completions());
     }
 }
 
@@ -48,14 +48,19 @@ impl Host {
         &mut self,
         owner: Owner,
         options: ClientOptions,
-        home: Option<Port>,
+        home: Option<AppChannel>,
         application: Box<dyn Wake>,
-    ) -> Port {
+    ) -> AppChannel {
         let (remote, settings) = (self.0.callers.remotes.all.len(), options.settings());
-        let port = self.0.new_port(0, initial_status(), (HostedEvent::ClientCalled, remote), application);
-        self.0.callers.remotes.all.push(Remote::hosted(HostedClient { owner, port: port.clone(), home, options }));
+        let app_channel = self.0.new_app_channel(0, initial_status(), (HostedEvent::ClientCalled, remote), application);
+        self.0.callers.remotes.all.push(Remote::hosted(HostedClient {
+            owner,
+            app_channel: app_channel.clone(),
+            home,
+            options,
+        }));
         self.0.start_client(remote, settings);
-        port
+        app_channel
     }
 }
 
@@ -76,20 +81,20 @@ impl World {
 
     pub(crate) fn end_hosted_client(&mut self, remote: usize, fatal: Option<Fatal>) {
         if let Some(client) = self.remove_client(remote) {
-            self.stop_port(&client.port, fatal);
+            self.stop_app_channel(&client.app_channel, fatal);
         }
     }
 
     /// Sends the last completion of a node or client, after those of the clients that would share its thread.
-    pub(super) fn stop_port(&mut self, port: &Port, fatal: Option<Fatal>) {
+    pub(super) fn stop_app_channel(&mut self, app_channel: &AppChannel, fatal: Option<Fatal>) {
         for remote in
-            self.clients_where(|it| it.home.as_ref().is_some_and(|home| Arc::ptr_eq(&home.inbox, &port.inbox)))
+            self.clients_where(|it| it.home.as_ref().is_some_and(|home| Arc::ptr_eq(&home.inbox, &app_channel.inbox)))
         {
             let reason = "this client shares the thread of a node or client that has stopped";
             self.end_hosted_client(remote, Some(Fatal::new(reason.to_owned())));
             self.send_to_hosts(remote);
         }
-        port.completions.push(&mut vec![Completion::Stopped { fatal }]);
+        app_channel.completions.push(&mut vec![Completion::Stopped { fatal }]);
     }
 
     /// Ends the clients of a process that is gone. A node on its machine sees that it has exited (rule L3).

@@ -85,7 +85,7 @@ impl World {
             let (to, at) = (connection.ends[1 - end], connection.streams[end].last_arrival);
             if !self.network.is_blocked(own, to.machine) {
                 hosted.keepalives.sent.insert(peer, (self.now, id, memory));
-                let keepalive = Keepalive { from: process.id, wall_ns: self.moment(own).clock.wall_ns, memory };
+                let keepalive = Keepalive { from: process.id, wall_ns: self.clock_reading(own).clock.wall_ns, memory };
                 // With the least latency, it overtakes no packet, and none overtakes it.
                 self.schedule_hosted(at.max(self.now + self.plan.latency.0), HostedEvent::Keepalive(to, keepalive));
             }
@@ -93,7 +93,7 @@ impl World {
     }
 
     pub(super) fn receive_keepalive(&mut self, pid: ProcessId, Keepalive { from, wall_ns, memory }: Keepalive) {
-        let epoch_ns = Now { wall_ns, ..self.moment(pid.machine).clock }.epoch_ns();
+        let epoch_ns = Now { wall_ns, ..self.clock_reading(pid.machine).clock }.epoch_ns();
         self.with_process(pid, |_, process| {
             if let Some(hosted) = &mut process.hosted {
                 hosted.keepalives.received.insert(from, PeerTraffic { epoch_ns, memory, ..PeerTraffic::default() });

@@ -11,15 +11,15 @@ use super::{address, Host, HostedEvent, Owner};
 use crate::disk::Disk;
 use crate::driver::start::{resume, Resumed, StartError};
 use crate::driver::NodeOptions;
-use crate::engine::{GroupId, FIRST_GROUP};
+use crate::engine::{GroupId, MAIN_LOG};
 use crate::event::StopReason;
 use crate::machine::{Process, StorageImage};
 use crate::messages::client::Reply;
 use crate::network::{MachineId, ProcessId};
 use crate::node::identity::{self, NodeRecord, StartNonces};
-use crate::node::ports::{GroupPorts, PortService};
+use crate::node::ports::{AppChannelService, AppChannels};
 use crate::node::{Node, Output, Replica, APPLY_BATCH_BYTES};
-use crate::port::{Completion, Exclusion, Fatal, Port, Status, Wake};
+use crate::port::{AppChannel, Completion, Exclusion, Fatal, Status, Wake};
 use crate::trace::hash_of;
 use crate::world::World;
 
@@ -29,7 +29,7 @@ const LOG_FILE: &str = "log";
 
 /// What a process has if its application is a real one.
 pub struct HostedNode {
-    pub ports: GroupPorts,
+    pub app_channels: AppChannels,
     pub dispatch: tracing::Dispatch,
     pub(super) owner: Owner,
     pub(super) keepalives: Keepalives,
@@ -39,30 +39,31 @@ pub struct HostedNode {
 
 impl Process {
     /// Calls `serve` if the application is a real one.
-    pub(crate) fn serve_ports<T>(&mut self, serve: impl FnOnce(PortService<'_>) -> T) -> Option<T> {
+    pub(crate) fn serve_app_channels<T>(&mut self, serve: impl FnOnce(AppChannelService<'_>) -> T) -> Option<T> {
         let hosted = self.hosted.as_mut()?;
         let network = &SimulatedTransport(self.network.routes(), &hosted.keepalives);
-        Some(serve(PortService { ports: &mut hosted.ports, node: &mut self.node, network }))
+        Some(serve(AppChannelService { app_channels: &mut hosted.app_channels, node: &mut self.node, network }))
     }
 }
 
 impl Host {
     /// As `driver::spawn`.
-    pub fn start_node(&mut self, owner: Owner, options: &NodeOptions, application: Box<dyn Wake>) -> Port {
+    pub fn start_node(&mut self, owner: Owner, options: &NodeOptions, application: Box<dyn Wake>) -> AppChannel {
         let _logging = tracing::dispatcher::set_default(&options.dispatch);
         let owner = Owner { machine: self.place_on_loopback(options).unwrap_or(owner.machine), ..owner };
         let applied = options.durable_applied.map_or(0, |(index, _)| index);
         let status = Status { id: options.id, role: "forming", ..Status::default() };
-        let port = self.0.new_port(applied, status, (HostedEvent::NodeCalled, owner.machine), application);
+        let app_channel =
+            self.0.new_app_channel(applied, status, (HostedEvent::NodeCalled, owner.machine), application);
         let fatal = match self.0.take_disk(owner.machine, options) {
             Err(reason) => Fatal { is_misconfigured: true, ..Fatal::new(reason) },
-            Ok(()) => match self.0.start_hosted(owner, options, &port) {
-                Ok(()) => return port,
+            Ok(()) => match self.0.start_hosted(owner, options, &app_channel) {
+                Ok(()) => return app_channel,
                 Err(error) => Fatal { is_misconfigured: error.is_misconfiguration(), ..Fatal::new(error.to_string()) },
             },
         };
-        port.completions.push(&mut vec![Completion::Stopped { fatal: Some(fatal) }]);
-        port
+        app_channel.completions.push(&mut vec![Completion::Stopped { fatal: Some(fatal) }]);
+        app_channel
     }
 
     /// As `driver::inspect::stored_node_record`.
@@ -101,7 +102,12 @@ impl World {
             .map_err(|error| format!("{} cannot be used: {error}", dir.display()))
     }
 
-    fn start_hosted(&mut self, owner: Owner, options: &NodeOptions, port: &Port) -> Result<(), StartError> {
+    fn start_hosted(
+        &mut self,
+        owner: Owner,
+        options: &NodeOptions,
+        app_channel: &AppChannel,
+    ) -> Result<(), StartError> {
         let machine = &mut self.machines[owner.machine];
         (machine.node, machine.faults.is_off) = (options.id, false);
         machine.start_count += 1;
@@ -119,25 +125,32 @@ impl World {
             let record = &mut members.borrow_mut().record;
             record.lingering_boot = record.lingering_boot.max(record.boot - 1);
         }
-        marks.push((owner, port.work_mark.get_or_init(|| Arc::downgrade(&work_mark)).clone()));
+        marks.push((owner, app_channel.work_mark.get_or_init(|| Arc::downgrade(&work_mark)).clone()));
 
-        let replica = Replica::new(engine, port.results.clone(), APPLY_BATCH_BYTES);
-        let mut node =
-            Node::new(options.node_settings(), replica, port.cursor.clone(), groups, members, self.moment(pid.machine));
+        let replica = Replica::new(engine, app_channel.results.clone(), APPLY_BATCH_BYTES);
+        let mut node = Node::new(
+            options.node_settings(),
+            replica,
+            app_channel.cursor.clone(),
+            groups,
+            members,
+            self.clock_reading(pid.machine),
+        );
         node.handle_disk_usage(0, u64::MAX);
-        let mut process = Process::new(pid, options, node, (writer, reader), port.cursor.clone(), port.results.clone());
-        let mut ports = GroupPorts::new(port.clone());
-        ports.deliver(FIRST_GROUP, Completion::Listening { address: self.hosting().address(pid.machine) });
+        let mut process =
+            Process::new(pid, options, node, (writer, reader), app_channel.cursor.clone(), app_channel.results.clone());
+        let mut app_channels = AppChannels::new(app_channel.clone());
+        app_channels.deliver(MAIN_LOG, Completion::Listening { address: self.hosting().address(pid.machine) });
         let (dispatch, keepalives) = (options.dispatch.clone(), Keepalives::default());
         process.hosted = Some(HostedNode {
-            ports,
+            app_channels,
             dispatch,
             owner,
             keepalives,
             injected: Injected::of(options),
             _work_mark: work_mark,
         });
-        process.serve_ports(|mut service| service.publish_status());
+        process.serve_app_channels(|mut service| service.publish_status());
         // The simulated transport takes its intervals from the plan.
         self.plan.tuning = options.tuning.clone();
         self.figures.starts += 1;
@@ -149,32 +162,32 @@ impl World {
 
     /// Carries out an output that concerns a real application, and returns any other.
     pub(crate) fn carry_out_hosted(&mut self, process: &mut Process, output: Output) -> Option<Output> {
-        let Some(HostedNode { ports, .. }) = &mut process.hosted else { return Some(output) };
+        let Some(HostedNode { app_channels, .. }) = &mut process.hosted else { return Some(output) };
         let machine = process.pid.machine;
         match output {
             Output::Deliver(group, completion) => {
                 match &completion {
-                    Completion::Leadership(leadership) if group == FIRST_GROUP => {
+                    Completion::Leadership(leadership) if group == MAIN_LOG => {
                         self.report_leader(machine, process.id, leadership)
                     }
                     other => self.trace_entries(machine, group, other),
                 }
-                ports.deliver(group, completion);
+                app_channels.deliver(group, completion);
             }
             Output::Capture { group, marker } => {
-                ports.deliver(group, Completion::Capture(self.begin_capture(process.pid, group, &marker)))
+                app_channels.deliver(group, Completion::Capture(self.begin_capture(process.pid, group, &marker)))
             }
             Output::Restore(name) => {
                 let file = self.machines[machine].storage.snapshots.open(&name).expect("the log names it");
                 self.figures.restored += 1;
-                ports.deliver(name.group, Completion::Restore { file, source: process.node.source_of(&name) });
+                app_channels.deliver(name.group, Completion::Restore { file, source: process.node.source_of(&name) });
             }
-            Output::CloseGroup { group, reason } => ports.close(group, reason),
-            Output::MembersChanged => ports.outdate_status(),
+            Output::CloseGroup { group, reason } => app_channels.close(group, reason),
+            Output::MembersChanged => app_channels.outdate_status(),
             Output::AnswerTool(caller, answer) => self.answer_request(machine, caller.number, answer),
             Output::RefuseClient { connection, .. } => self.close_wire(connection, true),
             Output::AnswerStatus { group, connection, call } => {
-                let status = process.serve_ports(|mut service| service.status_for_client(group, connection))?;
+                let status = process.serve_app_channels(|mut service| service.status_for_client(group, connection))?;
                 let (index, answer) = (status.application_applied, &status.encode_to_vec());
                 self.send_reply(connection, Reply::Answered { call, index, answer });
             }
@@ -211,7 +224,7 @@ impl World {
                 peer.has_said_goodbye = is_clean && !self.network.is_blocked(process.pid.machine, other.pid.machine);
             }
         }
-        hosted.ports.close_all(fatal.as_ref());
-        self.stop_port(hosted.ports.first(), fatal);
+        hosted.app_channels.close_all(fatal.as_ref());
+        self.stop_app_channel(hosted.app_channels.main_log(), fatal);
     }
 }

@@ -20,7 +20,7 @@ impl Host {
         world.hosting().last_request += 1;
         let (number, timeout) = (world.hosting().last_request, call.timeout.as_nanos() as Time);
         let to = (0..world.machines.len()).find(|machine| world.address(*machine) == call.address);
-        let to = to.filter(|to| !world.network.is_cut(from, *to) && !world.machines[*to].faults.is_off);
+        let to = to.filter(|to| !world.network.has_partition(from, *to) && !world.machines[*to].faults.is_off);
         let receiver = to.and_then(|to| Some(world.machines[to].process.as_ref()?.pid));
         world.hosting().requests.insert(number, (from, receiver));
         let (after, error) = match receiver {

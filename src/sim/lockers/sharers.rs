@@ -4,7 +4,7 @@
 use super::{Claim, LockCall};
 use crate::caller::shards;
 use crate::clock::{Time, MS, SECOND};
-use crate::engine::FIRST_GROUP;
+use crate::engine::MAIN_LOG;
 use crate::event::MachineEvent;
 use crate::machine::Process;
 use crate::network::MachineId;
@@ -65,7 +65,7 @@ impl World {
 
     /// Returns false if the application is not a member.
     fn plan_shards(&mut self, machine: MachineId, process: &mut Process, now_ns: u64) -> bool {
-        let table = process.node.first().engine.coordination();
+        let table = process.node.main_log().engine.coordination();
         let [members, held] = [MEMBERS, SHARDS].map(|name| table.list_held(usize::MAX, Some(name)));
         let mut holders = vec![None; self.plan.shards];
         for shard in &held {
@@ -100,12 +100,12 @@ impl World {
 
     fn claim_for_share(&mut self, process: &mut Process, number: u64, sent_ns: u64) {
         let locks = &mut process.application.locks;
-        let (claim, ttl_ns) = (locks.numbers.next_claim(), self.lock_ttl(FIRST_GROUP));
+        let (claim, ttl_ns) = (locks.numbers.next_claim(), self.lock_ttl(MAIN_LOG));
         locks.claims.insert(claim, Claim { name: number, held: None });
         locks.sharer.planned_with.get_or_insert_default().push((claim, false));
         let (name, permits) =
             if number < FIRST_PRESENCE { (format!("{SHARDS}{number}"), 1) } else { (MEMBERS.to_owned(), u32::MAX) };
         let action = CoordinationAction::Acquire { claim, name, permits, ttl_ns, note: String::new() };
-        self.propose_lock_action(process, FIRST_GROUP, LockCall::Acquire { claim, sent_ns }, &action);
+        self.propose_lock_action(process, MAIN_LOG, LockCall::Acquire { claim, sent_ns }, &action);
     }
 }

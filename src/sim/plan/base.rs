@@ -6,7 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::faults::{scheduled, Crash, Fault, Forgery, ScheduledFault, Target};
-use super::membership::draw_formation_faults;
+use super::membership::draw_bootstrap_faults;
 use super::{pick, Plan, HEALED_AT, THINK_MAX};
 use crate::clock::{Time, MS, SECOND};
 use crate::costs::Bandwidth;
@@ -64,7 +64,7 @@ impl Plan {
             session_ttl: 0,
             takes_snapshots: false,
             has_durable_state: false,
-            takes_bookmarks: false,
+            takes_metadata_snapshots: false,
             has_spare_disks: false,
             has_install_faults: false,
             has_change_faults: false,
@@ -74,7 +74,7 @@ impl Plan {
             sees_exits: false,
             checks_replays: false,
             applies_in_steps: false,
-            fails_copies: false,
+            fails_replicas: false,
             has_node_sessions: false,
             only_faulty: None,
             uses_tools: false,
@@ -127,7 +127,7 @@ fn draw_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
         return faults;
     }
     if rng.u32(0..8) == 0 {
-        return draw_formation_faults(rng, nodes);
+        return draw_bootstrap_faults(rng, nodes);
     }
     let count = *pick(rng, &[3, 8, 15, 30, 60]);
     // Some runs have faults from the beginning. In most, the cluster can form first.

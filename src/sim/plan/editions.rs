@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::faults::{scheduled, Fault};
 use super::leadership::add_transfers;
-use super::membership::{draw_faults_between_stages, draw_split_formation};
+use super::membership::{draw_faults_between_stages, draw_split_bootstrap};
 use super::{pick, Plan, HEALED_AT, THINK_MAX};
 use crate::clock::{Time, MS, SECOND};
 use crate::groups::BUSY_PAUSE;
@@ -38,7 +38,7 @@ impl Plan {
             plan.faults = if rng.u32(0..3) == 0 {
                 draw_faults_between_stages(&mut rng, plan.nodes)
             } else {
-                draw_split_formation(&mut rng, plan.nodes)
+                draw_split_bootstrap(&mut rng, plan.nodes)
             };
         }
         if edition >= 3 {
@@ -181,8 +181,8 @@ impl Plan {
             plan.tuning.log_bytes = *pick(&mut rng, &[1000, 6000]);
         }
         plan.has_spare_disks = rare(34, 0x70, 4).is_some() && !plan.has_install_faults;
-        plan.takes_bookmarks = rare(34, 0x71, 5).is_some();
-        plan.has_durable_state |= plan.takes_bookmarks;
+        plan.takes_metadata_snapshots = rare(34, 0x71, 5).is_some();
+        plan.has_durable_state |= plan.takes_metadata_snapshots;
         if let Some(mut rng) = rare(40, 0xa1, 3).filter(|_| plan.takes_snapshots) {
             plan.draw_retention(&mut rng);
         }
@@ -199,7 +199,7 @@ impl Plan {
             plan.draw_idleness(&mut rng);
         } else if let Some(mut rng) = rare(33, 0x5a, 20) {
             plan = plain(*pick(&mut rng, &[4, 5]));
-            plan.draw_moving_and_failing_copies(&mut rng);
+            plan.draw_moving_and_failing_replicas(&mut rng);
         } else if let Some(mut rng) = rare(35, 0x6a, 12) {
             plan = plain(3);
             plan.draw_scaling(&mut rng);
@@ -217,13 +217,13 @@ impl Plan {
             plan.draw_returning_seeds(&mut rng);
         } else if let Some(mut rng) = rare(39, 0x9e, 12) {
             plan = plain(*pick(&mut rng, &[3, 3, 5]));
-            plan.draw_half_working_machines(&mut rng);
+            plan.draw_partial_failures(&mut rng);
         } else if let Some(mut rng) = rare(41, 0xb1, 100) {
             plan = plain(*pick(&mut rng, &[3, 3, 5]));
-            plan.draw_cut_link(&mut rng);
+            plan.draw_partial_partition(&mut rng);
         } else if let Some(mut rng) = rare(41, 0xb2, 100) {
             plan = plain(5);
-            plan.draw_twins(&mut rng);
+            plan.draw_clones(&mut rng);
         } else if let Some(mut rng) = rare(42, 0xb3, 60) {
             plan = plain(*pick(&mut rng, &[3, 3, 5]));
             plan.draw_stalls(&mut rng);

@@ -136,9 +136,9 @@ pub enum Fault {
     /// A second process of the same node runs on an earlier copy of the disk.
     Clone { target: Target, copied: Time, lasts: Time },
     /// The machine starts from an earlier copy of its disk, which a peer admits that has been down since then.
-    Twin { machine: usize, copied: Time },
+    StartClone { machine: usize, copied: Time },
     /// The clone ends for good.
-    TwinEnds { machine: usize },
+    StopClone { machine: usize },
     /// One member sends another a message that no correct peer sends.
     Forge { from: usize, to: usize, forgery: Forgery },
     /// The node is started again with a wrong list of members: one member is missing if `fewer`, otherwise that member
@@ -160,7 +160,7 @@ impl Fault {
     pub fn copied_disk(self) -> Option<(Target, Time)> {
         match self {
             Self::RollBack { target, copied, .. } | Self::Clone { target, copied, .. } => Some((target, copied)),
-            Self::Twin { machine, copied } => Some((Target::Machine(machine), copied)),
+            Self::StartClone { machine, copied } => Some((Target::Machine(machine), copied)),
             _ => None,
         }
     }
@@ -172,7 +172,7 @@ pub enum Since {
     /// The beginning of the run.
     Beginning,
     /// The moment at which the nodes have stored this many stages of the bootstrap, in total. Each initial member
-    /// stores up to two: `FormationStage::Prepared` and `Formed`.
+    /// stores up to two: `BootstrapStage::Prepared` and `Formed`.
     Stage(u32),
 }
 

@@ -48,11 +48,11 @@ impl Plan {
 
     /// The last machine is down again and again. Its replicas move away, and each time that it returns, other nodes'
     /// replicas move to it. In half of these runs, the applications of groups also fail on the first machine.
-    pub(super) fn draw_moving_and_failing_copies(&mut self, rng: &mut Rng) {
+    pub(super) fn draw_moving_and_failing_replicas(&mut self, rng: &mut Rng) {
         self.draw_snapshots(rng);
         self.takes_snapshots = true;
         self.draw_locks_in_moving_groups(rng);
-        (self.fails_copies, self.only_faulty) = (rng.bool(), Some(self.nodes - 1));
+        (self.fails_replicas, self.only_faulty) = (rng.bool(), Some(self.nodes - 1));
         let target = Target::Machine(self.nodes - 1);
         let crash = |at| {
             scheduled(at, Fault::Crash { target, kind: Crash::PowerLoss, after: 0, down: rng.u64(2000..4000) * MS })

@@ -122,7 +122,7 @@ impl Plan {
 }
 
 /// Disks are lost and links blocked while the cluster forms (rule M1).
-pub(super) fn draw_formation_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
+pub(super) fn draw_bootstrap_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     let mut faults = Vec::new();
     for _ in 0..rng.usize(1..2 * nodes) {
         let (from, lasts) = (rng.usize(0..nodes), rng.u64(0..8 * SECOND));
@@ -149,15 +149,15 @@ pub(super) fn draw_faults_between_stages(rng: &mut Rng, nodes: usize) -> Vec<Sch
 /// All initial members connect, except that one of them (`lost`) and a few late ones do not reach each other. When the
 /// first node has stored who the members are, the late ones are partitioned from the rest. Then `lost` loses its disk,
 /// and its new process connects to the late ones. If a node took part as soon as it had connected to all initial
-/// members, each side could bootstrap a cluster (`engine::formation`).
-pub(super) fn draw_split_formation(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
+/// members, each side could bootstrap a cluster (`engine::bootstrap`).
+pub(super) fn draw_split_bootstrap(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     let mut others = (0..nodes).collect::<Vec<_>>();
     rng.shuffle(&mut others);
     let lost = others.swap_remove(0);
-    let (late_founders, early) = others.split_at((nodes - 1) / 2);
+    let (late_members, early) = others.split_at((nodes - 1) / 2);
     let mut faults = Vec::new();
     let apart_for = rng.u64(1000..2500) * MS;
-    for &late in late_founders {
+    for &late in late_members {
         faults.push(scheduled(0, Fault::Cut { from: lost, to: late, one_way: false, lasts: apart_for }));
         for &from in early {
             let fault = Fault::Cut { from, to: late, one_way: false, lasts: rng.u64(2000..8000) * MS };

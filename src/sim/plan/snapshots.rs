@@ -75,11 +75,12 @@ impl Plan {
     /// lack.
     pub(super) fn draw_bursts(&mut self, rng: &mut Rng) {
         self.sort_faults();
-        let cut_off = self.faults.iter().filter_map(|it| match it.fault {
+        let partitioned = self.faults.iter().filter_map(|it| match it.fault {
             Fault::Isolate { target: target @ Target::LeaderOr(_), .. } => Some((it.at, target)),
             _ => None,
         });
-        let bursts = cut_off.map(|(at, target)| scheduled(at + MS, Fault::Burst { target, calls: rng.u32(20..120) }));
+        let bursts =
+            partitioned.map(|(at, target)| scheduled(at + MS, Fault::Burst { target, calls: rng.u32(20..120) }));
         let bursts = bursts.collect::<Vec<_>>();
         self.faults.extend(bursts);
     }

@@ -34,7 +34,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     "a majority of the disks pause": (
         "engine::tests::disks::h1_leadership_stays_unless_the_other_voters_that_store_are_a_majority",
         "test_the_leader_remains_while_the_disks_of_its_followers_pause",
-        "engine::tests::overload::a_cluster_drains_after_its_disks_have_paused",
+        "engine::tests::overload::a_cluster_clears_its_backlog_after_its_disks_have_paused",
     ),
     "a file is truncated, missing, or corrupted by flipped bits or zeros": (
         "test_a_damaged_directory_opens_without_data_loss_or_is_refused",
@@ -46,7 +46,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     ),
     "a power loss interrupts a write": (
         "test_a_node_stops_at_its_first_disk_error_and_the_others_continue",
-        "disk::defect_11_a_batch_torn_in_its_middle_is_cut_off_if_unacknowledged",
+        "disk::defect_11_a_batch_torn_in_its_middle_is_truncated_if_unacknowledged",
     ),
     "an older copy of the directory is restored": (
         "test_an_older_copy_of_the_directory_is_refused_by_the_others",
@@ -163,8 +163,8 @@ TESTS: dict[str, tuple[str, ...]] = {
     ),
     "a node's own snapshot does not fit on the disk": (
         "test_a_snapshot_that_does_not_fit_is_written_once_and_the_node_continues",
-        "snapshot::tests::faults::a_snapshot_that_does_not_fit_leaves_room_for_the_log_and_is_written_only_once",
-        "engine::snapshots::a_growing_log_does_not_shorten_the_pause_after_a_failed_snapshot",
+        "snapshot::tests::faults::a_snapshot_that_does_not_fit_leaves_space_for_the_log_and_is_written_only_once",
+        "engine::snapshots::a_growing_log_does_not_shorten_the_backoff_after_a_failed_snapshot",
     ),
     "the leader's snapshot does not fit on a follower's disk": (
         "test_a_follower_refuses_a_snapshot_that_does_not_fit",

@@ -1,6 +1,6 @@
 """Helpers for tests of the bridge between Python and Rust: cores, scripted state machines, event loops.
 
-A core (`aioraft._core.Core`) is the Rust object behind a `Node`. Here it runs the echo driver, a stand-in for Raft.
+A core (`aioraft._core.DriverHandle`) is the Rust object behind a `Node`. Here it runs the echo driver, a stand-in for Raft.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 
 import aioraft
 from aioraft._binding._state_machine import has_snapshot, read_durable_applied
-from aioraft._core import Core
+from aioraft._core import DriverHandle
 
 DEADLINE = 60.0
 """The limit for any wait in a test, in seconds. Even on a busy machine, only a hang takes this long."""
@@ -72,10 +72,10 @@ def make_core(
     config: aioraft.Config | None = None,
     listen: str | int = "127.0.0.1:0",
     data_dir: pathlib.Path | None = None,
-) -> Core:
+) -> DriverHandle:
     """Return a core on the running loop. With several members it never has a majority, so proposals wait."""
     machine = machine or Scripted()
-    core = Core(
+    core = DriverHandle(
         loop=asyncio.get_running_loop(),
         node_id=1,
         members={member: f"127.0.0.1:{7400 + member}" for member in range(1, members + 1)},
@@ -93,7 +93,7 @@ def make_core(
     return core
 
 
-def use_echo(core: Core) -> None:
+def use_echo(core: DriverHandle) -> None:
     """Have `core.start()` run the echo driver."""
     if not hasattr(core, "_use_echo"):
         raise RuntimeError("this extension module has no echo driver: build it with `make build`, or --features echo")
@@ -106,7 +106,7 @@ async def started(
     members: int = 1,
     config: aioraft.Config | None = None,
     data_dir: pathlib.Path | None = None,
-) -> Core:
+) -> DriverHandle:
     """Return a started core. With a single member, wait until it is the leader."""
     core = make_core(machine, members=members, config=config, data_dir=data_dir)
     await core.start()
@@ -200,7 +200,7 @@ def wait_without_threads() -> None:
         os.sched_yield()
 
 
-def waiting_calls(core: Core) -> dict[str, Callable[[], asyncio.Future[Any]]]:
+def waiting_calls(core: DriverHandle) -> dict[str, Callable[[], asyncio.Future[Any]]]:
     """Return the core's calls that return a future, except start, close and snapshot (which some machines lack)."""
     return {
         "propose": lambda: core.propose(b"x", None),
@@ -209,6 +209,6 @@ def waiting_calls(core: Core) -> dict[str, Callable[[], asyncio.Future[Any]]]:
         "read_applied": lambda: core.read_applied(0, 1000),
         "wait_applied": lambda: core.wait_applied(1000),
         "wait_leadership": lambda: core.wait_leadership(core.leadership[0]),
-        "wait_room": lambda: core.wait_room(),
+        "wait_capacity": lambda: core.wait_capacity(),
         "transfer_leader": lambda: core.transfer_leader(2, None),
     }

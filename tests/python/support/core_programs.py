@@ -1,4 +1,4 @@
-"""Programs that use `aioraft._core.Core` with the echo driver, and exit without cleaning up; see `programs.py`.
+"""Programs that use `aioraft._core.DriverHandle` with the echo driver, and exit without cleaning up; see `programs.py`.
 
 A core is the Rust object behind a `Node`. The echo driver answers its proposals without Raft.
 """
@@ -18,14 +18,14 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
 import aioraft
-from aioraft._core import Core
+from aioraft._core import DriverHandle
 from core_help import DEADLINE, LOOPS, Scripted, Snapshotting, make_core, refusal, started, waiting_calls
 from programs import Programs, kept, run, say_done
 
 PROGRAMS = Programs()
 
 
-async def leave_in_flight(core: Core) -> list[asyncio.Task[Any]]:
+async def leave_in_flight(core: DriverHandle) -> list[asyncio.Task[Any]]:
     async def wait(call: Callable[[], asyncio.Future[Any]]) -> Any:
         return await call()
 
@@ -34,7 +34,7 @@ async def leave_in_flight(core: Core) -> list[asyncio.Task[Any]]:
     return tasks
 
 
-async def propose_for_ever(core: Core) -> None:
+async def propose_for_ever(core: DriverHandle) -> None:
     while True:
         await core.propose(b"x", None)
 
@@ -101,7 +101,7 @@ def loop_stopped_in_between(kind: str) -> None:
 
 @PROGRAMS.add
 def loop_closed_first(kind: str) -> None:
-    async def main() -> Core:
+    async def main() -> DriverHandle:
         core = await started()
         kept.append(core.propose_many([b"x"] * 5000, None))
         return core
@@ -201,7 +201,7 @@ def failed_task_group(kind: str) -> None:
 
 @PROGRAMS.add
 def dropped_in_another_thread(kind: str) -> None:
-    async def main() -> Core:
+    async def main() -> DriverHandle:
         return await started()
 
     cores = [run(kind, main())]
@@ -397,7 +397,7 @@ def forked_with_snapshots_under_way(kind: str) -> None:
 def forked(kind: str) -> None:
     """A forked child cannot use the parent's core, but can safely drop it, and can run its own core."""
 
-    def check_refusals(core: Core) -> None:
+    def check_refusals(core: DriverHandle) -> None:
         uses: list[Callable[[], Any]] = [*waiting_calls(core).values(), core.start, core.status, lambda: core.full]
         uses += [lambda: core.close(0), lambda: core.applied, lambda: core.leadership, lambda: core.stopped]
         for use in uses:
@@ -405,7 +405,7 @@ def forked(kind: str) -> None:
             assert type(error) is aioraft.WrongLoopError
             assert "forked" in str(error)
 
-    def child(cores: list[Core]) -> None:
+    def child(cores: list[DriverHandle]) -> None:
         check_refusals(cores.pop())
         gc.collect()
 

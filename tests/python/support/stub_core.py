@@ -1,4 +1,4 @@
-"""A fake of `Core`, the Rust object behind a `Node`.
+"""A fake of `DriverHandle`, the Rust object behind a `Node`.
 
 A test drives it step by step, to reach orders of events that a real cluster shows only by chance.
 """
@@ -14,7 +14,7 @@ from aioraft._binding._replica._replica import Replica
 from machines import Adder
 
 if TYPE_CHECKING:
-    from aioraft._core import Core
+    from aioraft._core import DriverHandle
 
 
 class StubCore:
@@ -31,8 +31,8 @@ class StubCore:
         self.proposed: list[bytes] = []
         self._waits: list[asyncio.Future[None]] = []
 
-    def as_core(self) -> Core:
-        return cast("Core", self)
+    def as_core(self) -> DriverHandle:
+        return cast("DriverHandle", self)
 
     # Called by tests
 
@@ -66,7 +66,7 @@ class StubCore:
     def wait_leadership(self, version: int) -> asyncio.Future[None]:
         return self._wait()
 
-    def wait_room(self) -> asyncio.Future[None]:
+    def wait_capacity(self) -> asyncio.Future[None]:
         return self._wait()
 
     async def read_applied(self, after: int, max_bytes: int) -> tuple[list[aioraft.Entry], int]:
@@ -80,7 +80,7 @@ class StubCore:
         future.set_result(len(self.proposed))
         return future
 
-    def propose_unless_full(self, data: bytes, timeout: float | None, copy: bool) -> asyncio.Future[int] | None:
+    def propose_unless_full(self, data: bytes, timeout: float | None, encode: bool) -> asyncio.Future[int] | None:
         return None if self.full else self.propose_in_task(data, timeout)
 
     def propose_many(self, items: list[bytes], timeout: float | None, *_: object) -> asyncio.Future[list[Any]]:
@@ -118,7 +118,7 @@ async def settle() -> None:
         await asyncio.sleep(0)
 
 
-def log_over(core: Core) -> Log:
+def log_over(core: DriverHandle) -> Log:
     """Return a log whose route has this core."""
     replica = Replica(Adder(), "the node", aioraft.Config())
     replica.core = core

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._errors import FatalError, NodeClosedError, RaftError, RemovedError
 from .._runtime._futures import failure_of
 from .._runtime._tasks import start_task
@@ -27,14 +27,14 @@ class Rejoining:
         self.count = 0
         """How often the node has joined anew."""
         self.failure: Exception | None = None
-        self._watched: tuple[Core, Callable[[], Awaitable[Core]]] | None = None
+        self._watched: tuple[DriverHandle, Callable[[], Awaitable[DriverHandle]]] | None = None
         self._task: asyncio.Task[None] | None = None
 
     @property
     def is_under_way(self) -> bool:
         return self._task is not None and not self._task.done()
 
-    def watch(self, core: Core, join: Callable[[], Awaitable[Core]]) -> None:
+    def watch(self, core: DriverHandle, join: Callable[[], Awaitable[DriverHandle]]) -> None:
         """Call `join` when `core` is removed. It returns the next core, which has caught up."""
         self._watched = core, join
         try:
@@ -85,7 +85,7 @@ class Rejoining:
         if self._watched is not None and self._task is None and isinstance(self._watched[0].stopped, RemovedError):
             self._task = start_task(self._run(self._watched[1]), context=contextvars.Context())
 
-    async def _run(self, join: Callable[[], Awaitable[Core]]) -> None:
+    async def _run(self, join: Callable[[], Awaitable[DriverHandle]]) -> None:
         try:
             core = await join()
         except Exception as error:

@@ -10,18 +10,18 @@ import asyncio
 import weakref
 from typing import Final
 
-from ..._core import Core
+from ..._core import DriverHandle
 from ._groups import NodeGroups
 
 _POLL_S: Final = 0.05
 
 
-def report_when_accepted(groups: NodeGroups, core: Core) -> None:
+def report_when_accepted(groups: NodeGroups, core: DriverHandle) -> None:
     """Call this once `core` has passed the checks of its start. It keeps no node alive that its program has dropped."""
     _check(weakref.ref(groups), weakref.ref(core))
 
 
-def _check(groups_reference: weakref.ref[NodeGroups], core_reference: weakref.ref[Core]) -> None:
+def _check(groups_reference: weakref.ref[NodeGroups], core_reference: weakref.ref[DriverHandle]) -> None:
     groups, core = groups_reference(), core_reference()
     if groups is None or core is None or core.stopped is not None:
         return

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypedDict, TypeVar, TypeVarTuple, Unpack, cast, overload
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .. import _objects_layer
 from .._background._supervisor import Handler
 from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, is_whole, resolve_timeout
@@ -781,12 +781,12 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         """How errors name this node or client."""
 
     @property
-    def _core(self) -> Core:
+    def _core(self) -> DriverHandle:
         """The core. Raises if the node is not started. After the node has ended, the core's own methods raise."""
         return self._log.nearest.started_core()
 
     @property
-    def _running(self) -> Core | None:
+    def _running(self) -> DriverHandle | None:
         return self._log.nearest.core
 
     @property

@@ -7,7 +7,7 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_reachable, is_utf8, resolve_timeout
 from .._errors import ConfigError, MembershipError, MembershipTimeoutError, ReadTimeoutError, safe_repr
 from .._runtime._deadline import Deadline
@@ -18,7 +18,7 @@ from .._wire._status import Status
 _METADATA_BYTES_MAX = 4096
 
 EncodedChange: TypeAlias = tuple[str, int, str, dict[str, str] | None]
-"""A change as `Core.change_members` takes it: the action, the node's id, its address and its metadata."""
+"""A change as `DriverHandle.change_members` takes it: the action, the node's id, its address and its metadata."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -158,7 +158,7 @@ class ChangesMembers(abc.ABC):
 
     @property
     @abc.abstractmethod
-    def _core(self) -> Core: ...
+    def _core(self) -> DriverHandle: ...
 
     @property
     @abc.abstractmethod

@@ -172,7 +172,7 @@ class Client(Calls[Any]):
         self._session.attach()
         return started
 
-    async def _connect(self, core: _core.Core) -> None:
+    async def _connect(self, core: _core.DriverHandle) -> None:
         try:
             async with asyncio.timeout(self._timeout):
                 await core.start()

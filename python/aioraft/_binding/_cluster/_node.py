@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Never, Protocol, Required, TypeVar, Unpack, overload
 
-from ..._core import Core, Faults
+from ..._core import DriverHandle, Faults
 from .. import _objects_layer
 from .._config import (
     Config,
@@ -144,7 +144,7 @@ class Host(Protocol):
     """The worker that runs a node of `Node.from_env`."""
 
     def answer(self, question: Operate | HasCode) -> object: ...
-    def on_core(self, core: Core, *, has_joined: bool) -> None: ...
+    def on_core(self, core: DriverHandle, *, has_joined: bool) -> None: ...
 
 
 @paced_calls
@@ -461,7 +461,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         is_outside = is_durable(self._state_machine) and not has_folder(self._state_machine)
         return self._joins_anew and self._seeds is not None and not is_outside
 
-    async def _join_anew(self, seeds: Seeds, blueprint: _objects_layer.Blueprint) -> Core:
+    async def _join_anew(self, seeds: Seeds, blueprint: _objects_layer.Blueprint) -> DriverHandle:
         """Continue as a new member, with the objects, groups and loops that the application holds."""
         handles: list[Any] = []
         while True:
@@ -583,8 +583,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         durable_applied = read_durable_applied(self._state_machine)
         durable_index = 0 if durable_applied is None else plain_index(durable_applied[0])
 
-        def make_core(machine: object, has_batch: bool, has_snapshot: bool) -> Core:
-            return Core(
+        def make_core(machine: object, has_batch: bool, has_snapshot: bool) -> DriverHandle:
+            return DriverHandle(
                 loop=runtime.running_loop(),
                 node_id=self._id,
                 members=members,
@@ -606,7 +606,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 metadata=self._standing.metadata,
                 own_socket=not isinstance(self._listen, socket.socket),
                 durable=is_durable(self._state_machine),
-                bookmarks=has_make_durable(self._state_machine),
+                metadata_snapshots=has_make_durable(self._state_machine),
                 checks_replays=self._checks is not None,
                 retention_memory_bytes=retention_memory_bytes(),
                 catch_up_entries=catch_up_entries(self._config),
@@ -666,7 +666,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             return MachinePresence.ALONE
         return MachinePresence.ABSENT if state.own is None else MachinePresence.WITH_OBJECTS
 
-    async def _admit_restored_directory(self, core: Core, data_dir: str) -> None:
+    async def _admit_restored_directory(self, core: DriverHandle, data_dir: str) -> None:
         """Call this once the core listens. A node with a name has asked its seeds before that (rule M6)."""
         if self._seeds is None:
             own = core.status()["address"]

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Mapping
 from typing import TypedDict
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._config import Duration, as_seconds, check_text
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError, safe_repr
 
@@ -94,7 +94,7 @@ class Standing:
         elif _DRAIN_KEY in metadata:
             self.metadata = {key: value for key, value in metadata.items() if key != _DRAIN_KEY} or None
 
-    async def hand_over(self, core: Core, node_id: int, timeout: float) -> None:
+    async def hand_over(self, core: DriverHandle, node_id: int, timeout: float) -> None:
         """Wait until other members have taken the votes. The node closes in any case, so a failure is only logged."""
         what = "may still be a member" if self.leaves else ("may still be a voter")
         try:

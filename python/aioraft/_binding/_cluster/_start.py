@@ -20,7 +20,7 @@ import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, cast
 
-from ..._core import AdminClient, Core, listeners, recorded
+from ..._core import AdminClient, DriverHandle, listeners, recorded
 from .._config import Config, canonical_host, check_reachable, is_loopback, is_short_text, is_whole, parse_address
 from .._errors import ConfigError, FatalError, RaftError, safe_repr
 from .._log._leadership import wait_until_leader_known
@@ -161,7 +161,7 @@ def log_no_compaction(node_id: int) -> None:
 
 
 async def warn_of_missing_members(
-    core: Core, node_id: int, listed: Mapping[int, str], members: Callable[[], Collection[int]]
+    core: DriverHandle, node_id: int, listed: Mapping[int, str], members: Callable[[], Collection[int]]
 ) -> None:
     """Log a warning if `listed`, the node's `members=`, has new nodes that its cluster lacks. `members=` cannot add
     them: the cluster would stay as small as it is, while its operator counts on more copies.
@@ -270,7 +270,7 @@ class Seeds:
         is_recorded = stored is not None and stored.id == place.id
         return dataclasses.replace(place, is_new=not is_recorded)
 
-    async def wait_for_leader_or_new_place(self, core: Core, place: Place) -> Place | None:
+    async def wait_for_leader_or_new_place(self, core: DriverHandle, place: Place) -> Place | None:
         """Wait until `core`, which was started with `place`, knows a leader, and return None. If an existing cluster
         first gives the node another id, return that place instead.
         """

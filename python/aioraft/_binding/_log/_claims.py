@@ -34,7 +34,14 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeAlias, TypeGuard
 
-from ..._core import ClaimNumbers, Core, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
+from ..._core import (
+    ClaimNumbers,
+    DriverHandle,
+    lease_check_interval,
+    lease_initial_margin,
+    lease_length,
+    lease_renewal_due,
+)
 from ..._core import Claims as Table
 from .._config import as_seconds, is_whole
 from .._errors import (
@@ -307,7 +314,7 @@ class Claims:
 
     def __init__(
         self,
-        core: Core,
+        core: DriverHandle,
         table: Table,
         answer_timeout: float | None,
         session_ttl: float = math.inf,
@@ -641,7 +648,7 @@ class Claims:
             with contextlib.suppress(RaftError):  # the node has ended, which `_watch_node` handles
                 self._renew()
         self._checked_ttl = shortest_ttl
-        pause_s = lease_check_pause(shortest_ttl)
+        pause_s = lease_check_interval(shortest_ttl)
         self._check_at = now + pause_s
         # `_check` logs the losses of all locks, so it must not inherit the context variables of one lock's task.
         self._next_check = self.loop.call_later(pause_s, self._check, context=contextvars.Context())

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from typing import Any, NamedTuple
 
-from ..._core import Core, Entry
+from ..._core import DriverHandle, Entry
 from .._errors import Compacted, NodeClosedError, ReentrantCallError
 from .._runtime._futures import failure_of, has_succeeded, ignore_failure
 from .._runtime._pacing import paced_call
@@ -29,7 +29,7 @@ _HOW_TO_GO_ON = (
 class _LogRead(NamedTuple):
     """A request to the driver for the entries after an index."""
 
-    core: Core
+    core: DriverHandle
     after: int
     applied: int
     """The core's applied index when the request was made."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 from typing import NamedTuple, Protocol, cast
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._background._loops import Loops
 from .._errors import ConfigError, LockLostError, Outcome, describe_type
 from ._claims import Claim
@@ -28,7 +28,7 @@ class TermClaim:
     """This node's leadership of a log in one term. It is to a `Term` what a `Claim` is to the grant of a lock."""
 
     log: LogId | None
-    core: Core
+    core: DriverHandle
     number: int
     is_wanted_back: bool = False
     """Set if the work in this term is to end although the node still leads, and runs on a thread."""
@@ -98,7 +98,7 @@ def _check_term(claim: TermClaim, log: LogId) -> None:
         raise LockLostError(f"the call was not applied: this node no longer leads in term {claim.number}", False)
 
 
-def fence_of(holding: Holding, log: LogId, core: Core) -> tuple[tuple[int, int, int] | None, int | None]:
+def fence_of(holding: Holding, log: LogId, core: DriverHandle) -> tuple[tuple[int, int, int] | None, int | None]:
     """Return the arguments `fence` and `term` for a command that `core` sends. One of them is None."""
     claim = claim_of(holding, log)
     if isinstance(claim, TermClaim):

@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 from typing import Final, TypeAlias
 
-from ..._core import Claims, Core
+from ..._core import Claims, DriverHandle
 from .._runtime._tasks import shielded
 
 _LINGER_S: Final = 1.0
@@ -27,7 +27,7 @@ class _Watch:
 class HolderWaits:
     """Calls with equal arguments share one watch in the core."""
 
-    def __init__(self, core: Core, table: Claims) -> None:
+    def __init__(self, core: DriverHandle, table: Claims) -> None:
         self._core, self._table = core, table
         self._watches: dict[_Key, _Watch] = {}
 

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Awaitable
 from types import TracebackType
 from typing import TypeVar
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._background._loops import LoopTask
 from .._background._supervisor import Handler
 from .._errors import NodeClosedError, RaftError
@@ -114,7 +114,7 @@ async def lead(log: Log, terms: Leading, work: Handler) -> None:
     await log.id.home.run("lead()", log.id.group, work_in_next_term)
 
 
-async def wait_until_leader_known(core: Core) -> Leadership:
+async def wait_until_leader_known(core: DriverHandle) -> Leadership:
     """Wait until `core` knows a leader, which means that it belongs to a cluster."""
     while True:
         version, term, leader, _ = core.leadership
@@ -142,7 +142,7 @@ class Term:
     catches too.
     """
 
-    def __init__(self, core: Core, number: int, log: LogId | None = None) -> None:
+    def __init__(self, core: DriverHandle, number: int, log: LogId | None = None) -> None:
         self._claim = TermClaim(log, core, number)
         self._body: Body | None = None
         self._change: asyncio.Future[None] | None = None

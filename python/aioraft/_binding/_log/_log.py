@@ -7,7 +7,7 @@ import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._errors import (
     AppliedWithoutResultError,
@@ -82,12 +82,12 @@ class Log:
         """Return the route for a new command."""
         return self.route
 
-    def core(self) -> Core:
+    def core(self) -> DriverHandle:
         """Return the nearest core, which may have ended."""
         self._follow_move()
         return self.nearest.started_core()
 
-    def running_core(self) -> Core:
+    def running_core(self) -> DriverHandle:
         self._follow_move()
         return self.nearest.running_core()
 

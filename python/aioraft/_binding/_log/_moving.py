@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._errors import FatalError, RaftError
 from .._runtime._deadline import Deadline
 from .._runtime._futures import failure_of, has_succeeded
@@ -93,7 +93,7 @@ class MovingLog(Log):
         if self.nearest.held is not None:
             self.nearest.held.set_diverted(is_diverted)
 
-    def _leave(self, copy: Core) -> None:
+    def _leave(self, copy: DriverHandle) -> None:
         if self.route is self.nearest and not self.is_diverted:
             self._divert(True)
             if copy.stopped is None:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._errors import (
     FatalError,
     LockLostError,
@@ -49,12 +49,12 @@ def as_items(items: Iterable[Data]) -> list[Data]:
     return listed
 
 
-async def wait_for_room(core: Core, deadline: Deadline) -> None:
+async def wait_for_room(core: DriverHandle, deadline: Deadline) -> None:
     """Wait until there is room for a proposal. Raises `ProposalTimeoutError`."""
     try:
         async with asyncio.timeout(deadline.seconds()):
             while core.full:
-                await core.wait_room()
+                await core.wait_capacity()
     except TimeoutError as error:
         raise ProposalTimeoutError(
             f"the proposal waited {deadline.timeout} s for capacity and was not sent: proposals arrive faster than "
@@ -64,7 +64,7 @@ async def wait_for_room(core: Core, deadline: Deadline) -> None:
 
 
 async def propose_slices(
-    core: Core, send: SendSlice, items: list[Data], timeout: float | None, max_entry_bytes: int
+    core: DriverHandle, send: SendSlice, items: list[Data], timeout: float | None, max_entry_bytes: int
 ) -> list[Any]:
     """Propose `items` by `send`, and wait for room in `core` where necessary; return a result or exception for each."""
     slices = _split_into_slices(items, max_entry_bytes)

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Generator
 from typing import Any
 
 from ... import _core
-from ..._core import Core
+from ..._core import DriverHandle
 from .._background._loops import Loops
 from .._config import Config
 from .._errors import ConfigError, FatalError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
@@ -54,7 +54,7 @@ class Route(abc.ABC):
         self.log_id: LogId = LogId(Loops(config.close_timeout) if beside is None else beside.log_id.home, group)
         self.lock_totals: LockCounts = LockCounts() if beside is None else beside.lock_totals
         self.of_first_group: Route = beside.of_first_group if beside is not None and group else self
-        self.core: Core | None = None
+        self.core: DriverHandle | None = None
         self.is_remote = False
         self.is_closing = False
         self.clock: Callable[[], float] | None = None
@@ -69,13 +69,13 @@ class Route(abc.ABC):
 
     # The core
 
-    def started_core(self) -> Core:
+    def started_core(self) -> DriverHandle:
         """Raises if it is not started. After its end, the core's own methods raise."""
         if self.core is None:
             raise self.not_running_error()
         return self.core
 
-    def running_core(self) -> Core:
+    def running_core(self) -> DriverHandle:
         """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
         core = self.core
         if core is None:

@@ -13,7 +13,7 @@ import functools
 import math
 from typing import Final, Protocol
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._errors import (
     AppliedWithoutResultError,
     ApplyError,
@@ -48,8 +48,8 @@ class Route(Protocol):
 
     @property
     def is_remote(self) -> bool: ...
-    def started_core(self) -> Core: ...
-    def running_core(self) -> Core: ...
+    def started_core(self) -> DriverHandle: ...
+    def running_core(self) -> DriverHandle: ...
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport: ...
 
 

@@ -28,7 +28,7 @@ from ._failed_jobs import FailedJobs, HasQueues
 from ._process import UNCHECKED_BYTES, Gauge
 
 if TYPE_CHECKING:
-    from ..._core import Core
+    from ..._core import DriverHandle
     from .._config import Config
 
 
@@ -146,7 +146,9 @@ class Budget:
     NO_REFUSALS: Final = (("memory", 0), ("max_state_bytes", 0))
     """The limits that it counts in `Metrics.limits`."""
 
-    def __init__(self, node_id: int, core: Core, config: Config, on_report: Callable[[Core], None]) -> None:
+    def __init__(
+        self, node_id: int, core: DriverHandle, config: Config, on_report: Callable[[DriverHandle], None]
+    ) -> None:
         """Report this node's memory from now on, until `core` ends. `on_report` shares the timer of these reports."""
         self.past_bytes = 0
         """What the `Past` of each log keeps, together. That has a limit of its own."""

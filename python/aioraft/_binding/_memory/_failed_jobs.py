@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from ..._core import Core
+    from ..._core import DriverHandle
 
 
 class HasQueues(Protocol):
@@ -26,7 +26,7 @@ class HasQueues(Protocol):
 
 
 class FailedJobs:
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: DriverHandle) -> None:
         self._core = core
         self._changed: set[HasQueues] = set()
         self._counts: dict[HasQueues, int] = {}

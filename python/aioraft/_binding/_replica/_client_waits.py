@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from ..._core import Core, QueryCaller
+from ..._core import DriverHandle, QueryCaller
 from .._errors import FatalError, MemoryLimitError, NodeClosedError
 from .._former.errors import to_client
 from .._runtime._tasks import start_task
@@ -23,12 +23,12 @@ class ClientWaits:
     def __init__(self, wait_for_news: Callable[[bytes, QueryCaller], Awaitable[tuple[bytes, int | None]]]) -> None:
         """`wait_for_news` returns the encoded answer to a wait, with its index unless that is the applied one."""
         self._wait_for_news = wait_for_news
-        self._core: Core | None = None
+        self._core: DriverHandle | None = None
         self._early: dict[int, tuple[QueryCaller, bytes | None]] = {}
         """What has arrived before the node has started."""
         self._tasks: dict[int, asyncio.Task[None]] = {}
 
-    def attach(self, core: Core) -> None:
+    def attach(self, core: DriverHandle) -> None:
         self._core = core
         while self._early:
             self.handle(*self._early.popitem()[1])
@@ -45,7 +45,7 @@ class ClientWaits:
         elif task := self._tasks.pop(token, None):
             task.cancel()
 
-    async def _serve(self, core: Core, caller: QueryCaller, question: bytes) -> None:
+    async def _serve(self, core: DriverHandle, caller: QueryCaller, question: bytes) -> None:
         token, index = caller.token, None
         try:
             news, index = await self._wait_for_news(question, caller)

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from ..._core import Core, Entry, TrackedEntries
+from ..._core import DriverHandle, Entry, TrackedEntries
 from .._database import SlowWrite
 from .._errors import FailedAfterCommit
 from .._log._route import Route
@@ -59,7 +59,7 @@ class DatabaseMachine(ComparedMachine):
             self.copies.rows = self._row_checks
         return super().open(route, replay, raised)
 
-    def connect(self, core: Core) -> None:
+    def connect(self, core: DriverHandle) -> None:
         """Call this before the core starts."""
         self._core = core
         if runtime.has_threads:
@@ -206,7 +206,7 @@ class DatabaseMachine(ComparedMachine):
         self._core.resume_entries()
         if self._is_paused_for_write:
             self._is_paused_for_write = False
-            self._core._drain()  # reads are waiting, and the next turn of a busy loop may be far away
+            self._core._dispatch()  # reads are waiting, and the next turn of a busy loop may be far away
 
     def _finish_slow_write(self, entry: Entry) -> list[object]:
         self._has_slow_write = False

@@ -12,7 +12,7 @@ import functools
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
-from ..._core import Core, QueryCaller
+from ..._core import DriverHandle, QueryCaller
 from .._database import UNFINISHED, EmbeddedDatabase, PinnedRead
 from .._errors import FatalError, NodeClosedError, ReadTimeoutError
 from .._runtime import runtime
@@ -56,8 +56,8 @@ class Host(Progress, Protocol):
 
     name: str
 
-    def running_core(self) -> Core: ...
-    def started_core(self) -> Core: ...
+    def running_core(self) -> DriverHandle: ...
+    def started_core(self) -> DriverHandle: ...
     def check_answer(self, size_bytes: int) -> None: ...
 
 

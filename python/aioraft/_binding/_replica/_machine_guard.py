@@ -14,7 +14,7 @@ import enum
 import json
 from typing import Final
 
-from ..._core import Core, Entry
+from ..._core import DriverHandle, Entry
 from .._errors import RaftError
 from .._runtime._futures import ignore_failure
 from .._wire._entries import NOTE, plain_index
@@ -50,7 +50,7 @@ class MachineGuard:
         self._reported: dict[int, bool] = {}
         """Whether each node's last digest report came from a state machine. Needed for releases before 0.5.0."""
 
-    def connect(self, core: Core) -> None:
+    def connect(self, core: DriverHandle) -> None:
         """Call this before the core starts."""
         self._core = core
 

@@ -10,7 +10,7 @@ import pathlib
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._database import EmbeddedDatabase
 from .._runtime import runtime
 from .._state_machine import StateMachine, declared_classes
@@ -76,7 +76,7 @@ class MachineHealth:
         else:
             self._schedule_troubles[schedule] = trouble
 
-    def report(self, core: Core) -> None:
+    def report(self, core: DriverHandle) -> None:
         """Pass the status to the node's core, if it has changed."""
         if not self._has_machine:
             return

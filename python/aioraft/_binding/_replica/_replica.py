@@ -8,7 +8,7 @@ import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from ..._core import Core, QueryCaller
+from ..._core import DriverHandle, QueryCaller
 from .._config import Config
 from .._database import UNFINISHED
 from .._errors import ConfigError, FatalError, NodeClosedError, ReadTimeoutError
@@ -136,7 +136,9 @@ class Replica(Route):
         if self.backend is not None:
             self.backend.serve(log)
 
-    def open(self, node: NodeParts, make_core: Callable[[object, bool, bool], Core], durable_index: int = 0) -> Core:
+    def open(
+        self, node: NodeParts, make_core: Callable[[object, bool, bool], DriverHandle], durable_index: int = 0
+    ) -> DriverHandle:
         """`make_core` gets what applies the entries, whether that takes batches, and whether it has snapshots.
 
         `durable_index` is the plain index up to which a state that is durable by itself has applied the log.

@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, cast
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._background._loops import retry_delay_s
 from .._errors import (
     AppliedWithoutResultError,
@@ -56,7 +56,7 @@ class Copy(Protocol):
 
     name: str
 
-    def started_core(self) -> Core: ...
+    def started_core(self) -> DriverHandle: ...
     async def wait_until_readable(self, stale: bool, seconds: float | None) -> None: ...
 
 
@@ -120,7 +120,7 @@ class Schedule:
         """Show in the status why the schedule makes no progress. `reason` must not quote a command or an exception."""
         self._health.set_schedule_trouble(self, reason and f"the schedule of {self._copy.name} is failing: {reason}")
 
-    async def _take_step(self, core: Core, term: int) -> float:
+    async def _take_step(self, core: DriverHandle, term: int) -> float:
         """Wait for the next batch, or propose the command that is due. Return the seconds to pause afterwards."""
         self._is_held_up = False
         try:
@@ -163,7 +163,7 @@ class Schedule:
                 (at - now) / _YEAR_S,
             )
 
-    def _set_alarm(self, core: Core, at: float | None) -> None:
+    def _set_alarm(self, core: DriverHandle, at: float | None) -> None:
         if at != self._alarm:
             self._alarm = at
             core.set_alarm(at, of_schedule=True)

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._config import Config
 from .._memory import Budget
 from .._wire._members import MemberInfo, members_from_status
@@ -17,8 +17,8 @@ from .._wire._status import Status, from_core
 class CopySite:
     id: int
     config: Config
-    core: Core
-    node_core: Core
+    core: DriverHandle
+    node_core: DriverHandle
     """That of the first group, which has the members of the cluster."""
     budget: Budget
     is_common: bool

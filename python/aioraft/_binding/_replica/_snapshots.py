@@ -17,7 +17,7 @@ import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from ..._core import Capture, Chunks, Core
+from ..._core import Capture, Chunks, DriverHandle
 from .._errors import describe_type, safe_repr
 from .._runtime import runtime
 from .._runtime._threads import run_in_thread
@@ -48,11 +48,11 @@ _EXIT_EXCEPTIONS = (KeyboardInterrupt, SystemExit)
 _log = logging.getLogger("aioraft.snapshot")
 
 
-def take(core: Core, machine: StateMachine[Any], capture: Capture) -> None:
+def take(core: DriverHandle, machine: StateMachine[Any], capture: Capture) -> None:
     """Call `snapshot` of `machine`, and write the result to `capture`. Raises only `_EXIT_EXCEPTIONS`."""
     loop = asyncio.get_running_loop()
     try:
-        returned: Any = _make_durable(machine, capture) if capture.is_bookmark else machine.snapshot()
+        returned: Any = _make_durable(machine, capture) if capture.is_metadata_snapshot else machine.snapshot()
         if _is(returned, *_CHUNK):
             _write_value(capture, returned)
         elif callable(returned) and not _is(returned, Iterable):
@@ -87,7 +87,9 @@ def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
 class _ChunkPump:
     """Reads an iterable on the event loop, a slice at a time, no faster than the disk writes the chunks."""
 
-    def __init__(self, core: Core, capture: Capture, chunks: Iterator[object], loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, core: DriverHandle, capture: Capture, chunks: Iterator[object], loop: asyncio.AbstractEventLoop
+    ) -> None:
         self._core = core
         self._capture = capture
         self._chunks = chunks
@@ -106,7 +108,7 @@ class _ChunkPump:
             for chunk in self._chunks:
                 has_room = self._capture.write(_as_bytes(chunk))
                 if not has_room:
-                    room = self._core.wait_capture_room(self._capture)
+                    room = self._core.wait_capture_space(self._capture)
                     room.add_done_callback(lambda _: self._resume(), context=self._context)
                     return
                 if runtime.monotonic() >= until:
@@ -151,7 +153,7 @@ def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
         until = runtime.monotonic() + _SLICE_S
         for chunk in chunks:
             if not capture.write(_as_bytes(chunk)):
-                capture.wait_room()
+                capture.wait_space()
                 until = runtime.monotonic() + _SLICE_S
             elif runtime.monotonic() >= until:
                 runtime.pause_thread(_PAUSE_S)
@@ -202,7 +204,7 @@ def _is(value: object, *kinds: type) -> bool:
 
 def _fail(capture: Capture, error: BaseException) -> None:
     """End `capture`, and log the error: the node continues, and perhaps no call waits for the snapshot."""
-    method = "make_durable" if capture.is_bookmark else "snapshot"
+    method = "make_durable" if capture.is_metadata_snapshot else "snapshot"
     if not capture.is_over and not isinstance(error, _EXIT_EXCEPTIONS):
         _log.error(
             "the snapshot of index %d failed, and the node continues: %s() raised %s",

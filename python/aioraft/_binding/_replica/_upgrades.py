@@ -14,7 +14,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from ..._core import Core, Entry
+from ..._core import DriverHandle, Entry
 from .._background._loops import retry_delay_s
 from .._errors import name_nodes
 from .._runtime import runtime
@@ -121,7 +121,7 @@ class Upgrades:
 
     # What `VersionGate` asks
 
-    def report(self, needed: int, core: Core, node_core: Core) -> VersionReport:
+    def report(self, needed: int, core: DriverHandle, node_core: DriverHandle) -> VersionReport:
         """`node_core` has all members of the cluster. They count for a group too: any of them may get a replica."""
         if core.version >= needed:
             return VersionReport(core.applied, core.version)
@@ -140,7 +140,7 @@ class Upgrades:
             pause_s=pause_s, failed_at=STILL_FAILING if is_long else failed_at, failure=self._failure
         )
 
-    def _describe_other_code(self, needed: int, core: Core, node_core: Core) -> str | None:
+    def _describe_other_code(self, needed: int, core: DriverHandle, node_core: DriverHandle) -> str | None:
         """Name the connected members whose migration differs. It may be edited for as long as it has not succeeded."""
         peers = node_core.peers_upgrade_digests(self._kind)
         if self.sql:

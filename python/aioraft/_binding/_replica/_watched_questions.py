@@ -8,7 +8,7 @@ import functools
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from ..._core import Core, QueryCaller
+from ..._core import DriverHandle, QueryCaller
 from .._database import UNFINISHED
 from .._errors import RaftError
 from .._runtime._futures import ignore_failure
@@ -31,7 +31,7 @@ _PICKLE_BYTES_PER_ENCODED_BYTE: Final = 16
 class Copy(Progress, Protocol):
     """What the watches need of their `Replica`, whose module imports this one."""
 
-    def running_core(self) -> Core: ...
+    def running_core(self) -> DriverHandle: ...
     async def wait_until_readable(self, stale: bool, seconds: float | None) -> None: ...
 
 
@@ -114,7 +114,7 @@ class WatchedQuestions:
     """The questions for whose answers tasks and clients wait at one copy."""
 
     def __init__(
-        self, copy: Copy, core: Core, query: Callable[[bytes], object], database: DatabaseQueries | None
+        self, copy: Copy, core: DriverHandle, query: Callable[[bytes], object], database: DatabaseQueries | None
     ) -> None:
         self._copy, self._core, self._machine_query, self._database = copy, core, query, database
         self._watched: dict[bytes, _Watched] = {}

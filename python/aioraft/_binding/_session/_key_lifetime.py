@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from ..._core import Core
+from ..._core import DriverHandle
 from .._codec._hints import msgspec
 from .._log._route import before_sending
 from .._runtime._deadline import Deadline
@@ -20,7 +20,7 @@ _VALID_S: Final = 10.0
 class KeyLifetime:
     """The sender writes the lifetime into each entry, so a client asks its node."""
 
-    def __init__(self, core: Core, own_s: float) -> None:
+    def __init__(self, core: DriverHandle, own_s: float) -> None:
         self._core = core
         self._own_s = own_s
         self._valid_until = 0.0

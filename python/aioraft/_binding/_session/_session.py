@@ -7,7 +7,7 @@ import contextlib
 import functools
 from typing import Any, Final, Protocol
 
-from ..._core import Core, Entry
+from ..._core import DriverHandle, Entry
 from .._codec._values import decoder_of
 from .._config import Config
 from .._errors import ApplyError, NotCommittedError, RaftError, UnreadableResultError, name_nodes
@@ -36,7 +36,7 @@ _FORMER_HOST_POLL_S: Final = 0.25
 class SessionBackend(Backend, Protocol):
     """The back end of a session, which follows its start."""
 
-    def use(self, core: Core) -> None:
+    def use(self, core: DriverHandle) -> None:
         """The session has made its core, in the running event loop."""
         ...
 
@@ -68,13 +68,13 @@ class Session(Route):
         self.backend = self._backend = backend
 
     def make_core(
-        self, addresses: list[str], cluster: str, shared: Core | None = None, *, keeps_host: bool = False
-    ) -> Core:
+        self, addresses: list[str], cluster: str, shared: DriverHandle | None = None, *, keeps_host: bool = False
+    ) -> DriverHandle:
         """Return a core that uses the nodes at `addresses` once it is started.
 
         A session in a group has the thread and credentials of the core `shared`.
         """
-        core = Core.connect(
+        core = DriverHandle.connect(
             loop=runtime.running_loop(),
             addresses=addresses,
             cluster=cluster,

@@ -36,7 +36,7 @@ class AdminError(RaftError):
     """A node did not carry out a request, or may not have. The message says why."""
 
     reach: tuple[int, int, int, bool] | None = None
-    """Set if no log leads to the moment that `AdminClient.backup_moment` was asked for: the node whose log reaches
+    """Set if no log leads to the moment that `AdminClient.backup_point_in_time` was asked for: the node whose log reaches
     furthest back, the first and last wall time in it, in nanoseconds, and whether it has a `log_retention`."""
 
     def __init__(self, message: str, kind: Kind, leader: int | None = None, leader_address: str | None = None) -> None:

@@ -27,7 +27,7 @@ from ._declared_errors import describe, is_declared, revive_refusal
 from ._entries import APPLICATION
 
 if TYPE_CHECKING:
-    from ..._core import Core, QueryCaller
+    from ..._core import DriverHandle, QueryCaller
     from .._state_machine import StateMachine
 
 
@@ -193,7 +193,7 @@ def admits(machine: Any, commands: list[bytes]) -> bool:
         return False
 
 
-def wait(machine: Any, core: Core, caller: QueryCaller, question: bytes | None) -> None:
+def wait(machine: Any, core: DriverHandle, caller: QueryCaller, question: bytes | None) -> None:
     """Begin a client's wait at the replica. Without a `question`, end it."""
     if (replica := getattr(machine, "route", None)) is not None:
         replica.client_waits.handle(caller, question)

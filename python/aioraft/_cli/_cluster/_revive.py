@@ -21,7 +21,9 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> ExitStatus:
     group, is_confirmed = arguments.group, arguments.yes
     revival = call_cluster(
-        arguments, lambda client, timeout: client.revive_group(group, is_confirmed, timeout), changes=is_confirmed
+        arguments,
+        lambda client, timeout: client.recover_group_quorum(group, is_confirmed, timeout),
+        changes=is_confirmed,
     )
     lines = _describe("/".join(group), revival, is_done=is_confirmed)
     write_result(arguments, {"revived": is_confirmed, **revival}, *lines)

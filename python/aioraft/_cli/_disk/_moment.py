@@ -16,7 +16,7 @@ from .._output import exact_time
 from .._parser import count, wall_time_ns
 
 Written: TypeAlias = tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]
-"""What `AdminClient.backup_moment` returns."""
+"""What `AdminClient.backup_point_in_time` returns."""
 
 
 def add_moment_arguments(parser: argparse.ArgumentParser) -> None:
@@ -77,7 +77,9 @@ def write_moment(arguments: argparse.Namespace, base: str, path: str) -> Written
 
     def write(client: _core.AdminClient, timeout: float) -> Written:
         try:
-            return client.backup_moment(path, base, moment, is_index, timeout, arguments.group, not arguments.no_groups)
+            return client.backup_point_in_time(
+                path, base, moment, is_index, timeout, arguments.group, not arguments.no_groups
+            )
         except AdminError as error:
             if error.reach is None:
                 raise

@@ -15,7 +15,7 @@ from ..._binding._runtime._other_loops import post_soon
 from ..._binding._runtime._pacing import paced_call
 from ..._binding._runtime._tasks import shielded
 from ..._binding._wire._outcomes import await_query
-from ..._core import Core
+from ..._core import DriverHandle
 from .._wire._questions import Wait
 
 Send: TypeAlias = Callable[[bytes], Awaitable[tuple[int, bytes]]]
@@ -26,7 +26,7 @@ class RemoteWait:
 
     def __init__(
         self,
-        find_core: Callable[[], Core],
+        find_core: Callable[[], DriverHandle],
         run_query: Callable[[str, bytes, Send], Awaitable[tuple[int, Any]]],
     ) -> None:
         """`run_query` is that of the route, for the reader's object."""
@@ -67,7 +67,7 @@ class RemoteWait:
 class _Sent:
     """A wait at the node. It ends there when this object is dropped."""
 
-    def __init__(self, core: Core, question: bytes) -> None:
+    def __init__(self, core: DriverHandle, question: bytes) -> None:
         self.question = question
         number, self.answer = core.wait(question)
         self.cancel = cancel = weakref.finalize(self, _cancel_soon, weakref.ref(core), self.answer.get_loop(), number)
@@ -75,7 +75,7 @@ class _Sent:
         self.answer.add_done_callback(lambda answer: (cancel.detach(), answer.exception()))
 
 
-def _cancel_soon(find_core: Callable[[], Core | None], loop: asyncio.AbstractEventLoop, number: int) -> None:
+def _cancel_soon(find_core: Callable[[], DriverHandle | None], loop: asyncio.AbstractEventLoop, number: int) -> None:
     """Any thread may call this, as the garbage collector does."""
     if (core := find_core()) is not None:
         post_soon(loop, core.cancel_wait, number)

@@ -15,7 +15,7 @@ from ..._binding._runtime._futures import failure_of
 from ..._binding._runtime._pacing import paced_call
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._outcomes import await_query
-from ..._core import Core
+from ..._core import DriverHandle
 from .._wire._questions import AdmitEntries, TryEntries, encode_object_question
 
 _POLL_INTERVAL_MIN_S: Final = 0.01
@@ -28,7 +28,7 @@ QUESTION_BYTES_MAX: Final = 64 * 1024
 class Poll:
     """Repeats a question each time the node has applied an entry, which may have changed the answer."""
 
-    def __init__(self, core: Core, pause_max_s: float | None = None) -> None:
+    def __init__(self, core: DriverHandle, pause_max_s: float | None = None) -> None:
         """After `pause_max_s`, repeat the question even without a new entry. With None, always wait for one."""
         self._core = core
         self._pause_max_s = pause_max_s
@@ -82,7 +82,7 @@ class AdmissionBatcher:
     itself, to learn the reason or to choose an earlier version.
     """
 
-    def __init__(self, core: Core, kind: type[AdmitEntries | TryEntries]) -> None:
+    def __init__(self, core: DriverHandle, kind: type[AdmitEntries | TryEntries]) -> None:
         self._core, self._kind = core, kind
         self._loop = asyncio.get_running_loop()
         self._open_batch: _Batch | None = None

@@ -16,7 +16,7 @@ from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._futures import ignore_failure
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._status import NO_LEADER
-from ..._core import Core
+from ..._core import DriverHandle
 from .._classes._methods import Method
 from .._evolution._own_classes._argument_losses import describe_unknown_version, why_call_must_wait
 from .._evolution._own_classes._types import EncodedTypes
@@ -39,7 +39,7 @@ _Builds: TypeAlias = dict[Method, list[tuple[EncodedTypes, list[int]]]]
 
 
 class Negotiation:
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: DriverHandle) -> None:
         self._core = core
         self._admission, self._trial = AdmissionBatcher(core, AdmitEntries), AdmissionBatcher(core, TryEntries)
         self._turns_for_memory = PollingTurns(ends_for_all=False)

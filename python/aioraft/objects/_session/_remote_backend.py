@@ -38,7 +38,7 @@ from ..._binding._session._session import Session, refusal_in
 from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._outcomes import await_query, encode_result
-from ..._core import Core
+from ..._core import DriverHandle
 from .._classes._hidden import hide_state
 from .._classes._methods import Method
 from .._classes._replicated import Replicated, check_object_name, check_objects, check_target
@@ -126,7 +126,7 @@ class RemoteBackend(Backend):
 
     # The life of the session
 
-    def use(self, core: Core) -> None:
+    def use(self, core: DriverHandle) -> None:
         self._time = asyncio.get_running_loop().time
         self._negotiation = Negotiation(core)
 
@@ -332,7 +332,7 @@ class RemoteBackend(Backend):
             del encoded  # the caller may keep the error, and with it these frames
             raise error.with_traceback(None) from None
 
-    def _answers_here(self, core: Core, index: int) -> Answering | None:
+    def _answers_here(self, core: DriverHandle, index: int) -> Answering | None:
         """Only the host's copy will do: after a read of another one, a stale read at the host could go back."""
         log = self._session.log_here
         if log is None or log.route.backend is None or not core.has_local_host:

@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from ..._binding._runtime._pacing import paced_call
 from ..._binding._wire._entries import epoch_of
-from ..._core import Core
+from ..._core import DriverHandle
 from .._classes._replicated import Replicated
 from .._tables._scan import first_page, page_of
 from .._tables._table import Table
@@ -273,7 +273,7 @@ class Changes(Generic[V]):
         return bool(self._recent)
 
     @property
-    def _core(self) -> Core | None:
+    def _core(self) -> DriverHandle | None:
         """None until the node has started."""
         home = self._owner._home
         return None if home.route is None or home.open_log is None else home.route.core

@@ -52,7 +52,7 @@ _WAYS_OUT: Final = (
 
 
 class Listening(contextlib.AbstractContextManager["Listening"]):
-    """Stands for a bound socket. `Core` takes an address in place of a descriptor."""
+    """Stands for a bound socket. `DriverHandle` takes an address in place of a descriptor."""
 
     def __init__(self, address: str) -> None:
         self._address = address

@@ -20,7 +20,7 @@ from ..._binding._replica import _snapshots
 from ..._binding._replica._checks._snapshot_check import state_digest_of
 from ..._binding._replica._replica import Replica
 from ..._binding._state_machine import StateMachine, has_folder, has_snapshot, restore_at_once
-from ..._core import Capture, Core
+from ..._core import Capture, DriverHandle
 from .._replicas import BYTES_TYPES, chunks_of, state_bytes, state_method
 from .._texts import format_difference, format_value
 from ._borders import on_this_thread
@@ -78,7 +78,7 @@ class SnapshotExchange:
             real_init(replica, *args, **keywords)
             self._add_replica(replica)
 
-        def take(core: Core, applier: Any, capture: Capture) -> None:
+        def take(core: DriverHandle, applier: Any, capture: Capture) -> None:
             self._add_sample(applier.own, core.version)
             real_take(core, applier, capture)
 

@@ -25,7 +25,7 @@ struct WireCoordinationAction {
     #[prost(uint64, tag = "6")]
     at_ns: u64,
     #[prost(bool, tag = "7")]
-    is_replicated: bool,
+    is_cluster_time: bool,
     #[prost(bool, tag = "8")]
     is_done: bool,
 }
@@ -52,9 +52,9 @@ impl CoordinationAction {
             }
             Self::Release { claim } => WireCoordinationAction { verb: 2, claim, ..Default::default() },
             Self::Renew => WireCoordinationAction { verb: 3, ..Default::default() },
-            Self::Tick { claim, at_ns, is_replicated, is_done, keep_ns } => {
+            Self::Tick { claim, at_ns, is_cluster_time, is_done, keep_ns } => {
                 extension.keep_ns = keep_ns;
-                WireCoordinationAction { verb: 4, claim, at_ns, is_replicated, is_done, ..Default::default() }
+                WireCoordinationAction { verb: 4, claim, at_ns, is_cluster_time, is_done, ..Default::default() }
             }
             Self::FinishTick { claim, at_ns } => WireCoordinationAction { verb: 5, claim, at_ns, ..Default::default() },
             Self::Disown => WireCoordinationAction { verb: 6, ..Default::default() },
@@ -69,14 +69,14 @@ impl CoordinationAction {
 
     /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let WireCoordinationAction { verb, claim, name, permits, ttl_ns, at_ns, is_replicated, is_done } =
+        let WireCoordinationAction { verb, claim, name, permits, ttl_ns, at_ns, is_cluster_time, is_done } =
             WireCoordinationAction::decode(bytes).ok()?;
         let WireActionExtension { keep_ns, note } = WireActionExtension::decode(bytes).unwrap_or_default();
         Some(match verb {
             1 if permits > 0 && ttl_ns > 0 => Self::Acquire { claim, name, permits, ttl_ns, note },
             2 => Self::Release { claim },
             3 => Self::Renew,
-            4 => Self::Tick { claim, at_ns, is_replicated, is_done, keep_ns },
+            4 => Self::Tick { claim, at_ns, is_cluster_time, is_done, keep_ns },
             5 => Self::FinishTick { claim, at_ns },
             6 => Self::Disown,
             _ => return None,

@@ -53,7 +53,11 @@ impl Log {
     }
 
     fn tick(&mut self, origin: NodeId, claim: ClaimId, at_ns: u64) -> ClaimAnswer {
-        self.act(origin, 1, CoordinationAction::Tick { claim, at_ns, is_replicated: true, is_done: false, keep_ns: 0 })
+        self.act(
+            origin,
+            1,
+            CoordinationAction::Tick { claim, at_ns, is_cluster_time: true, is_done: false, keep_ns: 0 },
+        )
     }
 
     /// The nodes that hold the name, with their fencing tokens.
@@ -177,7 +181,7 @@ fn l2_a_tick_is_claimed_once_and_only_by_the_holder() {
     );
     assert_eq!(log.act(2, 1, CoordinationAction::FinishTick { claim: 1, at_ns: 900 }), ClaimAnswer::Done);
     assert_eq!(log.tick(2, 1, 0), answer(900, 3, true, false));
-    let ahead = CoordinationAction::Tick { claim: 1, at_ns: 5000, is_replicated: false, is_done: true, keep_ns: 0 };
+    let ahead = CoordinationAction::Tick { claim: 1, at_ns: 5000, is_cluster_time: false, is_done: true, keep_ns: 0 };
     assert_eq!(log.act(2, 1, ahead), answer(5000, 11, true, true), "only replicated time is checked for being due");
     log.release(2, 1);
     assert!(!log.table.is_empty(), "the last tick is kept after all claims have ended");
@@ -186,7 +190,8 @@ fn l2_a_tick_is_claimed_once_and_only_by_the_holder() {
 #[test]
 fn ticks_of_an_unused_timer_are_forgotten_at_their_time_and_not_before() {
     let mut log = Log::default();
-    let tick = |at_ns| CoordinationAction::Tick { claim: 1, at_ns, is_replicated: true, is_done: true, keep_ns: 1000 };
+    let tick =
+        |at_ns| CoordinationAction::Tick { claim: 1, at_ns, is_cluster_time: true, is_done: true, keep_ns: 1000 };
     log.at(10).acquire(1, 1, 1);
     log.act(1, 1, tick(10));
     log.at(20).release(1, 1);
@@ -212,7 +217,7 @@ fn a_lost_answer_is_reconstructed_from_the_table() {
     let mut log = Log::default();
     let acquire =
         |claim| CoordinationAction::Acquire { claim, name: "a".into(), permits: 1, ttl_ns: TTL, note: String::new() };
-    let tick = |at_ns| CoordinationAction::Tick { claim: 1, at_ns, is_replicated: true, is_done: false, keep_ns: 0 };
+    let tick = |at_ns| CoordinationAction::Tick { claim: 1, at_ns, is_cluster_time: true, is_done: false, keep_ns: 0 };
     log.at(1000).acquire(1, 1, 1);
     log.acquire(2, 1, 1);
     assert_eq!(log.table.answer_for_duplicate(1, &acquire(1), 1000), ClaimAnswer::Holds(1));
@@ -249,7 +254,7 @@ fn actions_survive_the_round_trip_and_invalid_ones_are_refused() {
         CoordinationAction::Acquire { claim: 1, name: "a".into(), permits: 2, ttl_ns: 3, note: "why".into() },
         CoordinationAction::Release { claim: u64::MAX },
         CoordinationAction::Renew,
-        CoordinationAction::Tick { claim: 1, at_ns: 2, is_replicated: true, is_done: false, keep_ns: 0 },
+        CoordinationAction::Tick { claim: 1, at_ns: 2, is_cluster_time: true, is_done: false, keep_ns: 0 },
         CoordinationAction::FinishTick { claim: 1, at_ns: 2 },
     ] {
         assert_eq!(CoordinationAction::decode(&action.encode()), Some(action));
@@ -304,7 +309,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         4 => acquire,
         3 => (1..6u64).prop_map(|claim| CoordinationAction::Release { claim }),
         2 => Just(CoordinationAction::Renew),
-        1 => (1..6u64, 0..2000u64).prop_map(|(claim, at_ns)| CoordinationAction::Tick { claim, at_ns, is_replicated: true, is_done: false, keep_ns: 0 }),
+        1 => (1..6u64, 0..2000u64).prop_map(|(claim, at_ns)| CoordinationAction::Tick { claim, at_ns, is_cluster_time: true, is_done: false, keep_ns: 0 }),
         1 => (1..6u64, 0..2000u64).prop_map(|(claim, at_ns)| CoordinationAction::FinishTick { claim, at_ns }),
     ];
     let step = prop_oneof![

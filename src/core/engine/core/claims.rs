@@ -69,7 +69,7 @@ impl Engine {
         let last = self.leader_state.as_ref().and_then(|leading| leading.time_entry);
         let earliest_ns = last.map_or(0, |last| last.at_ns.saturating_add(TIME_ENTRY_INTERVAL_MIN_NS));
         self.applier.queue.alarm_ns = at_ns.max(earliest_ns);
-        self.carried_time.requested_ns = self.carried_time.updated_ns();
+        self.cluster_clock.requested_ns = self.cluster_clock.updated_ns();
     }
 
     /// Whether the application waits for a cluster time: see [`Self::handle_alarm`].
@@ -89,10 +89,10 @@ impl Engine {
                 Some((ClaimAnswer::Session(session), events))
             }
             (Verdict::Apply, CommandKind::Group) => {
-                let founders = self.sorted_conf_state().voters;
+                let initial_members = self.sorted_conf_state().voters;
                 let entry =
                     if mutants::on(Mutant::RecoverReusesGroupIds) { index } else { epoch::qualify(index, term) };
-                let (group, changed) = self.applier.apply_group(entry, &command, founders)?;
+                let (group, changed) = self.applier.apply_group(entry, &command, initial_members)?;
                 // The node adds or removes its replica before the caller learns of the change.
                 self.report_changed_groups(changed);
                 if self.groups().is_being_removed(group) {
@@ -104,7 +104,7 @@ impl Engine {
             }
             (Verdict::Apply, _) => Some(self.applier.apply_coordination(index, &command)?),
             // A client's command that was applied before: the answer may have been lost with the node that proposed it.
-            (Verdict::Repeated, CommandKind::Coordination) if !mutants::on(Mutant::LoseClaimAnswers) => {
+            (Verdict::Duplicate, CommandKind::Coordination) if !mutants::on(Mutant::LoseClaimAnswers) => {
                 self.expire_claims_and_sessions(index);
                 self.applier.answer_for_duplicate(&command).map(|answer| (answer, Vec::new()))
             }
@@ -174,7 +174,7 @@ impl Engine {
     pub(super) fn end_skipped_call(&mut self, index: u64, header: &Header, verdict: Verdict) {
         let failure = match verdict {
             Verdict::Apply | Verdict::Skip => return,
-            Verdict::Repeated => {
+            Verdict::Duplicate => {
                 let caller = self.calls.proposals.take_applied(header);
                 let without_result = |(token, deadline_ns)| Effect::AppliedWithoutResult { token, index, deadline_ns };
                 return self.effects.extend(caller.map(without_result));
@@ -292,7 +292,7 @@ impl Engine {
             return;
         };
         let is_unsaved =
-            leading.stamper.stamp(now).saturating_sub(self.applier.state.timestamp_ns) >= UNSAVED_TIME_MIN_NS;
+            leading.timestamper.timestamp(now).saturating_sub(self.applier.state.timestamp_ns) >= UNSAVED_TIME_MIN_NS;
         if is_unsaved && self.raw.raft.state == StateRole::Leader && self.time_entry_due_ns(&leading) < u64::MAX {
             self.append_time_entry_now(&mut leading, now);
         }
@@ -300,7 +300,7 @@ impl Engine {
     }
 
     fn append_time_entry_now(&mut self, leading: &mut LeaderState, now: Now) {
-        let at_ns = leading.stamper.stamp(now);
+        let at_ns = leading.timestamper.timestamp(now);
         let is_appended = self.append(leading, vec![Command::of(CommandKind::Note, b"")], now);
         leading.time_entry = Some(TimeEntry { at_ns, is_appended });
     }
@@ -317,7 +317,7 @@ impl Engine {
                 .into_iter();
         match due.filter(|at_ns| *at_ns > last_ns).min() {
             None | Some(u64::MAX) => u64::MAX,
-            Some(at_ns) => leading.stamper.boottime_at_stamp_ns(self.raw.raft.term, at_ns),
+            Some(at_ns) => leading.timestamper.boottime_at_timestamp_ns(self.raw.raft.term, at_ns),
         }
     }
 }

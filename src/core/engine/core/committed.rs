@@ -68,7 +68,7 @@ impl Engine {
             *run = SessionRun::default();
             return self.apply_engine_command(index, entry.term, command);
         }
-        if self.snapshots.takes_bookmarks {
+        if self.snapshots.takes_metadata_snapshots {
             self.save_state_before_upgrade(entry);
         }
         let calls = &mut self.calls;

@@ -75,7 +75,7 @@ impl Engine {
         self.tick_leader();
         self.tick_candidacy();
         self.tick_takeover();
-        self.tick_rest();
+        self.tick_hibernation();
         self.tick_repairs();
         self.tick_upgrades();
         self.forget_passed_stop();

@@ -9,7 +9,7 @@ use raft::{ProgressState, StateRole};
 
 use super::Engine;
 use crate::engine::calls::Waiter;
-use crate::engine::snapshots::retry_pause_ticks;
+use crate::engine::snapshots::retry_backoff_ticks;
 use crate::engine::{CallEnd, Effect, Failure, Fault, Token};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
@@ -38,7 +38,7 @@ pub(super) struct Exports {
     /// begun.
     reserved_ticks: u64,
     /// Ticks until a peer's failed export is tried again. Metadata snapshots continue meanwhile.
-    pause_ticks: u64,
+    backoff_ticks: u64,
     failures: u32,
 }
 
@@ -67,9 +67,9 @@ impl Engine {
     ///
     /// # Errors
     /// The log begins with a metadata snapshot, the application lacks that state, and no peer is to supply it.
-    pub fn admit_application(&mut self, takes_bookmarks: bool) -> Result<(), Fault> {
-        self.snapshots.takes_bookmarks = takes_bookmarks;
-        if takes_bookmarks {
+    pub fn admit_application(&mut self, takes_metadata_snapshots: bool) -> Result<(), Fault> {
+        self.snapshots.takes_metadata_snapshots = takes_metadata_snapshots;
+        if takes_metadata_snapshots {
             self.exports.get_or_insert_with(Box::default);
         }
         if self.replay.source != 0 && !self.are_snapshots_possible() {
@@ -110,7 +110,7 @@ impl Engine {
 
     /// The snapshot that peers and backups can get.
     pub(super) fn whole_snapshot(&self) -> Option<(SnapshotName, ConfState)> {
-        let is_whole = !self.snapshots.is_bookmark || mutants::on(Mutant::SendBookmark);
+        let is_whole = !self.snapshots.is_metadata_snapshot || mutants::on(Mutant::SendMetadataSnapshot);
         let export = self.exports.as_ref().and_then(|exports| exports.file.as_ref());
         export.or(self.snapshots.newest.as_ref().filter(|_| is_whole)).cloned()
     }
@@ -122,7 +122,7 @@ impl Engine {
             exports.has_changed |= exports.file.take_if(|(name, _)| name.index < begin).is_some();
         }
         let (snapshot, log) = (self.whole_snapshot(), self.raw.mut_store());
-        (log.snapshot, log.has_bookmark) = (snapshot, self.snapshots.is_bookmark);
+        (log.snapshot, log.has_metadata_snapshot) = (snapshot, self.snapshots.is_metadata_snapshot);
     }
 
     /// A peer needs a newer snapshot. Returns false if this engine takes no exports.
@@ -135,7 +135,7 @@ impl Engine {
         let Some(exports) = &mut self.exports else { return false };
         let applied = self.applier.state.index;
         let is_needed =
-            exports.is_wanted && exports.pause_ticks == 0 || self.calls.exports.iter().any(|index| *index <= applied);
+            exports.is_wanted && exports.backoff_ticks == 0 || self.calls.exports.iter().any(|index| *index <= applied);
         let is_new = applied > exports.file().map_or(self.raw.store().origin, |name| name.index);
         let is_possible = is_new && self.snapshots.policy.is_supported && !self.snapshots.is_taking();
         if is_other_due && std::mem::take(&mut exports.has_had_turn) || !is_needed || !is_possible {
@@ -162,7 +162,7 @@ impl Engine {
                     Exports { file, reserved_ticks, has_changed: true, has_had_turn: true, ..Exports::default() };
             }
             Err(_) => {
-                exports.pause_ticks = retry_pause_ticks(exports.failures);
+                exports.backoff_ticks = retry_backoff_ticks(exports.failures);
                 exports.failures = exports.failures.saturating_add(1);
             }
         }
@@ -179,7 +179,7 @@ impl Engine {
 
     /// Whether the application is writing a metadata snapshot or an export. A repair waits for that: the next snapshot
     /// may have the same index, and the outcome of one must not be taken for that of the other.
-    pub(super) fn is_writing_bookmark_or_export(&self) -> bool {
+    pub(super) fn is_writing_metadata_snapshot_or_export(&self) -> bool {
         let is_begun = self.exports.as_ref().is_some_and(|it| it.in_progress.is_some() || self.snapshots.is_taking());
         is_begun && self.applier.queue.marker.is_none()
     }
@@ -193,7 +193,7 @@ impl Engine {
 
     pub(super) fn tick_exports(&mut self) {
         let Some(exports) = &mut self.exports else { return };
-        exports.pause_ticks = exports.pause_ticks.saturating_sub(1);
+        exports.backoff_ticks = exports.backoff_ticks.saturating_sub(1);
         exports.reserved_ticks = exports.reserved_ticks.saturating_sub(1);
         let raft = &self.raw.raft;
         let is_sent =

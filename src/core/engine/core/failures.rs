@@ -75,11 +75,11 @@ impl Engine {
     }
 
     /// Records whether `peer` lacks this node's state machine. It would stop at the first command, so it is not promoted.
-    pub fn set_peer_lacks_machine(&mut self, peer: NodeId, lacks_machine: bool) {
-        if lacks_machine {
-            self.peers.without_machine.insert(peer);
+    pub fn set_peer_lacks_state_machine(&mut self, peer: NodeId, lacks_state_machine: bool) {
+        if lacks_state_machine {
+            self.peers.without_state_machine.insert(peer);
         } else {
-            self.peers.without_machine.remove(&peer);
+            self.peers.without_state_machine.remove(&peer);
         }
     }
 

@@ -7,7 +7,7 @@ use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::CoordinationAction;
 use crate::engine::group_table::TableAction;
 use crate::engine::level::{self, KnownLevels, Level};
-use crate::engine::{CallEnd, Effect, Failure, NodeId, FIRST_GROUP, LOCK_LOST_REASON};
+use crate::engine::{CallEnd, Effect, Failure, NodeId, LOCK_LOST_REASON, MAIN_LOG};
 use crate::ids::DRIVER_TOKEN;
 use crate::mutants::{self, Mutant};
 
@@ -72,7 +72,7 @@ impl Engine {
         self.coordination().boot_of(self.id).filter(|boot| *boot < self.settings.boot)?;
         let action = match self.earlier_runs {
             None => CoordinationAction::Renew,
-            Some(_) if self.holds_protected_locks() && !self.calls.held.is_empty() => CoordinationAction::Disown,
+            Some(_) if self.holds_protected_locks() && !self.calls.deferred.is_empty() => CoordinationAction::Disown,
             Some(_) => return None,
         };
         Some(Command::of(CommandKind::Coordination, &action.encode()))
@@ -93,45 +93,45 @@ impl Engine {
     }
 
     /// Proposes a command about locks or groups, or one with a fence; or holds it back, or refuses it.
-    pub(super) fn propose_or_hold(&mut self, caller: Waiter, command: Command) {
+    pub(super) fn propose_or_defer(&mut self, caller: Waiter, command: Command) {
         if command.header().kind.is_fenced() {
             return self.propose_fenced(caller, command);
         }
         if CommandKind::Coordination.is_kind_of(command.as_bytes()) {
             let is_of_application = caller.token & DRIVER_TOKEN == 0;
             return match is_of_application && self.earlier_runs.is_some() {
-                true => self.calls.held.push(caller, command),
+                true => self.calls.deferred.push(caller, command),
                 false => self.calls.proposals.add(caller.token, command, caller.deadline_ns),
             };
         }
         let entry = entry_for(&command);
         // Another group has only seals. The table has marked it for removal, so all members can read them.
-        let is_first = self.group() == FIRST_GROUP;
-        let below = if is_first { self.members_below(level::needed_for(entry.as_bytes())) } else { Vec::new() };
+        let is_main_log = self.group() == MAIN_LOG;
+        let below = if is_main_log { self.members_below(level::needed_for(entry.as_bytes())) } else { Vec::new() };
         if below.is_empty() {
             match self.avoid_lost_voters(entry) {
                 Some(entry) => self.calls.proposals.add(caller.token, entry, caller.deadline_ns),
-                None => self.calls.held.push(caller, command),
+                None => self.calls.deferred.push(caller, command),
             }
         } else if self.knows_members() {
             let failure = Failure::Refused { reason: upgrade_reason(&below) };
             self.effects.push(Effect::Ended(caller.token, CallEnd::Failed(failure)));
         } else {
-            self.calls.held.push(caller, command);
+            self.calls.deferred.push(caller, command);
         }
     }
 
     /// Proposes or refuses the deferred commands that need not wait any more.
-    pub(super) fn release_held(&mut self) {
+    pub(super) fn release_deferred(&mut self) {
         if let Some(EarlierRuns { last_entry: (index, term), .. }) = self.earlier_runs {
             let has_caught_up = self.applied() >= index || self.applied_term() > term;
             if has_caught_up && !self.holds_protected_locks() {
                 self.earlier_runs = None;
             }
         }
-        if !self.calls.held.is_empty() {
-            for (caller, command) in self.calls.held.take_all() {
-                self.propose_or_hold(caller, command);
+        if !self.calls.deferred.is_empty() {
+            for (caller, command) in self.calls.deferred.take_all() {
+                self.propose_or_defer(caller, command);
             }
         }
     }

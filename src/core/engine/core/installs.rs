@@ -6,14 +6,14 @@ use raft::{SnapshotStatus, StateRole};
 use super::repairs::STATE_CONTEXT;
 use super::Engine;
 use crate::engine::admission::{self, DropReason};
-use crate::engine::bookmark::Bookmark;
+use crate::engine::bookmark::MetadataSnapshot;
 use crate::engine::calls::Waiter;
 use crate::engine::command::Command;
 use crate::engine::persist::PersistRequest;
 use crate::engine::replicated::ReplicatedState;
 use crate::engine::snapshots::SnapshotCallAnswer;
 use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
-use crate::ids::FIRST_GROUP;
+use crate::ids::MAIN_LOG;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -261,7 +261,7 @@ impl Engine {
 
     /// If a snapshot is due, marks the point in the application's queue at which the application must take it.
     pub(super) fn request_snapshot_if_due(&mut self) {
-        let blocking_upgrade = if self.snapshots.takes_bookmarks { self.undecided_upgrade() } else { None };
+        let blocking_upgrade = if self.snapshots.takes_metadata_snapshots { self.undecided_upgrade() } else { None };
         // A follower that still needs a snapshot after the upgrade asks again.
         if self.raw.store().needs_newer_snapshot.take() && blocking_upgrade.is_none() {
             self.snapshots.is_wanted |= !self.want_export();
@@ -291,7 +291,7 @@ impl Engine {
             return self.compact_up_to(name); // the snapshot exists; only the log before it must go
         }
         if is_possible {
-            self.shorten_to_recorded_snapshot();
+            self.compact_to_recorded_snapshot();
         }
         let is_requested =
             self.calls.snapshots.iter().any(|index| *index <= applied) && self.snapshots.is_possible(applied);
@@ -313,8 +313,9 @@ impl Engine {
         // The log still has the entry: it is compacted only up to the last snapshot.
         let Some(term) = self.raw.store().term_at(applied) else { return };
         // The application replaces this position by its own.
-        let bookmark = self.snapshots.takes_bookmarks.then_some(Bookmark { index: applied, term });
-        let state = ReplicatedState { conf_state: self.conf_state(), bookmark, ..self.applier.state.clone() };
+        let metadata_snapshot =
+            self.snapshots.takes_metadata_snapshots.then_some(MetadataSnapshot { index: applied, term });
+        let state = ReplicatedState { conf_state: self.conf_state(), metadata_snapshot, ..self.applier.state.clone() };
         match compacts {
             true => self.snapshots.begin(applied, bytes, state.conf_state.clone()),
             false => self.snapshots.begin_checkpoint(applied, state.conf_state.clone()),
@@ -368,7 +369,7 @@ impl Engine {
                 self.snapshots.catch_up.limit_compaction(trail_start).min(limit).max(begin)
             }
         };
-        let index = if mutants::on(Mutant::CompactOnlyFirstGroup) && name.group != FIRST_GROUP { begin } else { index };
+        let index = if mutants::on(Mutant::CompactOnlyMainLog) && name.group != MAIN_LOG { begin } else { index };
         let log = self.raw.mut_store();
         let truncated = log.term_at(index).map(|term| (index, term));
         let truncated = truncated.filter(|_| index > begin && !mutants::on(Mutant::NeverCompact));

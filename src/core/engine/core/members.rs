@@ -10,7 +10,7 @@ use raft::StateRole;
 
 use super::Engine;
 use crate::engine::calls::{JointChange, Waiter};
-use crate::engine::changes::{HeldChanges, UnreachableMajority};
+use crate::engine::changes::{DeferredChanges, UnreachableMajority};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::formation::Identities;
 use crate::engine::leader_state::LeaderState;
@@ -58,19 +58,21 @@ impl Engine {
         change
     }
 
-    /// The cluster has been bootstrapped by `founders` (rule M1). Call this before the node's first tick. The
+    /// The cluster has been bootstrapped by `initial_members` (rule M1). Call this before the node's first tick. The
     /// initial members replace the voters with which the node was started. The two can differ: a node that joins later
     /// lists itself, but is not an initial member.
-    pub fn handle_formed(&mut self, founders: &Identities) {
+    pub fn handle_formed(&mut self, initial_members: &Identities) {
         let voters = self.conf_state().voters;
         let single_change = |id, kind| {
             let mut single = ConfChangeSingle { node_id: id, ..Default::default() };
             single.set_change_type(kind);
             single
         };
-        let added =
-            founders.keys().filter(|id| !voters.contains(id)).map(|id| single_change(*id, ConfChangeType::AddNode));
-        let removed = voters.iter().filter(|id| !founders.contains_key(id));
+        let added = initial_members
+            .keys()
+            .filter(|id| !voters.contains(id))
+            .map(|id| single_change(*id, ConfChangeType::AddNode));
+        let removed = voters.iter().filter(|id| !initial_members.contains_key(id));
         let changes = added.chain(removed.map(|id| single_change(*id, ConfChangeType::RemoveNode))).collect::<Vec<_>>();
         if !changes.is_empty() {
             let mut change = ConfChangeV2 { changes, ..Default::default() };
@@ -81,7 +83,7 @@ impl Engine {
             debug_assert!(left.is_ok(), "{left:?}");
         }
         self.applier.state.membership =
-            Membership::from_founders(&founders.keys().copied().collect::<Vec<_>>(), founders);
+            Membership::from_initial_members(&initial_members.keys().copied().collect::<Vec<_>>(), initial_members);
         self.effects.push(Effect::Membership);
     }
 
@@ -179,9 +181,9 @@ impl Engine {
         }
         let stays = |id: NodeId| state.membership.members.get(&id).is_some_and(|member| member.leaving_since == 0);
         let conf = self.conf_state();
-        leading.changes.held().iter().find_map(|held| {
-            let changes = decode_changes(held.command.payload())?;
-            self.check_working_majority(&conf, &changes, held.command.payload()).ok()?;
+        leading.changes.deferred().iter().find_map(|deferred| {
+            let changes = decode_changes(deferred.command.payload())?;
+            self.check_working_majority(&conf, &changes, deferred.command.payload()).ok()?;
             let removes = changes.iter().any(|change| matches!(change, Change::Remove(id) if stays(*id)));
             // An invalid change is appended as it is, and refused by all replicas.
             let is_valid = removes && state.membership.plan(&conf, &changes).is_ok();
@@ -190,17 +192,17 @@ impl Engine {
                 Change::Promote(_) | Change::Demote(_) => Some(change),
                 _ => None,
             });
-            is_valid.then(|| (before.collect(), is_guarded(held.command.payload())))
+            is_valid.then(|| (before.collect(), is_guarded(deferred.command.payload())))
         })
     }
 
     /// On the leader: appends the next waiting change, once the previous change is applied.
     pub(super) fn append_changes(&mut self, leading: &mut LeaderState, now: Now) {
-        let held_too_long = leading.changes.take_long_held(self.id);
-        if !held_too_long.is_empty() {
+        let deferred_too_long = leading.changes.take_long_deferred(self.id);
+        if !deferred_too_long.is_empty() {
             let known = self.calls.wait_reasons.change.clone();
             let reason = known.unwrap_or_else(|| "another membership change is in progress".to_owned());
-            self.reject(held_too_long, &reason, RetryAdvice::Later);
+            self.reject(deferred_too_long, &reason, RetryAdvice::Later);
         }
         let raft = &self.raw.raft;
         // The leader waits until it has applied every change in its log. Then a plan that is valid now is also valid at
@@ -217,8 +219,8 @@ impl Engine {
         let has_vote = conf.voters.contains(&self.id);
         let voters = if has_vote { BTreeSet::new() } else { conf.voters.iter().copied().collect() };
         self.transfers.transfer_away(voters, &self.calls.transfers);
-        for at in 0..leading.changes.held().len() {
-            let command = leading.changes.held()[at].command.clone();
+        for at in 0..leading.changes.deferred().len() {
+            let command = leading.changes.deferred()[at].command.clone();
             let Some(changes) = decode_changes(command.payload()) else {
                 // Appended all the same: every replica refuses it when it is applied.
                 return self.append_change(leading, at, command, &ChangePlan::default(), now);
@@ -276,8 +278,8 @@ impl Engine {
     }
 
     /// Refuses a waiting change, and sends the reason to the node that has proposed it.
-    fn refuse_change(&mut self, changes: &mut HeldChanges, at: usize, reason: &str) {
-        let header = changes.held()[at].command.header();
+    fn refuse_change(&mut self, changes: &mut DeferredChanges, at: usize, reason: &str) {
+        let header = changes.deferred()[at].command.header();
         changes.remove(at);
         self.calls.wait_reasons.change = None;
         match header.origin == self.id {
@@ -320,7 +322,7 @@ impl Engine {
             if self.is_stalled(*learner) {
                 return Err(format!("node {learner} has not caught up: its application is stalled"));
             }
-            if self.peers.without_machine.contains(learner) {
+            if self.peers.without_state_machine.contains(learner) {
                 return Err(format!("node {learner} has not caught up: it runs without the state machine"));
             }
             if !mutants::on(Mutant::PromoteStaleLearner) {
@@ -343,8 +345,8 @@ impl Engine {
         plan: &ChangePlan,
         now: Now,
     ) {
-        let stamp_ns = leading.stamper.stamp(now);
-        command.set_time(stamp_ns, now.wall_ns);
+        let timestamp_ns = leading.timestamper.timestamp(now);
+        command.set_time(timestamp_ns, now.wall_ns);
         let bytes = command.into_bytes();
         let mut entry = Entry::default();
         if plan.conf_changes.is_empty() {
@@ -434,7 +436,7 @@ impl Engine {
     ) -> Result<(), Fault> {
         let verdict = self.applier.admit(index, &command)?;
         self.applier.advance_past(index, command.as_bytes().len());
-        if verdict == Verdict::Skip && !mutants::on(Mutant::RepeatChange) {
+        if verdict == Verdict::Skip && !mutants::on(Mutant::ReapplyChange) {
             return Ok(());
         }
         let outcome = self.change_members(index, &command, voters);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use raft::StateRole;
 
 use super::Engine;
-use crate::engine::{NodeId, FIRST_GROUP};
+use crate::engine::{NodeId, MAIN_LOG};
 
 /// A follower cannot see a member catch up, and allows this many election timeouts for that.
 const CATCH_UP_TIMEOUTS: usize = 30;
@@ -78,7 +78,7 @@ impl Engine {
 
     /// Call this with each tick.
     pub(super) fn update_member_positions(&mut self) {
-        if self.group() != FIRST_GROUP || self.snapshots.policy.catch_up_entries == 0 {
+        if self.group() != MAIN_LOG || self.snapshots.policy.catch_up_entries == 0 {
             return;
         }
         let (raft, positions) = (&self.raw.raft, &mut self.missed.positions);
@@ -107,7 +107,7 @@ impl Engine {
     pub(super) fn keep_missed_entries(&mut self, target: u64) -> u64 {
         self.update_member_positions();
         let (log, policy, applied) = (self.raw.store(), self.snapshots.policy, self.applied());
-        let state_bytes = match self.snapshots.is_bookmark {
+        let state_bytes = match self.snapshots.is_metadata_snapshot {
             true => self.missed.durable_state_bytes.unwrap_or(u64::MAX),
             false => self.snapshots.bytes(),
         };

@@ -9,13 +9,13 @@ use super::elections::Elections;
 use super::exports::Exports;
 use super::poll::APPLIED_BYTES_PER_POLL;
 use super::repairs::Repairs;
-use super::rest::Rest;
+use super::rest::Hibernation;
 use super::upgrades::Upgrades;
 use super::{Engine, Peers, Writes};
 use crate::engine::applier::{Applier, Origin};
-use crate::engine::bookmark::Bookmark;
+use crate::engine::bookmark::MetadataSnapshot;
 use crate::engine::calls::Calls;
-use crate::engine::carried_time::CarriedTime;
+use crate::engine::carried_time::ClusterClock;
 use crate::engine::election_timeout;
 use crate::engine::formation::Identities;
 use crate::engine::group_table::GroupStart;
@@ -27,7 +27,7 @@ use crate::engine::send_budget::{SendBudget, BUDGET_BYTES_MIN};
 use crate::engine::snapshot_phase::SnapshotPhase;
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
-use crate::engine::{Effect, Fault, GroupId, NodeId, FIRST_GROUP};
+use crate::engine::{Effect, Fault, GroupId, NodeId, MAIN_LOG};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
@@ -120,8 +120,9 @@ impl Engine {
         let newest = snapshot.as_ref().map(|(name, meta)| (*name, meta.conf_state.clone()));
         let applied = newest.as_ref().map_or(begin, |(name, _)| name.index);
         let mut log = LogView::new(group, state, conf_state, reader, settings.entry_cache_bytes);
-        let bookmark = snapshot.as_ref().and_then(|(_, meta)| meta.bookmark);
-        (log.snapshot, log.has_bookmark) = (newest.clone().filter(|_| bookmark.is_none()), bookmark.is_some());
+        let metadata_snapshot = snapshot.as_ref().and_then(|(_, meta)| meta.metadata_snapshot);
+        (log.snapshot, log.has_metadata_snapshot) =
+            (newest.clone().filter(|_| metadata_snapshot.is_none()), metadata_snapshot.is_some());
         log.origin = origin;
         let config = raft::Config {
             id: settings.id,
@@ -146,14 +147,14 @@ impl Engine {
         let first_election_ticks =
             if is_alone || (is_new_cluster && is_preferred) { 2 * settings.election_ticks } else { 0 };
         let own = Origin { id: settings.id, boot: settings.boot, nonce: settings.nonce };
-        let founded = Membership::from_founders(&settings.voters, &settings.identities);
-        let mut applier = Applier::new(own, begin, settings.max_buffered_bytes, founded);
+        let initial_membership = Membership::from_initial_members(&settings.voters, &settings.identities);
+        let mut applier = Applier::new(own, begin, settings.max_buffered_bytes, initial_membership);
         applier.begin_group(&start);
         // Only a later entry proves that a durable state comes from the snapshot of a repair (rule E3).
         let is_replacement = snapshot.as_ref().is_some_and(|(name, _)| Some(*name) == replay.replacement);
         let kept_index = durable.map(|(index, _)| index).filter(|index| !is_replacement || *index > snapshot_index);
         applier.resume(snapshot, kept_index)?;
-        if bookmark.is_some() && !mutants::on(Mutant::RestoreBookmark) {
+        if metadata_snapshot.is_some() && !mutants::on(Mutant::RestoreMetadataSnapshot) {
             applier.queue.skip_restore();
         }
         applier.queue.has_objects = settings.has_objects;
@@ -161,7 +162,7 @@ impl Engine {
         applier.skips.clone_from(&replay.skips);
         let mut snapshots = Snapshots::new(settings.snapshots, begin, newest);
         snapshots.phase = SnapshotPhase::of_node(settings.id);
-        snapshots.is_bookmark = bookmark.is_some();
+        snapshots.is_metadata_snapshot = metadata_snapshot.is_some();
         snapshots.compacts_after = replay.skips.iter().copied().max();
         let budget_bytes_min = settings.max_message_bytes.min(BUDGET_BYTES_MIN as u64) as usize;
         let budget = SendBudget::new(budget_bytes_min, settings.election_timeout_ns / 2);
@@ -178,16 +179,17 @@ impl Engine {
             transfers: Transfers::new(settings.id, settings.election_ticks),
             snapshots,
             missed: super::MissedEntries::default(),
-            exports: bookmark.map(|it| Box::new(Exports::new(check_bookmark(it, durable, begin).err()))),
+            exports: metadata_snapshot
+                .map(|it| Box::new(Exports::new(check_metadata_snapshot(it, durable, begin).err()))),
             repairs: Repairs::new(replay.source),
             upgrades: Upgrades::new(replay.versions.clone(), last),
             replay,
             writes: Writes { replays_until: Some(commit), ..Writes::default() },
             peers: Peers::default(),
             failures: super::Failures::default(),
-            rest: Rest::default(),
+            hibernation: Hibernation::default(),
             earlier_runs: None,
-            carried_time: CarriedTime::default(),
+            cluster_clock: ClusterClock::default(),
             retained_since: super::RetainedSince::default(),
             applied_bytes_per_poll: APPLIED_BYTES_PER_POLL,
             has_more: false,
@@ -205,7 +207,7 @@ impl Engine {
 /// the group's id chooses it, so that the leaders of many groups are spread over the voters.
 pub fn preferred_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
     // Hash the id: group ids are log indexes, and can follow a pattern, such as all being even.
-    let hash = if group == FIRST_GROUP { 0 } else { group.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32 };
+    let hash = if group == MAIN_LOG { 0 } else { group.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32 };
     let mut voters = voters.to_vec();
     voters.sort_unstable();
     voters.get(usize::try_from(hash).unwrap_or(0) % voters.len().max(1)).copied()
@@ -223,11 +225,15 @@ fn check_durable(state: &GroupState, durable: Option<(u64, u64)>) -> Result<(), 
 }
 
 /// Checks that the application still has the state for which the log was compacted (rule D5).
-fn check_bookmark(bookmark: Bookmark, durable: Option<(u64, u64)>, begin: u64) -> Result<(), Fault> {
+fn check_metadata_snapshot(
+    metadata_snapshot: MetadataSnapshot,
+    durable: Option<(u64, u64)>,
+    begin: u64,
+) -> Result<(), Fault> {
     let found = match durable {
-        _ if bookmark.is_held_by(durable, begin) => return Ok(()),
+        _ if metadata_snapshot.is_held_by(durable, begin) => return Ok(()),
         Some((index, term)) => format!("is at entry {index} of term {term}"),
         None => "has no entry".to_owned(),
     };
-    Err(Fault::StateLost { expected: bookmark.index, found })
+    Err(Fault::StateLost { expected: metadata_snapshot.index, found })
 }

@@ -38,7 +38,7 @@ impl Engine {
         self.seek_leader();
         self.observe_vote_request(&message);
         self.observe_vote_answer(&message);
-        self.observe_rest_request(from, &mut message);
+        self.observe_hibernation_request(from, &mut message);
         if self.is_log_full() && message.msg_type == MessageType::MsgAppend as i32 {
             return Ok(());
         }
@@ -74,7 +74,7 @@ impl Engine {
         self.upgrades.handle_disconnected(peer);
         self.failures.handle_disconnected(peer, self.raw.raft.leader_id == peer);
         if let Some(leading) = &mut self.leader_state {
-            leading.waiting_for_room.remove(&peer);
+            leading.waiting_for_capacity.remove(&peer);
         }
         self.calls.proposals.handle_disconnected(peer);
         self.transfers.handle_disconnected(&mut self.raw, peer);

@@ -35,10 +35,10 @@ impl Engine {
     /// Advances the clocks, and acts on the deadlines that have passed.
     fn run_timers(&mut self, now: Now) {
         self.calls.proposals.set_time(now.boottime_ns);
-        self.carried_time.advance(now.boottime_ns);
+        self.cluster_clock.advance(now.boottime_ns);
         self.expire(now);
         self.save_time_if_closing(now);
-        self.poll_at_rest();
+        self.poll_while_hibernating();
         self.campaign_early_if_due(now);
         self.peers.route_changes.resume_followers(&mut self.raw);
     }
@@ -67,7 +67,7 @@ impl Engine {
     /// Passes the waiting leadership transfers, proposals and reads to raft-rs.
     fn submit_calls(&mut self, now: Now) -> Result<(), Fault> {
         self.continue_transfer();
-        self.release_held();
+        self.release_deferred();
         self.send_proposals(now)?;
         for (token, failure) in self.calls.proposals.take_ended() {
             self.effects.push(Effect::Ended(token, CallEnd::Failed(failure)));
@@ -103,7 +103,7 @@ impl Engine {
         let raft = &self.raw.raft;
         let has_entries_to_append = self.leader_state.as_ref().is_some_and(|leading| {
             let is_refused = leading.time_entry.is_some_and(|entry| !entry.is_appended);
-            is_refused || !leading.changes.held().is_empty()
+            is_refused || !leading.changes.deferred().is_empty()
         });
         let has_pending_work = self.has_pending_calls() || !self.peers.forwarded.is_empty() || has_entries_to_append;
         if has_pending_work || self.writes.is_commit_unsaved || raft.leader_id == raft::INVALID_ID {

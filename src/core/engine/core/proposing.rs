@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, StateRole};
 
-use super::{members, Engine, LogRoom};
+use super::{members, Engine, LogCapacity};
 use crate::engine::calls::Waiter;
 use crate::engine::clients::SessionAction;
 use crate::engine::command::{self, Command, CommandKind, Header};
@@ -19,7 +19,7 @@ impl Engine {
     /// Queues a command that this node's application proposes.
     pub fn handle_proposal(&mut self, token: Token, command: Command, deadline_ns: u64) {
         match command.is_about_locks_or_groups() {
-            true => self.propose_or_hold(Waiter { token, deadline_ns }, command),
+            true => self.propose_or_defer(Waiter { token, deadline_ns }, command),
             false => self.calls.proposals.add(token, command, deadline_ns),
         }
     }
@@ -44,7 +44,7 @@ impl Engine {
 
     /// Drops the proposals that no caller waits for any more. They may still be applied.
     pub fn handle_abandoned(&mut self, is_abandoned: impl Fn(Token) -> bool) {
-        self.calls.held.drop_abandoned(&is_abandoned);
+        self.calls.deferred.drop_abandoned(&is_abandoned);
         self.calls.removals.drop_abandoned(&is_abandoned);
         self.calls.proposals.abandon(is_abandoned);
     }
@@ -74,16 +74,16 @@ impl Engine {
     pub fn handle_rejection(&mut self, from: NodeId, rejection: &Rejection) {
         let Rejection { boot, numbers, reason, advice } = rejection;
         let advice = match *advice {
-            RetryAdvice::Never if mutants::on(Mutant::RepeatRefused) => RetryAdvice::Later,
+            RetryAdvice::Never if mutants::on(Mutant::RetryRefused) => RetryAdvice::Later,
             advice => advice,
         };
         // A refusal by a previous leader must not delay commands to the current leader.
         let is_from_leader = self.raw.raft.leader_id == from;
         match advice {
-            RetryAdvice::Now => return self.calls.proposals.set_leader_has_room(from),
+            RetryAdvice::Now => return self.calls.proposals.set_leader_has_capacity(from),
             RetryAdvice::Never => self.calls.proposals.set_final_refusal(reason),
-            RetryAdvice::WhenRoom if is_from_leader => self.calls.proposals.set_leader_full(from),
-            RetryAdvice::WhenRoom | RetryAdvice::Later => self.calls.proposals.is_paused |= is_from_leader,
+            RetryAdvice::WhenCapacity if is_from_leader => self.calls.proposals.set_leader_full(from),
+            RetryAdvice::WhenCapacity | RetryAdvice::Later => self.calls.proposals.is_paused |= is_from_leader,
         }
         for number in numbers {
             self.calls.proposals.handle_refusal(*boot, *number, from, advice);
@@ -117,27 +117,28 @@ impl Engine {
 
     fn append_as_leader(&mut self, leading: &mut LeaderState, now: Now) -> Result<(), Fault> {
         let term = self.raw.raft.term;
-        if !leading.stamper.is_in_term(term) {
-            let (stamped_index, log_ns) = last_stamp(self.raw.store())?;
-            let log_ns = match mutants::on(Mutant::StampFromApplied) {
+        if !leading.timestamper.is_in_term(term) {
+            let (timestamped_index, log_ns) = last_timestamp(self.raw.store())?;
+            let log_ns = match mutants::on(Mutant::TimestampFromApplied) {
                 true => 0,
-                false => log_ns.max(self.carried_stamp_ns(stamped_index)),
+                false => log_ns.max(self.carried_timestamp_ns(timestamped_index)),
             };
-            leading.stamper.begin_term(term, log_ns.max(self.applier.state.timestamp_ns), now);
-            if stamped_index == self.raw.store().origin {
-                self.append_founding_upgrades(leading, now);
+            leading.timestamper.begin_term(term, log_ns.max(self.applier.state.timestamp_ns), now);
+            if timestamped_index == self.raw.store().origin {
+                self.append_bootstrap_upgrades(leading, now);
             }
         }
         self.append_forwarded(leading, now);
-        if self.writes.room == LogRoom::Free {
+        if self.writes.capacity == LogCapacity::Free {
             self.append_own(leading, now);
-            self.report_room(leading);
+            self.report_capacity(leading);
         }
         self.release_exited(leading, now);
         self.append_upgrade_decision(leading, now);
         self.append_time_entry(leading, now);
         self.append_changes(leading, now);
-        self.carried_time.set_as_leader((self.raw.raft.raft_log.last_index(), term), leading.stamper.stamp(now));
+        self.cluster_clock
+            .set_as_leader((self.raw.raft.raft_log.last_index(), term), leading.timestamper.timestamp(now));
         Ok(())
     }
 
@@ -147,7 +148,7 @@ impl Engine {
         self.reject(refused.iter().map(Command::header), "this node is not the leader", RetryAdvice::Later);
         if !self.calls.proposals.is_paused && leader != raft::INVALID_ID && self.peers.connected.contains(&leader) {
             let limit = self.peers.entry_limits.get(&leader).copied().unwrap_or(u64::MAX);
-            if limit < self.settings.max_entry_bytes && !mutants::on(Mutant::RepeatRefused) {
+            if limit < self.settings.max_entry_bytes && !mutants::on(Mutant::RetryRefused) {
                 self.calls.proposals.refuse_longer(limit, |command| too_long_reason(leader, limit, command));
             }
             let effects = &mut self.effects;
@@ -164,7 +165,7 @@ impl Engine {
         }
         let forwarded = std::mem::take(&mut self.peers.forwarded);
         let (mut changes, mut forwarded) = forwarded.into_iter().partition::<Vec<_>, _>(Command::is_membership);
-        changes.retain(|command| !leading.changes.hold(command.clone()));
+        changes.retain(|command| !leading.changes.defer(command.clone()));
         let too_many = changes.iter().map(Command::header);
         self.reject(too_many, "too many pending membership changes", RetryAdvice::Later);
         let behind = self.followers_needing_snapshot();
@@ -181,11 +182,11 @@ impl Engine {
         }
         if !self.accepts_proposals() {
             let reason = "the leader was removed, or is transferring leadership";
-            return self.refuse_until_room(leading, &forwarded, reason);
+            return self.refuse_until_capacity(leading, &forwarded, reason);
         }
-        if self.writes.room != LogRoom::Free {
+        if self.writes.capacity != LogCapacity::Free {
             let reason = "the leader's groups wait for snapshots, because their logs exceed its Config.log_bytes";
-            return self.refuse_until_room(leading, &forwarded, reason);
+            return self.refuse_until_capacity(leading, &forwarded, reason);
         }
         let mut uncommitted = self.raw.raft.uncommitted_size() as u64;
         // The leader takes what fits. If it refused the whole batch, two followers whose commands together exceed the
@@ -197,7 +198,7 @@ impl Engine {
         });
         let excess = forwarded.split_off(full_at.unwrap_or(forwarded.len()));
         leading.appended.set_scope(self.raw.raft.term, self.membership().version);
-        forwarded.retain(|command| leading.appended.insert(&command.header()) || mutants::on(Mutant::RepeatOverdue));
+        forwarded.retain(|command| leading.appended.insert(&command.header()) || mutants::on(Mutant::ResendOverdue));
         if !forwarded.is_empty() {
             let first = self.raw.raft.raft_log.last_index() + 1;
             let headers = forwarded.iter().map(Command::header).collect::<Vec<_>>();
@@ -211,7 +212,7 @@ impl Engine {
         if !excess.is_empty() {
             self.calls.proposals.uncommitted_refusals += 1;
             let reason = "the leader's uncommitted entries have reached its Config.max_uncommitted_bytes";
-            self.refuse_until_room(leading, &excess, reason);
+            self.refuse_until_capacity(leading, &excess, reason);
         }
     }
 
@@ -220,14 +221,14 @@ impl Engine {
             let (mut commands, mut bytes, limit) = (Vec::new(), 0, self.settings.max_message_bytes);
             self.calls.proposals.send_due(None, self.raw.raft.term, |command| {
                 if command.is_membership() {
-                    return leading.changes.hold(command);
+                    return leading.changes.defer(command);
                 }
-                let has_room = bytes < limit;
-                if has_room {
+                let has_capacity = bytes < limit;
+                if has_capacity {
                     bytes += command.as_bytes().len() as u64;
                     commands.push(command);
                 }
-                has_room
+                has_capacity
             });
             if commands.is_empty() {
                 // Only membership changes were due. They now wait in `leading.changes`, or stay due if that is full.
@@ -242,7 +243,7 @@ impl Engine {
     }
 
     /// Whether raft-rs would append `bytes` more. If nothing is uncommitted, it takes one entry of any length.
-    fn has_room_for(&self, bytes: u64) -> bool {
+    fn has_capacity_for(&self, bytes: u64) -> bool {
         let uncommitted = self.raw.raft.uncommitted_size() as u64;
         uncommitted == 0 || uncommitted.saturating_add(bytes) <= self.settings.max_uncommitted_bytes
     }
@@ -267,29 +268,30 @@ impl Engine {
 
     /// Notifies followers whose commands were refused for lack of capacity, once there is capacity again. Only then do
     /// they send the commands again, so there must be capacity for all that a follower may send at once.
-    fn report_room(&mut self, leading: &mut LeaderState) {
-        if leading.waiting_for_room.is_empty() || !self.accepts_proposals() {
+    fn report_capacity(&mut self, leading: &mut LeaderState) {
+        if leading.waiting_for_capacity.is_empty() || !self.accepts_proposals() {
             return;
         }
         let min_bytes = (FORWARDED_BYTES_MAX as u64).min(self.settings.max_uncommitted_bytes / 2);
         let mut reserved = 0;
-        for (to, bytes) in std::mem::take(&mut leading.waiting_for_room) {
+        for (to, bytes) in std::mem::take(&mut leading.waiting_for_capacity) {
             let needed = reserved + bytes.max(min_bytes).min(self.settings.max_uncommitted_bytes / 2);
-            if self.has_room_for(needed) {
+            if self.has_capacity_for(needed) {
                 reserved = needed;
                 let rejection = Rejection { advice: RetryAdvice::Now, ..Rejection::default() };
                 self.effects.push(Effect::Reject { to, rejection });
             } else {
-                leading.waiting_for_room.insert(to, bytes);
+                leading.waiting_for_capacity.insert(to, bytes);
             }
         }
     }
 
-    fn refuse_until_room(&mut self, leading: &mut LeaderState, forwarded: &[Command], reason: &str) {
+    fn refuse_until_capacity(&mut self, leading: &mut LeaderState, forwarded: &[Command], reason: &str) {
         for command in forwarded {
-            *leading.waiting_for_room.entry(command.header().origin).or_default() += command.as_bytes().len() as u64;
+            *leading.waiting_for_capacity.entry(command.header().origin).or_default() +=
+                command.as_bytes().len() as u64;
         }
-        self.reject(forwarded.iter().map(Command::header), reason, RetryAdvice::WhenRoom);
+        self.reject(forwarded.iter().map(Command::header), reason, RetryAdvice::WhenCapacity);
     }
 
     /// Appends commands as the leader, all at once: each follower gets one message.
@@ -300,10 +302,10 @@ impl Engine {
         if commands.iter().any(|command| CommandKind::Upgrade.is_kind_of(command.as_bytes())) {
             self.merge_upgrade_requests(leading, &mut commands);
         }
-        let stamp_ns = leading.stamper.stamp(now);
+        let timestamp_ns = leading.timestamper.timestamp(now);
         let is_about_groups = commands.iter().any(|command| CommandKind::Group.is_kind_of(command.as_bytes()));
         let entries = commands.into_iter().map(|mut command| {
-            command.set_time(stamp_ns, now.wall_ns);
+            command.set_time(timestamp_ns, now.wall_ns);
             Entry { data: command.into_bytes(), ..Default::default() }
         });
         let is_appended = batches::propose(&mut self.raw, entries.collect(), &mut self.outbox);
@@ -358,7 +360,7 @@ fn too_long_reason(leader: NodeId, max_entry_bytes: u64, command: &Command) -> S
 }
 
 /// The cluster time of an entry: the timestamp that the leader wrote into it, if it has one.
-fn stamp_of(entry: &Entry) -> Option<u64> {
+fn timestamp_of(entry: &Entry) -> Option<u64> {
     let context = members::conf_change_context(entry);
     let bytes = context.as_deref().unwrap_or(&entry.data);
     command::decode(bytes).ok().map(|header| header.timestamp_ns)
@@ -367,7 +369,7 @@ fn stamp_of(entry: &Entry) -> Option<u64> {
 /// The index and the timestamp of the last entry that has one; if there is none, the index before the log, and 0.
 /// raft-rs' own entries have none, but there are only a few of them at the end. Entries can be long, so they are read
 /// in small steps.
-fn last_stamp(log: &LogView) -> Result<(u64, u64), Fault> {
+fn last_timestamp(log: &LogView) -> Result<(u64, u64), Fault> {
     let (mut end, mut count) = (log.end() + 1, 1);
     while end > log.truncated_index() + 1 {
         let begin = end.saturating_sub(count).max(log.truncated_index() + 1);
@@ -377,7 +379,8 @@ fn last_stamp(log: &LogView) -> Result<(u64, u64), Fault> {
         while at < end {
             let entries = log.read(at, end, 1 << 20)?;
             at += entries.len().max(1) as u64;
-            newest = entries.iter().filter_map(|entry| Some((entry.index, stamp_of(entry)?))).next_back().or(newest);
+            newest =
+                entries.iter().filter_map(|entry| Some((entry.index, timestamp_of(entry)?))).next_back().or(newest);
         }
         if let Some(newest) = newest {
             return Ok(newest);

@@ -19,7 +19,7 @@ use super::failures::{FAILED_CONTEXT, MENDED_CONTEXT};
 use super::ready::send_effect;
 use super::Engine;
 use crate::engine::calls::Waiter;
-use crate::engine::{CallEnd, Effect, Failure, NodeId, ReplicatedState, FIRST_GROUP};
+use crate::engine::{CallEnd, Effect, Failure, NodeId, ReplicatedState, MAIN_LOG};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -394,7 +394,7 @@ impl Engine {
     }
 
     fn adopt_state(&mut self) {
-        if self.writes.snapshot_ready.is_some() || self.is_writing_bookmark_or_export() {
+        if self.writes.snapshot_ready.is_some() || self.is_writing_metadata_snapshot_or_export() {
             return;
         }
         let lowest = self.lowest_incoming_index();
@@ -452,6 +452,6 @@ impl Engine {
 
     /// Whether an application will restore a snapshot. If that of the main log fails, the whole node stops.
     fn has_application(&self) -> bool {
-        self.raw.store().group() == FIRST_GROUP || self.are_snapshots_possible()
+        self.raw.store().group() == MAIN_LOG || self.are_snapshots_possible()
     }
 }

@@ -22,7 +22,7 @@ use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 
 /// The `Message::context` of a leader's last heartbeat before it hibernates, and of the answers to that heartbeat.
-const REST_CONTEXT: &[u8] = b"rest";
+const HIBERNATE_CONTEXT: &[u8] = b"rest";
 
 /// The context of a follower's answer if it cannot hibernate, or has woken. Other answers must not wake the leader:
 /// those to earlier heartbeats may arrive when it already hibernates.
@@ -45,7 +45,7 @@ pub const SEEKING_ELECTION_TIMEOUTS: u32 = 3;
 const UNANSWERED_HEARTBEATS: usize = 2;
 
 #[derive(Debug, Default)]
-pub struct Rest {
+pub struct Hibernation {
     /// This replica hibernates. Without a leader, it also stays dormant while it does something for its own node.
     is_dormant: bool,
     /// Ticks since this replica had a leader, or a reason to look for one.
@@ -57,18 +57,18 @@ pub struct Rest {
     /// For how many ticks this leader has had nothing to do.
     idle_ticks: u64,
     /// Ticks since this follower's leader has begun to hibernate.
-    leader_rest_ticks: Option<u64>,
+    leader_hibernation_ticks: Option<u64>,
     /// This follower is awake while its leader hibernates, so the next tick wakes the leader.
     must_wake_leader: bool,
 }
 
 /// Whether this message is no reason to wake a leader. That holds for the answer to the last heartbeat and, if the
-/// leader `is_resting`, for every answer to a heartbeat whose context asks for nothing.
-pub fn lets_leader_rest(message: &Message, is_resting: bool) -> bool {
+/// leader `is_hibernating`, for every answer to a heartbeat whose context asks for nothing.
+pub fn lets_leader_hibernate(message: &Message, is_hibernating: bool) -> bool {
     let is_answer = message.msg_type == MessageType::MsgHeartbeatResponse as i32;
     is_answer
-        && (message.context[..] == *REST_CONTEXT
-            || is_resting
+        && (message.context[..] == *HIBERNATE_CONTEXT
+            || is_hibernating
                 && ![WAKE_CONTEXT, TIME_CONTEXT].contains(&&message.context[..])
                 && !is_of_repair(message)
                 && !is_upgrade_report(message))
@@ -77,18 +77,18 @@ pub fn lets_leader_rest(message: &Message, is_resting: bool) -> bool {
 impl Engine {
     /// An event has woken this replica from hibernation.
     pub fn handle_wakeup(&mut self) {
-        self.rest.idle_ticks = 0;
-        self.rest.must_wake_leader |= self.rest.leader_rest_ticks.take().is_some();
-        self.rest.is_dormant &= !self.has_leader();
+        self.hibernation.idle_ticks = 0;
+        self.hibernation.must_wake_leader |= self.hibernation.leader_hibernation_ticks.take().is_some();
+        self.hibernation.is_dormant &= !self.has_leader();
     }
 
     /// This replica has a call, a message of a peer, or its turn. If it has no leader, it looks for one now.
     pub fn seek_leader(&mut self) {
-        self.rest.seeking_ticks = 0;
-        if !std::mem::take(&mut self.rest.is_dormant) || self.has_leader() {
+        self.hibernation.seeking_ticks = 0;
+        if !std::mem::take(&mut self.hibernation.is_dormant) || self.has_leader() {
             return;
         }
-        self.carried_time.end_silence();
+        self.cluster_clock.end_silence();
         // A request for a pre-vote also wakes a leader that hibernates. A learner cannot send one.
         if !self.raw.raft.promotable() {
             return self.wake_voters();
@@ -98,8 +98,8 @@ impl Engine {
     }
 
     /// What a poll does in place of the ticks that a hibernating replica lacks.
-    pub(super) fn poll_at_rest(&mut self) {
-        if self.rest.is_dormant {
+    pub(super) fn poll_while_hibernating(&mut self) {
+        if self.hibernation.is_dormant {
             self.forget_passed_stop();
             if self.has_pending_calls() || !self.upgrades.is_idle() {
                 self.seek_leader();
@@ -109,12 +109,12 @@ impl Engine {
 
     /// This replica campaigns, so it must not hibernate without informing its followers.
     pub(super) fn end_dormancy(&mut self) {
-        self.rest.is_dormant = false;
+        self.hibernation.is_dormant = false;
     }
 
     /// Whether this replica hibernates, or has no leader and does not look for one.
     pub(super) fn is_dormant(&self) -> bool {
-        self.rest.is_dormant
+        self.hibernation.is_dormant
     }
 
     /// Whether this replica has no leader, and could be elected.
@@ -126,7 +126,7 @@ impl Engine {
     /// follower forgets it as its leader, and a leader without a majority steps down.
     pub fn handle_peer_lost(&mut self, peer: NodeId) {
         self.handle_peer_process_ended(peer);
-        if self.rest.is_dormant && self.raw.raft.state == StateRole::Leader && !self.reaches_majority() {
+        if self.hibernation.is_dormant && self.raw.raft.state == StateRole::Leader && !self.reaches_majority() {
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, INVALID_ID);
         }
@@ -144,34 +144,36 @@ impl Engine {
 
     /// Records whether the leader hibernates. A follower that cannot hibernate yet answers with the context
     /// `WAKE_CONTEXT`, which wakes the leader.
-    pub(super) fn observe_rest_request(&mut self, from: NodeId, message: &mut Message) {
+    pub(super) fn observe_hibernation_request(&mut self, from: NodeId, message: &mut Message) {
         let raft = &self.raw.raft;
         let is_heartbeat = message.msg_type == MessageType::MsgHeartbeat as i32;
         let is_known = from == raft.leader_id && message.term == raft.term;
         if !(is_known || is_heartbeat && message.term >= raft.term) {
             return;
         }
-        (self.rest.must_wake_leader, self.rest.awaits_leader) = (false, false);
-        self.rest.is_leader_new |= !is_known;
-        let is_rest_request = is_heartbeat && message.context[..] == *REST_CONTEXT;
-        let rests = is_rest_request && message.commit == raft.raft_log.last_index() && !self.has_pending_calls();
-        self.rest.leader_rest_ticks = rests.then_some(0);
-        if is_rest_request && !rests {
+        (self.hibernation.must_wake_leader, self.hibernation.awaits_leader) = (false, false);
+        self.hibernation.is_leader_new |= !is_known;
+        let is_hibernation_request = is_heartbeat && message.context[..] == *HIBERNATE_CONTEXT;
+        let hibernates =
+            is_hibernation_request && message.commit == raft.raft_log.last_index() && !self.has_pending_calls();
+        self.hibernation.leader_hibernation_ticks = hibernates.then_some(0);
+        if is_hibernation_request && !hibernates {
             message.context = WAKE_CONTEXT.to_vec();
         }
     }
 
-    pub(super) fn tick_rest(&mut self) {
+    pub(super) fn tick_hibernation(&mut self) {
         let has_calls = self.has_pending_calls();
         let is_seeking = !self.has_leader() && !has_calls;
-        let Rest { leader_rest_ticks, must_wake_leader, awaits_leader, seeking_ticks, is_leader_new, .. } =
-            &mut self.rest;
+        let Hibernation {
+            leader_hibernation_ticks, must_wake_leader, awaits_leader, seeking_ticks, is_leader_new, ..
+        } = &mut self.hibernation;
         *seeking_ticks = if is_seeking { seeking_ticks.saturating_add(1) } else { 0 };
         *is_leader_new = false;
-        if let Some(ticks) = leader_rest_ticks {
+        if let Some(ticks) = leader_hibernation_ticks {
             *ticks += 1;
             if *ticks > FINISHING_TICKS {
-                (*leader_rest_ticks, *must_wake_leader) = (None, true);
+                (*leader_hibernation_ticks, *must_wake_leader) = (None, true);
             }
         }
         let raft = &self.raw.raft;
@@ -186,53 +188,53 @@ impl Engine {
         }
     }
 
-    /// Whether this replica may hibernate, or keep hibernating. A leader begins with [`Self::try_rest_as_leader`].
-    pub fn may_rest(&self) -> bool {
-        let Rest { is_dormant, seeking_ticks, leader_rest_ticks, is_leader_new, .. } = self.rest;
+    /// Whether this replica may hibernate, or keep hibernating. A leader begins with [`Self::try_hibernate_as_leader`].
+    pub fn may_hibernate(&self) -> bool {
+        let Hibernation { is_dormant, seeking_ticks, leader_hibernation_ticks, is_leader_new, .. } = self.hibernation;
         match self.raw.raft.leader_id {
             INVALID_ID => {
                 let has_given_up = seeking_ticks >= SEEKING_ELECTION_TIMEOUTS as usize * self.settings.election_ticks;
                 (is_dormant || has_given_up) && !self.has_local_work()
             }
             leader if leader == self.id => is_dormant && self.has_nothing_pending(),
-            _ => leader_rest_ticks.is_some() && !is_leader_new && self.has_nothing_pending(),
+            _ => leader_hibernation_ticks.is_some() && !is_leader_new && self.has_nothing_pending(),
         }
     }
 
     /// Lets this leader hibernate if it had nothing to do for [`IDLE_TICKS`], and the connected members are a majority
     /// and have the whole log. Call this with each tick. The engine's next poll returns the last heartbeats, which
     /// inform the followers.
-    pub fn try_rest_as_leader(&mut self) -> bool {
+    pub fn try_hibernate_as_leader(&mut self) -> bool {
         let (raft, me) = (&self.raw.raft, self.id);
-        let has_changes = self.leader_state.as_ref().is_none_or(|leading| !leading.changes.held().is_empty());
+        let has_changes = self.leader_state.as_ref().is_none_or(|leading| !leading.changes.deferred().is_empty());
         let is_idle = raft.state == StateRole::Leader && !has_changes && self.has_nothing_pending() && {
             let last_index = raft.raft_log.last_index();
-            let lets_rest = |id, matched| match self.peers.connected.contains(&id) {
+            let lets_hibernate = |id, matched| match self.peers.connected.contains(&id) {
                 true => matched == last_index,
-                false => id == me || !mutants::on(Mutant::RestOnlyWithAll),
+                false => id == me || !mutants::on(Mutant::HibernateOnlyWithAll),
             };
-            raft.prs().iter().all(|(id, progress)| lets_rest(*id, progress.matched)) && self.reaches_majority()
+            raft.prs().iter().all(|(id, progress)| lets_hibernate(*id, progress.matched)) && self.reaches_majority()
         };
-        self.rest.idle_ticks = if is_idle { self.rest.idle_ticks + 1 } else { 0 };
-        if self.rest.idle_ticks < IDLE_TICKS || mutants::on(Mutant::NeverRest) {
+        self.hibernation.idle_ticks = if is_idle { self.hibernation.idle_ticks + 1 } else { 0 };
+        if self.hibernation.idle_ticks < IDLE_TICKS || mutants::on(Mutant::NeverHibernate) {
             return false;
         }
-        self.rest.idle_ticks = 0;
+        self.hibernation.idle_ticks = 0;
         // Ordinary heartbeats that are due now would follow the last one, and wake the followers.
         self.raw.raft.msgs.retain(|message| message.msg_type != MessageType::MsgHeartbeat as i32);
         // The answers to the last heartbeats never reach raft-rs. After many short wakings, it would miss its majority.
         self.raw.raft.election_elapsed = 0;
-        self.begin_rest();
+        self.begin_hibernation();
         let members = self.raw.raft.prs().iter().map(|(id, _)| *id);
         let followers = members.filter(|id| self.peers.connected.contains(id)).collect::<Vec<_>>();
-        followers.into_iter().for_each(|id| self.send_to(id, MessageType::MsgHeartbeat, REST_CONTEXT));
+        followers.into_iter().for_each(|id| self.send_to(id, MessageType::MsgHeartbeat, HIBERNATE_CONTEXT));
         true
     }
 
     /// This replica hibernates from now on. Frees the memory of its empty queues, which still have the capacity that
     /// its highest load needed.
-    pub fn begin_rest(&mut self) {
-        self.rest.is_dormant = true;
+    pub fn begin_hibernation(&mut self) {
+        self.hibernation.is_dormant = true;
         self.raw.raft.maybe_free_inflight_buffers();
         self.raw.raft.msgs.shrink_to_fit();
         self.raw.raft.raft_log.unstable.entries.shrink_to_fit();
@@ -251,7 +253,7 @@ impl Engine {
         is_settled
             && !self.has_local_work()
             && self.leader_state.as_ref().and_then(|leading| leading.time_entry).is_none_or(|entry| entry.is_appended)
-            && self.next_timer_ns() > self.carried_time.updated_ns().saturating_add(self.settings.election_timeout_ns)
+            && self.next_timer_ns() > self.cluster_clock.updated_ns().saturating_add(self.settings.election_timeout_ns)
     }
 
     /// Whether a call, or other work of this replica itself, needs ticks.
@@ -259,7 +261,7 @@ impl Engine {
         self.has_more
             || self.writes.is_commit_unsaved
             || self.writes.snapshot_ready.is_some()
-            || self.leader_state.as_ref().is_some_and(|leading| !leading.waiting_for_room.is_empty())
+            || self.leader_state.as_ref().is_some_and(|leading| !leading.waiting_for_capacity.is_empty())
             || self.snapshots.catch_up.is_deferring()
             || !self.repairs.is_idle()
             || !self.upgrades.is_idle()

@@ -29,7 +29,7 @@ impl Engine {
             last_term: log.last_term(),
             commit: log.committed,
             commit_term: self.term_at(log.committed),
-            is_copy: self.is_in_configuration(),
+            is_replica: self.is_in_configuration(),
             has_majority: self.reaches_majority(),
         }
     }
@@ -48,7 +48,7 @@ impl Engine {
 
     /// Commits the whole log, because any entry may have been acknowledged. New entries get the indexes of lost ones,
     /// so they begin an epoch (rule N1).
-    pub fn begin_revival(&mut self) {
+    pub fn begin_quorum_recovery(&mut self) {
         self.commit_alone(epoch::term(epoch::of_term(self.raw.raft.term) + 1, 1), vec![Entry::default()]);
     }
 
@@ -56,7 +56,12 @@ impl Engine {
     ///
     /// # Errors
     /// Why this replica cannot continue the group.
-    pub fn continue_revival(&mut self, lost: &[NodeId], identity: Identity, wall_ns: u64) -> Result<bool, String> {
+    pub fn continue_quorum_recovery(
+        &mut self,
+        lost: &[NodeId],
+        identity: Identity,
+        wall_ns: u64,
+    ) -> Result<bool, String> {
         if self.applied() < self.raw.raft.raft_log.committed {
             return Ok(false);
         }

@@ -18,44 +18,44 @@ pub(super) const TIME_CONTEXT: &[u8] = b"time";
 impl Engine {
     /// Passes a peer's message to raft-rs, and takes the time that it carries.
     pub(super) fn step_with_time(&mut self, message: Message) {
-        self.carried_time.end_silence();
+        self.cluster_clock.end_silence();
         if message.msg_type == MessageType::MsgRequestVoteResponse as i32 && self.raw.raft.state == StateRole::Candidate
         {
-            self.carried_time.merge_vote(&message.context, |position| is_in_log(self.raw.store(), position));
+            self.cluster_clock.merge_vote(&message.context, |position| is_in_log(self.raw.store(), position));
         }
         if message.msg_type == MessageType::MsgHeartbeatResponse as i32 && message.context[..] == *TIME_CONTEXT {
             self.leader_state.iter_mut().for_each(|leading| leading.is_time_requested = true);
         }
-        let (term, stamp_ns) = (message.term, leaders_time(&message));
+        let (term, timestamp_ns) = (message.term, leaders_time(&message));
         // `step` returns an error for responses of nodes that are no longer members: they are ignored.
         let _ = flow_control::step(&mut self.raw, &self.peers.route_changes, message);
         let raft = &self.raw.raft;
         // Only a log that ends with an entry of this leader is known to be a prefix of the leader's log.
-        if let Some(stamp_ns) = stamp_ns.filter(|_| raft.term == term && raft.raft_log.last_term() == term) {
-            self.carried_time.set_as_follower((raft.raft_log.last_index(), term), stamp_ns);
+        if let Some(timestamp_ns) = timestamp_ns.filter(|_| raft.term == term && raft.raft_log.last_term() == term) {
+            self.cluster_clock.set_as_follower((raft.raft_log.last_index(), term), timestamp_ns);
         }
     }
 
     /// Ends a poll: adds the time to the messages that leave now, and decides whether time runs until the next poll.
     pub(super) fn share_time(&mut self, now: Now) {
         if self.time_request_due_ns() <= now.boottime_ns {
-            self.carried_time.requested_ns = now.boottime_ns;
+            self.cluster_clock.requested_ns = now.boottime_ns;
             self.send_to(self.raw.raft.leader_id, MessageType::MsgHeartbeatResponse, TIME_CONTEXT);
         }
         for effect in &mut self.effects {
             if let Effect::Send(outgoing) = effect {
-                self.carried_time.attach(&mut outgoing.message);
+                self.cluster_clock.attach(&mut outgoing.message);
             }
         }
         if self.raw.raft.leader_id == raft::INVALID_ID {
             // Its peers are silent because they hibernate too.
             if self.is_dormant() {
-                self.carried_time.end_silence();
+                self.cluster_clock.end_silence();
             }
             let longest_timeout_ns = self.settings.election_timeout_ns.saturating_mul(2);
-            self.carried_time.run_without_leader(self.reaches_majority(), longest_timeout_ns);
+            self.cluster_clock.run_without_leader(self.reaches_majority(), longest_timeout_ns);
         } else {
-            self.carried_time.run_with_leader();
+            self.cluster_clock.run_with_leader();
         }
     }
 
@@ -68,25 +68,25 @@ impl Engine {
         if !is_pending || !self.peers.connected.contains(&leader) || self.raw.raft.prs().get(self.id).is_none() {
             return u64::MAX;
         }
-        let since_ns = self.carried_time.boottime_at_stamp_ns(alarm_ns).max(self.carried_time.requested_ns);
+        let since_ns = self.cluster_clock.boottime_at_timestamp_ns(alarm_ns).max(self.cluster_clock.requested_ns);
         since_ns.saturating_add(self.settings.election_timeout_ns)
     }
 
     /// If the entry with this timestamp has skipped time, the leader continues from there. Applications learn the new
     /// time from a time entry.
-    pub(super) fn follow_skipped_time(&mut self, stamp_ns: u64) {
+    pub(super) fn follow_skipped_time(&mut self, timestamp_ns: u64) {
         let applied_ns = self.applier.state.timestamp_ns;
-        let is_skipped = applied_ns > stamp_ns && !mutants::on(Mutant::StampsIgnoreSkip);
+        let is_skipped = applied_ns > timestamp_ns && !mutants::on(Mutant::TimestampsIgnoreSkip);
         if let Some(leading) = self.leader_state.as_mut().filter(|_| is_skipped) {
-            leading.stamper.raise_to(applied_ns);
+            leading.timestamper.raise_to(applied_ns);
             leading.is_time_requested = true;
         }
     }
 
     /// Cluster time, for display. Unlike the last entry's timestamp, it advances in an idle or hibernating group.
     pub fn estimated_time_ns(&self, now: Now) -> u64 {
-        let unpolled_ns = now.boottime_ns.saturating_sub(self.carried_time.updated_ns());
-        let carried_ns = self.carried_time.stamp_ns(|_| true).map_or(0, |it| it.saturating_add(unpolled_ns));
+        let unpolled_ns = now.boottime_ns.saturating_sub(self.cluster_clock.updated_ns());
+        let carried_ns = self.cluster_clock.timestamp_ns(|_| true).map_or(0, |it| it.saturating_add(unpolled_ns));
         carried_ns.max(self.applier.state.timestamp_ns)
     }
 
@@ -96,13 +96,13 @@ impl Engine {
     }
 
     /// The time from which this node continues as the new leader; 0 if it has no valid reading. No entry after
-    /// `stamped_index` has a timestamp.
-    pub(super) fn carried_stamp_ns(&self, stamped_index: u64) -> u64 {
+    /// `timestamped_index` has a timestamp.
+    pub(super) fn carried_timestamp_ns(&self, timestamped_index: u64) -> u64 {
         let is_valid = |position: LogId| {
-            let is_current = position.0 >= stamped_index && is_in_log(self.raw.store(), position);
-            is_current && !mutants::on(Mutant::StampFromLastEntry)
+            let is_current = position.0 >= timestamped_index && is_in_log(self.raw.store(), position);
+            is_current && !mutants::on(Mutant::TimestampFromLastEntry)
         };
-        self.carried_time.stamp_ns(is_valid).unwrap_or(0)
+        self.cluster_clock.timestamp_ns(is_valid).unwrap_or(0)
     }
 }
 

@@ -228,7 +228,7 @@ impl Engine {
         if history.has_other_sql(version, &self.upgrades.own_sql) {
             return Some(UpgradeStep::StopForOtherSql { index, version });
         }
-        if self.upgrades.attempts.stage(index) == Stage::Failed && !self.snapshots.takes_bookmarks {
+        if self.upgrades.attempts.stage(index) == Stage::Failed && !self.snapshots.takes_metadata_snapshots {
             // A replay skips the entry, and would lack what a careless `upgrade` has changed before it raised.
             self.handle_checkpoint();
         }

@@ -82,14 +82,14 @@ impl Engine {
     /// the entry are a majority, and must serve.
     pub(super) fn awaits_snapshot_before_upgrade(&self, index: u64) -> bool {
         let Some(plan) = self.needed_snapshot_plan(index) else { return false };
-        let has_yet_to_begin = self.snapshots.is_bookmark && !plan.was_begun;
+        let has_yet_to_begin = self.snapshots.is_metadata_snapshot && !plan.was_begun;
         has_yet_to_begin || self.snapshots.is_writing()
     }
 
     /// Begins the snapshot before the undecided entry at `index`, if it is due.
     pub(super) fn request_snapshot_before_upgrade(&mut self, index: u64) {
         let Some(plan) = self.needed_snapshot_plan(index) else { return };
-        let is_due = self.snapshots.is_bookmark && self.has_upgrade_waited(GRACE_TIMEOUTS);
+        let is_due = self.snapshots.is_metadata_snapshot && self.has_upgrade_waited(GRACE_TIMEOUTS);
         // A new leader that lacks a quorum makes no attempt, so it can retry a failed snapshot.
         let is_backing_off = plan.was_begun && !self.snapshots.may_attempt();
         if !is_due || is_backing_off || self.snapshots.is_taking() || self.upgrades.attempts.has_begun(index) {

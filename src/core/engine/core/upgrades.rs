@@ -47,9 +47,9 @@ pub(super) struct Upgrades {
     /// This build's SQL, from version 1 on.
     pub own_sql: Vec<SqlDigest>,
     /// The peers that run release 0.3.0 or an older one.
-    former_peers: BTreeSet<NodeId>,
-    /// See [`Engine::set_founding_version`].
-    founding_version: Version,
+    previous_release_peers: BTreeSet<NodeId>,
+    /// See [`Engine::set_bootstrap_version`].
+    bootstrap_version: Version,
     pub attempts: Attempts,
     pub snapshots: UpgradeSnapshots,
 }
@@ -148,8 +148,8 @@ impl Engine {
     }
 
     /// Sets the version to which the log is upgraded before its first command, if this node becomes its first leader.
-    pub fn set_founding_version(&mut self, version: Version) {
-        self.upgrades.founding_version = version;
+    pub fn set_bootstrap_version(&mut self, version: Version) {
+        self.upgrades.bootstrap_version = version;
     }
 
     /// Sets this build's SQL for each version, from the first on.
@@ -173,14 +173,14 @@ impl Engine {
     /// Records whether the release of this peer takes part in ballots.
     pub fn set_peer_joins_ballots(&mut self, peer: NodeId, joins: bool) {
         match joins {
-            true => self.upgrades.former_peers.remove(&peer),
-            false => self.upgrades.former_peers.insert(peer),
+            true => self.upgrades.previous_release_peers.remove(&peer),
+            false => self.upgrades.previous_release_peers.insert(peer),
         };
         self.withhold_failed_upgrade();
     }
 
     pub(super) fn joins_ballots(&self, peer: NodeId) -> bool {
-        !self.upgrades.former_peers.contains(&peer)
+        !self.upgrades.previous_release_peers.contains(&peer)
     }
 
     /// Whether the pending entry has waited for this many election timeouts while there was a leader.
@@ -258,7 +258,7 @@ impl Engine {
         let lacks_entry = |id: &NodeId| raft.prs().get(*id).is_some_and(|progress| progress.matched < index);
         raft.state == StateRole::Leader
             && self.peers.connected.iter().any(lacks_entry)
-            && !self.upgrades.former_peers.iter().any(lacks_entry)
+            && !self.upgrades.previous_release_peers.iter().any(lacks_entry)
     }
 
     /// Resends this replica's reports, which also ask for those of its peers.
@@ -329,7 +329,7 @@ impl Engine {
         self.connected_members().filter(|id| self.joins_ballots(*id)).collect()
     }
 
-    fn is_beside_former_release(&self) -> bool {
+    fn has_previous_release_peer(&self) -> bool {
         self.connected_members().any(|id| !self.joins_ballots(id))
     }
 
@@ -352,7 +352,7 @@ impl Engine {
     /// Whether this replica's own result is the outcome of the pending entry: a member runs release 0.3.0, and no other
     /// peer knows the outcome.
     pub(super) fn decides_upgrade_alone(&self) -> bool {
-        self.is_beside_former_release()
+        self.has_previous_release_peer()
             && self.ballot().is_some_and(|ballot| {
                 ballot.is_overdue || self.reporting_peers().iter().all(|peer| ballot.reports.contains_key(peer))
             })
@@ -360,7 +360,7 @@ impl Engine {
 
     /// Whether the application should run `upgrade` for the pending entry now.
     pub(super) fn should_attempt_upgrade(&self) -> bool {
-        if self.is_beside_former_release() {
+        if self.has_previous_release_peer() {
             return self.decides_upgrade_alone();
         }
         self.ballot().is_some_and(|ballot| ballot.reports.get(&self.id).is_some_and(|own| ballot.should_attempt(own)))
@@ -377,7 +377,7 @@ impl Engine {
     pub(super) fn append_upgrade_decision(&mut self, leading: &mut LeaderState, now: Now) {
         let term = self.raw.raft.term;
         let is_due = self.upgrades.pending.as_ref().is_some_and(|pending| pending.decided_in_term != term);
-        if !is_due || self.is_beside_former_release() {
+        if !is_due || self.has_previous_release_peer() {
             return;
         }
         let Some(decision) = self.ballot().and_then(|ballot| ballot.decision()) else { return };
@@ -416,8 +416,8 @@ impl Engine {
     }
 
     /// As the leader of a log without any command: appends the upgrades to the initial members' version.
-    pub(super) fn append_founding_upgrades(&mut self, leading: &mut LeaderState, now: Now) {
-        let later_versions = versions::FIRST + 1..=self.upgrades.founding_version;
+    pub(super) fn append_bootstrap_upgrades(&mut self, leading: &mut LeaderState, now: Now) {
+        let later_versions = versions::FIRST + 1..=self.upgrades.bootstrap_version;
         let upgrades = later_versions.map(versions::upgrade_to).collect::<Vec<_>>();
         if upgrades.is_empty() || !self.append(leading, upgrades, now) {
             return;

@@ -83,7 +83,7 @@ impl Engine {
             _ => Failure::TimedOut,
         };
         self.calls.proposals.expire(now.boottime_ns, reason, timeout_failure, &mut failed);
-        self.calls.held.expire(now.boottime_ns, |token, _| {
+        self.calls.deferred.expire(now.boottime_ns, |token, _| {
             failed(token, Failure::TimedOutUnsent { reason: proposal_reason.to_string() });
         });
         self.calls.reads.expire(now.boottime_ns, &read_reason, &mut failed);

@@ -14,7 +14,7 @@ fn add(id: NodeId, identity: Identity) -> Change {
 
 /// Three voters whose identities are ten times their ids.
 fn three() -> Membership {
-    Membership::from_founders(&[1, 2, 3], &(1..=3).map(|id| (id, u128::from(id) * 10)).collect())
+    Membership::from_initial_members(&[1, 2, 3], &(1..=3).map(|id| (id, u128::from(id) * 10)).collect())
 }
 
 /// Node 3 was removed by the entry at 9.
@@ -107,14 +107,14 @@ fn m1_a_known_directory_cannot_join_under_another_id() {
 #[test]
 fn a_node_that_joined_by_itself_seeks_a_vote_until_promoted_or_demoted() {
     let joined = Change::AddLearner { id: 0, member: Member { auto_promote: true, ..member(40) } };
-    let (three, founders) = (three(), conf(&[1, 2, 3], &[]));
+    let (three, initial_members) = (three(), conf(&[1, 2, 3], &[]));
     let after = |mut from: Membership, before: &ConfState, change: &Change, after: &ConfState| {
         let plan = from.plan(before, std::slice::from_ref(change)).unwrap();
         from.apply_plan(plan, after, 5);
         from
     };
     let with_learner_4 = conf(&[1, 2, 3], &[4]);
-    let four = after(three, &founders, &joined, &with_learner_4);
+    let four = after(three, &initial_members, &joined, &with_learner_4);
     assert!(four.members[&4].auto_promote);
     let metadata = Some(Metadata::new());
     let renamed = Change::Update { id: 4, identity: 0, address: String::new(), metadata };

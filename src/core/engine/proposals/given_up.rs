@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use crate::engine::send_budget::RequestTimes;
 
 #[derive(Debug, Default)]
-pub(super) struct GivenUp {
+pub(super) struct Abandoned {
     /// The size and the times of each command, by its number.
     commands: BTreeMap<u64, (usize, RequestTimes)>,
     bytes: usize,
 }
 
-impl GivenUp {
+impl Abandoned {
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -9,7 +9,7 @@ const DOUBLINGS_MAX: u32 = 4;
 
 /// What the answers to a node's commands show about those without an answer.
 #[derive(Debug, Default)]
-pub(super) struct Silence {
+pub(super) struct Retransmitter {
     /// The ticks without an answer after which the first probe is sent.
     timeout_ticks: u64,
     /// No probe is sent before this tick.
@@ -23,7 +23,7 @@ pub(super) struct Silence {
     is_loss_likely: bool,
 }
 
-impl Silence {
+impl Retransmitter {
     pub fn new(timeout_ticks: u64) -> Self {
         Self { timeout_ticks, ..Self::default() }
     }
@@ -34,9 +34,9 @@ impl Silence {
     }
 
     /// A command that was last sent at `sent_ns` was applied at tick `now`.
-    pub fn record_applied(&mut self, sent_ns: u64, was_repeated: bool, now: u64) {
-        (self.next_probe, self.probes, self.is_loss_likely) = (now + self.timeout_ticks, 0, was_repeated);
-        if !was_repeated {
+    pub fn record_applied(&mut self, sent_ns: u64, was_resent: bool, now: u64) {
+        (self.next_probe, self.probes, self.is_loss_likely) = (now + self.timeout_ticks, 0, was_resent);
+        if !was_resent {
             self.answered_sent_ns = self.answered_sent_ns.max(sent_ns);
         }
     }

@@ -206,13 +206,13 @@ fn a_full_leader_is_sent_nothing_until_it_has_capacity() {
     proposals.send_due(Some(2), 2, |command| command.header().number == 1);
     let refuse = |proposals: &mut Proposals| {
         proposals.set_leader_full(2);
-        (1..=2).for_each(|number| proposals.handle_refusal(1, number, 2, RetryAdvice::WhenRoom));
+        (1..=2).for_each(|number| proposals.handle_refusal(1, number, 2, RetryAdvice::WhenCapacity));
     };
     refuse(&mut proposals);
     assert_eq!(sent_at(&mut proposals, 19, |_| {}), Vec::<u64>::new(), "the second one waits as well");
-    proposals.set_leader_has_room(3);
+    proposals.set_leader_has_capacity(3);
     assert!(send(&mut proposals, Some(2), 2).is_empty(), "node 3 has room, but node 2 is still full");
-    proposals.set_leader_has_room(2);
+    proposals.set_leader_has_capacity(2);
     assert_eq!(send(&mut proposals, Some(2), 2).len(), 2);
     refuse(&mut proposals);
     // The leader's message that it has capacity can be lost.

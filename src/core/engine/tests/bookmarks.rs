@@ -1,6 +1,6 @@
 //! Metadata snapshots, which omit the application's state, and exports of that state (rule D5).
 
-use super::bookmark::Bookmark;
+use super::bookmark::MetadataSnapshot;
 use super::*;
 
 /// Node 3 is partitioned, and lacks three commands that the others have compacted.
@@ -16,7 +16,7 @@ pub(super) fn compacted() -> TestCluster {
 }
 
 pub(super) fn whole_files(machine: &Machine) -> Vec<SnapshotName> {
-    machine.files.iter().filter(|(_, (meta, _))| !Bookmark::is_in(meta)).map(|(name, _)| *name).collect()
+    machine.files.iter().filter(|(_, (meta, _))| !MetadataSnapshot::is_in(meta)).map(|(name, _)| *name).collect()
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn d5_a_start_needs_the_state_that_the_metadata_snapshot_refers_to() {
         world.start_again(2, durable);
         assert_eq!(matches!(world.machine(2).engine.admit_application(true), Err(Fault::StateLost { .. })), is_lost);
     }
-    let is_held = |durable| Bookmark { index: 5, term: 2 }.is_held_by(Some(durable), 9);
+    let is_held = |durable| MetadataSnapshot { index: 5, term: 2 }.is_held_by(Some(durable), 9);
     assert_eq!([(5, 2), (5, 3), (7, 2), (9, 2)].map(is_held), [true, false, false, true]);
 }
 

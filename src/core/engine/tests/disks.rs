@@ -81,7 +81,7 @@ fn h1_leadership_stays_unless_the_other_voters_that_store_are_a_majority() {
 #[test]
 fn h1_a_leader_hands_over_to_a_majority_that_only_its_peers_reach() {
     let mut world = TestCluster::led_by(1, 3);
-    world.cut.extend([(1, 3), (3, 1)]);
+    world.blocked_links.extend([(1, 3), (3, 1)]);
     world.machine(1).engine.handle_disconnected(3);
     world.hang_disks(&[1]);
     world.machine(1).engine.set_reached_by_peers(&[3]);
@@ -108,7 +108,7 @@ fn h1_a_leader_does_not_hand_over_to_voters_that_are_as_slow() {
 fn h1_a_hung_follower_does_not_keep_a_leader_that_is_partitioned_from_a_working_majority() {
     let mut world = TestCluster::led_by(1, 5);
     world.hang_disks(&[2]);
-    world.cut.extend([(1, 4), (4, 1), (1, 5), (5, 1)]);
+    world.blocked_links.extend([(1, 4), (4, 1), (1, 5), (5, 1)]);
     let leader = &mut world.machine(1).engine;
     [4, 5].into_iter().for_each(|peer| leader.handle_disconnected(peer));
     leader.set_reached_by_peers(&[1, 4, 5]);

@@ -125,7 +125,7 @@ fn followers_of_an_ended_leader_do_not_split_the_votes() {
 #[test]
 fn the_follower_with_the_longest_log_does_not_wait_for_its_turn() {
     let mut world = TestCluster::led_by(1, 3);
-    world.cut.insert((1, 2));
+    world.blocked_links.insert((1, 2));
     world.propose(1, 7, b"reaches node 3 only");
     world.run_until_idle();
     let (took_ms, terms) = run_failover(&mut world, 1, 0, &mut fastrand::Rng::with_seed(7));

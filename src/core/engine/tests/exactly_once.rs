@@ -28,11 +28,11 @@ fn s1_a_duplicate_in_the_log_is_skipped_everywhere() {
     world.machine(2).engine.handle_connected(1);
     world.poll(2);
     // That duplicate is late, and reaches the next leader, which does not know of the first.
-    let (_, _, copy) = world.network.pop_front().unwrap();
+    let (_, _, duplicate) = world.network.pop_front().unwrap();
     world.settle();
     world.machine(1).engine.raw.transfer_leader(3);
     world.settle();
-    world.deliver(2, 3, copy);
+    world.deliver(2, 3, duplicate);
     world.tick(4);
     assert_eq!(world.agreed_payloads(), [b"x"]);
     for id in 1..=3 {

@@ -119,7 +119,7 @@ fn p7_a_paused_follower_still_confirms_reads_and_keeps_its_leader_in_office() {
     let mut world = with_returning_follower();
     world.isolate(2);
     // Node 3 drops appends, so the leader's probe stays unanswered.
-    world.machine(3).engine.set_log_room(LogRoom::Full);
+    world.machine(3).engine.set_log_capacity(LogCapacity::Full);
     world.tick(3 * ELECTION_TICKS);
     world.read(1, 77);
     world.settle();

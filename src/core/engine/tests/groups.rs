@@ -11,8 +11,8 @@ use super::membership::Change;
 use super::*;
 
 /// Lets this leader try to hibernate for a few ticks.
-fn try_rest(world: &mut TestCluster, leader: NodeId) -> bool {
-    (0..5).any(|_| world.machine(leader).engine.try_rest_as_leader())
+fn try_hibernate(world: &mut TestCluster, leader: NodeId) -> bool {
+    (0..5).any(|_| world.machine(leader).engine.try_hibernate_as_leader())
 }
 
 /// A node learns that all members run this build.
@@ -144,17 +144,17 @@ fn g3_followers_hibernate_with_their_leader_and_wake_it() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 10, b"x");
     world.tick(3);
-    assert!(!world.machine(1).engine.may_rest(), "a leader first informs its followers");
-    assert!(try_rest(&mut world, 1));
+    assert!(!world.machine(1).engine.may_hibernate(), "a leader first informs its followers");
+    assert!(try_hibernate(&mut world, 1));
     world.settle();
-    assert!([2, 3].iter().all(|id| world.machine(*id).engine.may_rest()));
+    assert!([2, 3].iter().all(|id| world.machine(*id).engine.may_hibernate()));
     world.machine(3).engine.handle_wakeup();
     world.machine(3).engine.handle_tick();
     world.poll(3);
     let sent = world.network.pop_front();
     let Some((3, 1, Packet::Raft(message))) = sent else { panic!("no message wakes the leader: {sent:?}") };
-    assert!(!lets_leader_rest(&message, true));
-    assert!(!world.machine(3).engine.may_rest());
+    assert!(!lets_leader_hibernate(&message, true));
+    assert!(!world.machine(3).engine.may_hibernate());
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn g3_a_leader_frees_its_buffers_when_it_hibernates() {
     world.tick(3);
     let capacity_of = |world: &mut TestCluster| world.machine(1).engine.raw.raft.raft_log.unstable.entries.capacity();
     assert!(capacity_of(&mut world) > 0);
-    assert!(try_rest(&mut world, 1));
+    assert!(try_hibernate(&mut world, 1));
     assert_eq!(capacity_of(&mut world), 0);
     world.propose(1, 1000, b"x");
     world.tick(3);
@@ -182,15 +182,16 @@ fn g3_answers_to_earlier_heartbeats_do_not_wake_the_leader() {
     }
     // The leader begins to hibernate while these heartbeats are on their way, and others are due.
     (0..2).for_each(|_| world.machine(1).engine.handle_tick());
-    assert!(try_rest(&mut world, 1));
+    assert!(try_hibernate(&mut world, 1));
     world.poll(1);
     for (from, to, packet) in std::mem::take(&mut world.network) {
         world.deliver(from, to, packet);
     }
     [2, 3].iter().for_each(|id| world.poll(*id));
-    let lets_rest = |packet: &Packet| matches!(packet, Packet::Raft(message) if lets_leader_rest(message, true));
-    assert_eq!(world.network.iter().map(|(.., packet)| lets_rest(packet)).collect::<Vec<_>>(), [true; 4]);
-    assert!([2, 3].iter().all(|id| world.machine(*id).engine.may_rest()));
+    let lets_hibernate =
+        |packet: &Packet| matches!(packet, Packet::Raft(message) if lets_leader_hibernate(message, true));
+    assert_eq!(world.network.iter().map(|(.., packet)| lets_hibernate(packet)).collect::<Vec<_>>(), [true; 4]);
+    assert!([2, 3].iter().all(|id| world.machine(*id).engine.may_hibernate()));
 }
 
 #[test]
@@ -199,43 +200,43 @@ fn g3_a_leader_stays_awake_while_a_connected_member_lacks_entries() {
     world.isolate(3);
     world.propose(1, 10, b"x");
     world.tick(3);
-    assert!(!try_rest(&mut world, 1));
+    assert!(!try_hibernate(&mut world, 1));
     world.heal();
     world.tick(3);
-    assert!(try_rest(&mut world, 1));
+    assert!(try_hibernate(&mut world, 1));
 }
 
 /// Three nodes whose leader, node 1, hibernates with its followers.
-fn resting_cluster() -> TestCluster {
+fn hibernating_cluster() -> TestCluster {
     let mut world = TestCluster::led_by(1, 3);
     world.tick(3);
-    assert!(try_rest(&mut world, 1));
+    assert!(try_hibernate(&mut world, 1));
     world.settle();
-    (1..=3).for_each(|id| world.machine(id).engine.begin_rest());
+    (1..=3).for_each(|id| world.machine(id).engine.begin_hibernation());
     world
 }
 
 #[test]
 fn g3_a_leader_hibernates_without_a_member_that_is_down_but_not_without_a_majority() {
-    for (down, rests) in [(&[3][..], true), (&[2, 3], false)] {
+    for (down, hibernates) in [(&[3][..], true), (&[2, 3], false)] {
         let mut world = TestCluster::led_by(1, 3);
         world.isolate(3);
         world.propose(1, 10, b"x");
         world.tick(3);
         down.iter().for_each(|id| world.machine(1).engine.handle_disconnected(*id));
-        assert_eq!(try_rest(&mut world, 1), rests);
+        assert_eq!(try_hibernate(&mut world, 1), hibernates);
     }
 }
 
 #[test]
 fn g3_replicas_that_have_lost_their_leader_elect_none_until_one_is_asked() {
-    let mut world = resting_cluster();
+    let mut world = hibernating_cluster();
     world.isolate(1);
     for id in [2, 3] {
         world.machine(id).engine.handle_disconnected(1);
         world.machine(id).engine.handle_peer_lost(1);
         world.poll(id);
-        assert!(world.machine(id).engine.may_rest() && world.machine(id).engine.needs_election());
+        assert!(world.machine(id).engine.may_hibernate() && world.machine(id).engine.needs_election());
     }
     assert!(world.network.is_empty());
     world.propose(2, 10, b"x");
@@ -245,20 +246,20 @@ fn g3_replicas_that_have_lost_their_leader_elect_none_until_one_is_asked() {
 
 #[test]
 fn g3_a_hibernating_leader_steps_down_once_it_has_lost_its_majority() {
-    let mut world = resting_cluster();
+    let mut world = hibernating_cluster();
     for (lost, leader) in [(2, Some(1)), (3, None)] {
         world.machine(1).engine.handle_disconnected(lost);
         world.machine(1).engine.handle_peer_lost(lost);
         world.poll(1);
         assert_eq!(world.machine(1).engine.leader().0, leader);
     }
-    assert!(world.machine(1).engine.may_rest() && !world.machine(1).engine.needs_election());
+    assert!(world.machine(1).engine.may_hibernate() && !world.machine(1).engine.needs_election());
 }
 
 #[test]
 fn g3_a_follower_whose_leader_does_not_wake_wakes_the_other_voters_only_for_a_call() {
     for calls in [0, 1] {
-        let mut world = resting_cluster();
+        let mut world = hibernating_cluster();
         world.machine(2).engine.handle_wakeup();
         (0..calls).for_each(|_| world.propose(2, 10, b"x"));
         (1..ELECTION_TICKS).for_each(|_| world.machine(2).engine.handle_tick());

@@ -317,7 +317,7 @@ fn a_snapshot_that_contradicts_what_is_committed_is_refused() {
     let term = world.machine(1).engine.status().term;
     let (index, of_term) = (BOOTSTRAP.0, BOOTSTRAP.1 + 1);
     let conf_state = raft::eraftpb::ConfState { voters: vec![1, 2, 3], ..Default::default() };
-    let name = SnapshotName { group: FIRST_GROUP, index, term: of_term, bytes: 1, checksum: 1 };
+    let name = SnapshotName { group: MAIN_LOG, index, term: of_term, bytes: 1, checksum: 1 };
     let mut message = Message { from: 2, to: 1, term, ..Default::default() };
     message.set_msg_type(MessageType::MsgSnapshot);
     let metadata = message.mut_snapshot().mut_metadata();

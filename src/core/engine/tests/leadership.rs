@@ -45,8 +45,8 @@ fn cluster_time_goes_on_from_the_last_entry_in_the_new_leaders_log() {
     world.now.boottime_ns += 2_000_000_000;
     world.propose(2, 4, b"d");
     world.settle();
-    let stamps = world.machine(2).applied.iter().map(|(_, _, stamp)| *stamp).collect::<Vec<_>>();
-    assert_eq!(stamps, [0, 5_000_000_000, 5_000_000_000, 7_000_000_000]);
+    let timestamps = world.machine(2).applied.iter().map(|(_, _, timestamp)| *timestamp).collect::<Vec<_>>();
+    assert_eq!(timestamps, [0, 5_000_000_000, 5_000_000_000, 7_000_000_000]);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn cluster_time_survives_a_restart_of_all_nodes() {
     world.settle();
     world.tick(4);
     world.agreed_payloads();
-    assert_eq!(world.machine(2).applied.last().map(|(_, _, stamp)| *stamp), Some(5_000_000_000));
+    assert_eq!(world.machine(2).applied.last().map(|(_, _, timestamp)| *timestamp), Some(5_000_000_000));
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn a_new_group_avoids_a_voter_that_is_down() {
     assert_eq!(world.machine(1).engine.groups().level(), level::GROUPS, "there was nothing to choose");
     assert_eq!(refusal(&mut world, &create("new", 2)), None);
     let table = world.machine(1).engine.groups();
-    assert_eq!(table.iter().last().unwrap().1.founders, [1, 2]);
+    assert_eq!(table.iter().last().unwrap().1.initial_members, [1, 2]);
     assert_eq!((table.level(), table.absent.len()), (level::EPOCHS, 0));
 }
 

@@ -34,7 +34,7 @@ impl TestCluster {
     /// Number of entries that only advance cluster time.
     fn count_time_entries(&mut self, id: NodeId) -> usize {
         let machine = self.machine(id);
-        let entries = machine.disk.reader.entries(FIRST_GROUP, 2, machine.state.last_index + 1, u64::MAX);
+        let entries = machine.disk.reader.entries(MAIN_LOG, 2, machine.state.last_index + 1, u64::MAX);
         entries.unwrap().iter().filter(|entry| CommandKind::of(&entry.data) == Some(CommandKind::Note)).count()
     }
 }
@@ -160,9 +160,9 @@ fn l1_an_overwritten_entry_does_not_advance_cluster_time() {
     world.settle();
     world.propose(1, 5, b"after");
     world.settle();
-    let stamps = world.machine(1).applied.iter().map(|(_, _, stamp)| *stamp).collect::<Vec<_>>();
+    let timestamps = world.machine(1).applied.iter().map(|(_, _, timestamp)| *timestamp).collect::<Vec<_>>();
     assert_eq!(world.machine(1).leadership.leader, Some(1));
-    assert!(stamps[stamps.len() - 1] - stamps[0] < TTL_NS, "{stamps:?}");
+    assert!(timestamps[timestamps.len() - 1] - timestamps[0] < TTL_NS, "{timestamps:?}");
     world.answers(3);
     world.machine(3).engine.handle_claim_watch(31, 30, WatchUntil::Ended);
     world.settle();
@@ -246,7 +246,7 @@ fn unused_timers_disappear_from_the_snapshots_of_an_idle_cluster() {
         let name = format!("every:tenant-{claim}");
         let acquire =
             CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns: 1000 * TTL_NS, note: String::new() };
-        let tick = CoordinationAction::Tick { claim, at_ns: 1, is_replicated: true, is_done: false, keep_ns };
+        let tick = CoordinationAction::Tick { claim, at_ns: 1, is_cluster_time: true, is_done: false, keep_ns };
         [acquire, tick, CoordinationAction::Release { claim }].iter().for_each(|action| world.act(2, claim, action));
     }
     let snapshot = |world: &mut TestCluster, id| {
@@ -271,16 +271,16 @@ fn an_alarm_of_the_application_causes_one_time_entry() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"x");
     world.settle();
-    let stamp = world.machine(1).applied[0].2;
+    let timestamp = world.machine(1).applied[0].2;
     for id in 1..=3 {
-        world.machine(id).engine.handle_alarm(stamp + TTL_NS);
+        world.machine(id).engine.handle_alarm(timestamp + TTL_NS);
     }
     world.tick(TICKS_PER_TTL - 1);
     assert_eq!(world.count_time_entries(2), 0);
     world.tick(TICKS_PER_TTL);
     assert_eq!(world.count_time_entries(2), 1);
     for id in 1..=3 {
-        world.machine(id).engine.handle_alarm(stamp + TTL_NS + 1);
+        world.machine(id).engine.handle_alarm(timestamp + TTL_NS + 1);
     }
     world.tick(TICKS_PER_TTL);
     assert_eq!(world.count_time_entries(2), 2, "an alarm that is overdue when it is set also causes one");

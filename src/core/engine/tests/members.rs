@@ -436,7 +436,7 @@ fn a_snapshot_of_a_joint_configuration_does_not_end_the_call_for_it() {
     world.change_and_wait(1, 10, &[add(6)]);
     let is_joint = |world: &mut TestCluster, id| !world.conf(id).voters_outgoing.is_empty();
     // The leader waits until the removed node has the entry, and node 3 cannot acknowledge it.
-    world.cut.extend([1, 2, 4, 5, 6].map(|id| (3, id)));
+    world.blocked_links.extend([1, 2, 4, 5, 6].map(|id| (3, id)));
     world.change(2, 11, &[Change::Promote(6), Change::Remove(3)]);
     world.settle();
     assert!(is_joint(&mut world, 1) && is_joint(&mut world, 2));
@@ -446,7 +446,7 @@ fn a_snapshot_of_a_joint_configuration_does_not_end_the_call_for_it() {
     world.machine(1).engine.handle_snapshot_call(13, u64::MAX);
     world.tick(2);
     assert_eq!(world.machine(1).snapshots.len(), 1);
-    world.cut.retain(|(from, to)| *from == 3 && *to != 2);
+    world.blocked_links.retain(|(from, to)| *from == 3 && *to != 2);
     world.machine(1).engine.handle_connected(2);
     for _ in 0..ELECTION_TICKS {
         if world.machine(2).restored.is_empty() {

@@ -98,7 +98,7 @@ pub(super) enum Packet {
 pub(super) struct TestCluster {
     pub machines: BTreeMap<NodeId, Machine>,
     pub network: VecDeque<(NodeId, NodeId, Packet)>,
-    pub cut: BTreeSet<(NodeId, NodeId)>,
+    pub blocked_links: BTreeSet<(NodeId, NodeId)>,
     pub now: Now,
     boots: BTreeMap<NodeId, u64>,
     /// The cluster's initial members.
@@ -172,7 +172,7 @@ fn machine_with(
     durable: Option<(u64, u64)>,
 ) -> Machine {
     if is_new {
-        let group = FIRST_GROUP;
+        let group = MAIN_LOG;
         let write = GroupWrite {
             group,
             truncated: Some(state.truncated),
@@ -184,7 +184,7 @@ fn machine_with(
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let snapshot = recorded_snapshot(&state).map(|name| (name, snapshot::Meta::decode(&files[&name].0).unwrap()));
     let opening = InitialState {
-        group: FIRST_GROUP,
+        group: MAIN_LOG,
         start: Default::default(),
         state: state.clone(),
         snapshot,
@@ -233,7 +233,7 @@ impl TestCluster {
         let mut world = Self {
             machines: BTreeMap::new(),
             network: VecDeque::new(),
-            cut: BTreeSet::new(),
+            blocked_links: BTreeSet::new(),
             now: Now { boottime_ns: 1_000_000_000, wall_ns: 7 },
             boots: members.iter().map(|id| (*id, 1)).collect(),
             members: members.clone(),
@@ -342,9 +342,10 @@ impl TestCluster {
                 None => break,
                 Some(ApplicationStep::Apply(batch)) => batch,
                 Some(ApplicationStep::Capture(SnapshotMarker { index, term, meta })) => {
-                    let is_bookmark = meta.bookmark.is_some();
-                    let name = SnapshotName { group: FIRST_GROUP, index, term, bytes: 0, checksum: is_bookmark.into() };
-                    let state = if is_bookmark { Vec::new() } else { machine.applied.clone() };
+                    let is_metadata_snapshot = meta.metadata_snapshot.is_some();
+                    let name =
+                        SnapshotName { group: MAIN_LOG, index, term, bytes: 0, checksum: is_metadata_snapshot.into() };
+                    let state = if is_metadata_snapshot { Vec::new() } else { machine.applied.clone() };
                     machine.files.insert(name, (meta.encode(), state));
                     machine.captured.push(name);
                     continue;
@@ -365,8 +366,8 @@ impl TestCluster {
                 if let Some(token) = applied.token {
                     assert_eq!(machine.resolved.insert(token, applied.index), None, "resolved twice");
                 }
-                let stamp = applied.command.header().timestamp_ns;
-                machine.applied.push((applied.index, applied.command.payload().to_vec(), stamp));
+                let timestamp = applied.command.header().timestamp_ns;
+                machine.applied.push((applied.index, applied.command.payload().to_vec(), timestamp));
             }
             machine.engine.handle_application_applied(batch.through);
         }
@@ -377,7 +378,7 @@ impl TestCluster {
         let machine = self.machines.get_mut(&id).unwrap();
         while let Some(persist) = machine.unsynced.pop_front() {
             let (number, sync, name) = (persist.number, persist.sync, persist.snapshot);
-            let write = persist.into_write(FIRST_GROUP);
+            let write = persist.into_write(MAIN_LOG);
             machine.state.apply(&write).unwrap();
             machine.disk.writer.write(WriteBatch { groups: vec![write], node_records: vec![], sync }).unwrap();
             machine.engine.handle_persisted(number);
@@ -388,7 +389,7 @@ impl TestCluster {
     }
 
     fn deliver(&mut self, from: NodeId, to: NodeId, packet: Packet) {
-        if !self.cut.contains(&(from, to)) {
+        if !self.blocked_links.contains(&(from, to)) {
             self.deliver_anyway(from, to, packet);
         }
     }
@@ -489,13 +490,13 @@ impl TestCluster {
 
     pub fn isolate(&mut self, id: NodeId) {
         for other in self.machines.keys().copied().collect::<Vec<_>>() {
-            self.cut.extend([(id, other), (other, id)]);
+            self.blocked_links.extend([(id, other), (other, id)]);
         }
     }
 
     /// Restores all partitioned links. The nodes connect again.
     pub fn heal(&mut self) {
-        for (from, to) in std::mem::take(&mut self.cut) {
+        for (from, to) in std::mem::take(&mut self.blocked_links) {
             if from != to {
                 if let Some(machine) = self.machines.get_mut(&from) {
                     machine.engine.handle_connected(to);
@@ -544,7 +545,7 @@ impl TestCluster {
             assert_eq!(&machine.applied, first);
         }
         assert!(first.is_sorted_by_key(|(index, _, _)| *index));
-        assert!(first.is_sorted_by_key(|(_, _, stamp)| *stamp), "replicated time ran back");
+        assert!(first.is_sorted_by_key(|(_, _, timestamp)| *timestamp), "replicated time ran back");
         first.iter().map(|(_, payload, _)| payload.clone()).collect()
     }
 }
@@ -552,7 +553,7 @@ impl TestCluster {
 /// The initial state of an engine whose log has no snapshot.
 pub(super) fn opening(state: GroupState) -> InitialState {
     InitialState {
-        group: FIRST_GROUP,
+        group: MAIN_LOG,
         start: Default::default(),
         state,
         snapshot: None,

@@ -42,12 +42,12 @@ fn s4_a_late_refusal_of_another_node_leaves_the_attempt_in_flight_alone() {
     assert_eq!(world.machine(3).resolved.len(), 1);
     world.propose(3, 8, b"y");
     world.poll(3);
-    let under_way = world.network.len();
+    let in_flight = world.network.len();
     let before = world.machine(3).engine.status().counters.reproposals;
     world.machine(3).engine.handle_rejection(1, &refusal_of(1, 2));
     world.machine(3).engine.handle_tick();
     world.poll(3);
-    assert_eq!(world.network.len(), under_way, "sent once, and not refused by the node that it was sent to");
+    assert_eq!(world.network.len(), in_flight, "sent once, and not refused by the node that it was sent to");
     assert_eq!(world.machine(3).engine.status().counters.reproposals, before);
     world.settle();
     world.tick(4);
@@ -59,7 +59,7 @@ fn s4_a_late_refusal_of_another_node_leaves_the_attempt_in_flight_alone() {
 fn s4_a_command_that_the_leader_could_not_append_is_not_committed() {
     let mut world = TestCluster::led_by(1, 3);
     // During a transfer to a node that cannot be reached, the leader takes no proposals.
-    world.cut.extend([(1, 3), (3, 1)]);
+    world.blocked_links.extend([(1, 3), (3, 1)]);
     world.machine(1).engine.raw.transfer_leader(3);
     let deadline_ns = world.now.boottime_ns + 10;
     world.machine(1).engine.handle_proposal(7, Command::new(b"x"), deadline_ns);

@@ -192,19 +192,19 @@ fn followers_answer_heartbeats_until_their_disks_hang() {
 
 #[test]
 fn p5_a_log_without_capacity_does_not_grow_and_loses_no_command() {
-    use crate::engine::LogRoom;
+    use crate::engine::LogCapacity;
 
     let mut world = TestCluster::led_by(1, 3);
     let begin = world.machine(1).engine.status().last_index;
     world.propose(1, 10, b"the leader's");
     world.propose(2, 20, b"forwarded");
     for (leader, follower, appended) in [
-        (LogRoom::Tight, LogRoom::Free, [0, 0, 0]),
-        (LogRoom::Free, LogRoom::Full, [2, 2, 0]),
-        (LogRoom::Free, LogRoom::Tight, [2, 2, 2]),
+        (LogCapacity::Tight, LogCapacity::Free, [0, 0, 0]),
+        (LogCapacity::Free, LogCapacity::Full, [2, 2, 0]),
+        (LogCapacity::Free, LogCapacity::Tight, [2, 2, 2]),
     ] {
-        world.machine(1).engine.set_log_room(leader);
-        world.machine(3).engine.set_log_room(follower);
+        world.machine(1).engine.set_log_capacity(leader);
+        world.machine(3).engine.set_log_capacity(follower);
         world.tick(ELECTION_TICKS);
         assert_eq!([1, 2, 3].map(|id| world.machine(id).engine.status().last_index - begin), appended);
     }

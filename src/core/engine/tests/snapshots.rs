@@ -81,23 +81,23 @@ fn the_log_after_a_snapshot_is_kept_while_the_snapshot_is_sent() {
     let mut world = with_lagging_follower(0);
     world.heal();
     // The snapshot's transfer takes longer than a follower may otherwise go without progress.
-    let mut under_way = Vec::new();
+    let mut in_flight = Vec::new();
     for _ in 0..70 * ELECTION_TICKS {
-        world.tick_holding_snapshots(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut in_flight);
     }
     let index = world.machine(1).engine.status().snapshot_index;
-    assert!(under_way.iter().any(|(_, _, packet)| matches!(packet, Packet::Snapshot(name, _) if name.index == index)));
+    assert!(in_flight.iter().any(|(_, _, packet)| matches!(packet, Packet::Snapshot(name, _) if name.index == index)));
     for number in 10..20 {
         propose(&mut world, 1, number..number + 1);
         world.machine(1).engine.handle_snapshot_call(100 + number, u64::MAX);
-        world.tick_holding_snapshots(3, &mut under_way);
-        world.tick_holding_snapshots(3, &mut under_way);
-        world.tick_holding_snapshots(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut in_flight);
+        world.tick_holding_snapshots(3, &mut in_flight);
+        world.tick_holding_snapshots(3, &mut in_flight);
     }
     let status = world.machine(1).engine.status();
     assert!(status.snapshot_index > index + 5);
     assert_eq!(status.first_index, index + 1, "what follows the snapshot is still there");
-    for (from, to, packet) in under_way {
+    for (from, to, packet) in in_flight {
         world.deliver(from, to, packet);
     }
     world.tick(2 * ELECTION_TICKS);
@@ -214,17 +214,17 @@ fn s5_a_node_that_needs_a_snapshot_gets_the_result_of_what_it_proposes_meanwhile
     let mut world = with_lagging_follower(0);
     world.heal();
     // The snapshot is sent, and is in flight while node 3 proposes.
-    let mut under_way = Vec::new();
+    let mut in_flight = Vec::new();
     for _ in 0..2 * ELECTION_TICKS {
-        world.tick_holding_snapshots(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut in_flight);
     }
-    assert!(under_way.iter().any(|(_, _, packet)| matches!(packet, Packet::Snapshot(..))));
+    assert!(in_flight.iter().any(|(_, _, packet)| matches!(packet, Packet::Snapshot(..))));
     world.propose(3, 6, &payload(6));
     for _ in 0..20 * ELECTION_TICKS {
-        world.tick_holding_snapshots(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut in_flight);
     }
     assert_eq!(world.machine(1).applied.len(), 5, "node 3's command is not in the log yet");
-    for (from, to, packet) in under_way {
+    for (from, to, packet) in in_flight {
         world.deliver(from, to, packet);
     }
     world.tick(ELECTION_TICKS);
@@ -366,7 +366,7 @@ fn a_duplicate_of_a_command_in_the_snapshot_is_skipped() {
     world.poll(2);
     let (_, _, forwarded) = world.network.pop_front().unwrap();
     let Packet::Forward(command) = &forwarded else { panic!("{forwarded:?}") };
-    let copy = command.clone();
+    let duplicate = command.clone();
     world.isolate(3);
     world.deliver_anyway(2, 1, forwarded);
     world.settle();
@@ -377,7 +377,7 @@ fn a_duplicate_of_a_command_in_the_snapshot_is_skipped() {
         world.machine(3 - to).engine.raw.transfer_leader(to);
         world.settle();
     }
-    assert!(world.machine(1).engine.handle_forwarded(2, copy));
+    assert!(world.machine(1).engine.handle_forwarded(2, duplicate));
     world.settle();
     catch_up(&mut world);
     assert_eq!(world.agreed_payloads(), [payload(1)]);

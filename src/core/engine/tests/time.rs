@@ -51,7 +51,7 @@ impl TestCluster {
 
     fn time_entries(&mut self, id: NodeId) -> Vec<u64> {
         let machine = self.machine(id);
-        let entries = machine.disk.reader.entries(FIRST_GROUP, 2, machine.state.last_index + 1, u64::MAX).unwrap();
+        let entries = machine.disk.reader.entries(MAIN_LOG, 2, machine.state.last_index + 1, u64::MAX).unwrap();
         let headers = entries.iter().filter_map(|entry| command::decode(&entry.data).ok());
         headers.filter(|header| header.kind == CommandKind::Note).map(|header| header.timestamp_ns).collect()
     }
@@ -210,12 +210,12 @@ fn t1_a_group_hibernates_until_a_distant_deadline() {
     let began_ns = world.now.boottime_ns;
     (1..=3).for_each(|id| world.machine(id).engine.handle_alarm(HOUR_NS));
     world.tick(1);
-    assert!((0..3).any(|_| world.machine(1).engine.try_rest_as_leader()));
+    assert!((0..3).any(|_| world.machine(1).engine.try_hibernate_as_leader()));
     world.settle();
-    assert!(world.machine(2).engine.may_rest() && world.machine(3).engine.may_rest());
+    assert!(world.machine(2).engine.may_hibernate() && world.machine(3).engine.may_hibernate());
     assert_eq!(world.machine(1).engine.wakes_at_ns(), began_ns + HOUR_NS);
     world.pass(HOUR_NS - 2 * TICK_NS);
-    assert!(!(0..3).any(|_| world.machine(1).engine.try_rest_as_leader()), "the deadline is near");
+    assert!(!(0..3).any(|_| world.machine(1).engine.try_hibernate_as_leader()), "the deadline is near");
     world.pass(TICK_NS);
     assert_eq!(world.time_entries(2), [HOUR_NS]);
 }

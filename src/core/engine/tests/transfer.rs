@@ -157,7 +157,7 @@ fn proposals_that_are_dropped_meanwhile_are_made_again_and_none_fails() {
 fn a_target_that_does_not_take_over_is_given_up_and_the_call_fails() {
     let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
-    world.cut.extend([(1, 3)]);
+    world.blocked_links.extend([(1, 3)]);
     transfer(&mut world, 1, 7, Some(3));
     world.tick(ELECTION_TICKS / 2);
     world.propose(1, 8, b"x");
@@ -174,7 +174,7 @@ fn a_target_that_does_not_take_over_is_given_up_and_the_call_fails() {
 fn a_call_ends_at_its_deadline_and_the_leader_takes_proposals_again() {
     let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
-    world.cut.extend([(1, 3)]);
+    world.blocked_links.extend([(1, 3)]);
     let deadline_ns = world.now.boottime_ns + 10;
     world.machine(1).engine.handle_transfer(7, Some(3), deadline_ns);
     world.propose(1, 8, b"x");
@@ -327,13 +327,13 @@ fn a_node_that_cannot_transfer_leadership_still_closes() {
     follower.settle();
     assert!(!follower.machine(2).engine.has_pending_calls());
 
-    let mut cut_off = TestCluster::led_by(1, 3);
+    let mut partitioned = TestCluster::led_by(1, 3);
     for peer in [2, 3] {
-        cut_off.machine(1).engine.handle_disconnected(peer);
+        partitioned.machine(1).engine.handle_disconnected(peer);
     }
-    cut_off.machine(1).engine.prepare_to_close(u64::MAX);
-    cut_off.settle();
-    assert!(!cut_off.machine(1).engine.has_pending_calls());
+    partitioned.machine(1).engine.prepare_to_close(u64::MAX);
+    partitioned.settle();
+    assert!(!partitioned.machine(1).engine.has_pending_calls());
 
     // If the other nodes are connected but hang, a closing leader waits only until its deadline.
     let mut held_up = TestCluster::led_by(1, 3);

@@ -113,7 +113,7 @@ fn e22_no_upgrade_begins_while_a_connected_voter_needs_a_snapshot() {
 #[test]
 fn e18_the_first_leader_sends_the_bootstrap_upgrades_together_with_its_first_entry() {
     let mut world = TestCluster::new(3);
-    (1..=3).for_each(|id| world.machine(id).engine.set_founding_version(3));
+    (1..=3).for_each(|id| world.machine(id).engine.set_bootstrap_version(3));
     world.machine(1).engine.raw.campaign().unwrap();
     let first_append = loop {
         for id in 1..=3 {

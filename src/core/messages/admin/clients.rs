@@ -14,7 +14,7 @@ pub struct ClientList {
     pub clients: Vec<ListedClient>,
     /// Whether sessions were left out.
     #[prost(bool, tag = "2")]
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 
 /// The session of a client.
@@ -54,7 +54,7 @@ impl ClientList {
         clients.sort_by_key(|client| (client.session == 0, client.connection.is_none(), client.session));
         let count = clients.len();
         let clients = take_fitting(clients);
-        Self { is_cut: clients.len() < count, clients }
+        Self { is_truncated: clients.len() < count, clients }
     }
 }
 
@@ -70,9 +70,9 @@ mod tests {
         let other = |session| ListedClient { session, silent_ns: 1 << 40, connection: None, group: None };
         let own = ListedClient { connection: connection("[::1]:7400"), ..other(u64::MAX) };
         let few = ClientList::new(vec![other(1), own.clone()]);
-        assert_eq!((few.clients, few.is_cut), (vec![own.clone(), other(1)], false));
+        assert_eq!((few.clients, few.is_truncated), (vec![own.clone(), other(1)], false));
         let all = ClientList::new((0..1 << 16).map(other).chain([own.clone()]).collect());
-        assert!(all.clients.len() > 5000 && all.is_cut && all.clients[0] == own);
+        assert!(all.clients.len() > 5000 && all.is_truncated && all.clients[0] == own);
         encode_response(&Response { number: 1, answer: Some(Answer::Clients(all)) }).unwrap();
     }
 }

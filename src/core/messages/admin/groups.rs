@@ -43,7 +43,7 @@ pub struct GroupList {
     pub groups: Vec<ListedGroup>,
     /// Whether more groups follow those in this answer.
     #[prost(bool, tag = "2")]
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 
 /// A group other than the main log.
@@ -60,7 +60,7 @@ pub struct ListedGroup {
     pub name: String,
     /// What the answering node knows from its replica of the group; `None` without a replica.
     #[prost(message, optional, tag = "4")]
-    pub copy: Option<GroupCopy>,
+    pub replica: Option<ListedReplica>,
     /// The ids of the members that have a replica.
     #[prost(uint64, repeated, tag = "5")]
     pub members: Vec<NodeId>,
@@ -68,7 +68,7 @@ pub struct ListedGroup {
 
 /// A node's replica of a group.
 #[derive(Clone, PartialEq, Message)]
-pub struct GroupCopy {
+pub struct ListedReplica {
     /// The leader; 0 if none is known.
     #[prost(uint64, tag = "1")]
     pub leader: NodeId,
@@ -155,7 +155,7 @@ pub struct GroupLockList {
     pub locks: Vec<GroupLock>,
     /// Whether the node knows more.
     #[prost(bool, tag = "2")]
-    pub is_cut: bool,
+    pub is_truncated: bool,
     /// Whether other nodes have more than they have reported to this one.
     #[prost(bool, tag = "3")]
     pub lacks_reported: bool,
@@ -165,7 +165,7 @@ impl GroupLockList {
     /// The first `most` holders.
     pub fn first(mut all: impl Iterator<Item = GroupLock>, most: usize) -> Self {
         let locks = all.by_ref().take(most).collect();
-        Self { locks, is_cut: all.next().is_some(), lacks_reported: false }
+        Self { locks, is_truncated: all.next().is_some(), lacks_reported: false }
     }
 
     /// Truncates it to what fits into an answer.
@@ -173,7 +173,7 @@ impl GroupLockList {
     pub fn fitting(self) -> Self {
         let count = self.locks.len();
         let locks = take_fitting(self.locks);
-        Self { is_cut: self.is_cut || locks.len() < count, locks, ..self }
+        Self { is_truncated: self.is_truncated || locks.len() < count, locks, ..self }
     }
 }
 
@@ -193,7 +193,7 @@ pub struct RemoveGroup {
 
 /// A group whose quorum is to be recovered.
 #[derive(Clone, PartialEq, Message)]
-pub struct ReviveGroup {
+pub struct RecoverGroupQuorum {
     /// Its kind.
     #[prost(string, tag = "1")]
     pub kind: String,
@@ -207,7 +207,7 @@ pub struct ReviveGroup {
 
 /// What the quorum recovery of a group does.
 #[derive(Clone, PartialEq, Message)]
-pub struct Revival {
+pub struct QuorumRecovery {
     /// The node whose replica continues.
     #[prost(uint64, tag = "1")]
     pub node: NodeId,
@@ -278,7 +278,7 @@ impl GroupList {
     pub fn new(groups: impl Iterator<Item = ListedGroup>) -> Self {
         let mut seen = 0;
         let groups = take_fitting(groups.inspect(|_| seen += 1));
-        Self { is_cut: groups.len() < seen, groups }
+        Self { is_truncated: groups.len() < seen, groups }
     }
 }
 
@@ -292,12 +292,16 @@ mod tests {
         let group =
             |id: u64| ListedGroup { id, kind: "rooms".into(), name: format!("{id:0>250}"), ..Default::default() };
         let all = GroupList::new((1..=3).map(group));
-        assert_eq!((all.groups.len(), all.is_cut), (3, false));
+        assert_eq!((all.groups.len(), all.is_truncated), (3, false));
         let mut made = 0;
-        let cut = GroupList::new((1..=10_000).map(group).inspect(|_| made += 1));
-        assert!(cut.is_cut && cut.groups.len() > 900, "{}", cut.groups.len());
-        assert_eq!(made, cut.groups.len() + 1, "the iterator is read only up to the first group that does not fit");
-        encode_response(&Response { number: 1, answer: Some(Answer::Groups(cut)) }).unwrap();
+        let truncated = GroupList::new((1..=10_000).map(group).inspect(|_| made += 1));
+        assert!(truncated.is_truncated && truncated.groups.len() > 900, "{}", truncated.groups.len());
+        assert_eq!(
+            made,
+            truncated.groups.len() + 1,
+            "the iterator is read only up to the first group that does not fit"
+        );
+        encode_response(&Response { number: 1, answer: Some(Answer::Groups(truncated)) }).unwrap();
     }
 
     #[test]

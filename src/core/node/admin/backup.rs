@@ -4,7 +4,7 @@
 use super::{refused, Caller, Purpose, ToTool, ToolRequest};
 use crate::engine::clients::SessionAction;
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::{CallEnd, Engine, GroupId, Reader, Token, FIRST_GROUP};
+use crate::engine::{CallEnd, Engine, GroupId, Reader, Token, MAIN_LOG};
 use crate::messages::admin::{Answer, Problem};
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Output};
@@ -67,7 +67,7 @@ impl Node {
         request: BackupRequest,
         call: impl FnOnce(&mut Engine, Token),
     ) -> Result<(), Problem> {
-        if !self.check_copy(request.group)? {
+        if !self.check_replica(request.group)? {
             self.answer(caller, Answer::GroupRemoved(()));
             return Ok(());
         }
@@ -80,14 +80,14 @@ impl Node {
 
     /// Returns whether the group exists. Fails if this node cannot take a snapshot of the group, so that the tool asks
     /// another member.
-    fn check_copy(&self, group: GroupId) -> Result<bool, Problem> {
+    fn check_replica(&self, group: GroupId) -> Result<bool, Problem> {
         let (me, engine) = (self.id, &self.replica.engine);
         let refused = |reason: String| Err(refused(reason));
         if let Some(failure) = self.describe_failure(group) {
             return refused(failure);
         }
         match engine.groups().get(group) {
-            _ if group == FIRST_GROUP => Ok(true),
+            _ if group == MAIN_LOG => Ok(true),
             Some(_) if self.groups.is_in_use(group) == Some(true) => Ok(true),
             Some(info) if !info.has_replica_on(me) => refused(format!("node {me} has no replica of it")),
             Some(info) => refused(format!(

@@ -3,7 +3,7 @@
 use super::{refused, Purpose, ToolRequest};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{check_kind_and_name, TableAction};
-use crate::engine::{Engine, GroupId, NodeId, Reader, Token, FIRST_GROUP};
+use crate::engine::{Engine, GroupId, NodeId, Reader, Token, MAIN_LOG};
 use crate::messages::admin::groups::{GroupOperation, InGroup, RemoveGroup};
 use crate::messages::admin::{Answer, ListLocks, Problem, ProblemKind, Release, Repair};
 use crate::node::{Node, Replica, Routes};
@@ -80,9 +80,7 @@ impl Node {
         let action =
             if is_forced { TableAction::ForceRemoval { kind, name } } else { TableAction::RemoveNamed { kind, name } };
         let command = Command::of(CommandKind::Group, &action.encode());
-        self.call_engine(request, FIRST_GROUP, |engine, call| {
-            engine.handle_proposal(call, command, request.deadline_ns)
-        })
+        self.call_engine(request, MAIN_LOG, |engine, call| engine.handle_proposal(call, command, request.deadline_ns))
     }
 
     /// Makes a call of a group's engine, whose end answers the request.
@@ -116,7 +114,7 @@ impl Node {
         if group.has_replica_on(me) && self.group(id).is_some() {
             return Ok(id);
         }
-        let hosts = group.placement.as_ref().map_or(&group.founders, |placement| &placement.hosts);
+        let hosts = group.placement.as_ref().map_or(&group.initial_members, |placement| &placement.hosts);
         let others = hosts.iter().copied().filter(|host| *host != me);
         let leader = others.min_by_key(|host| !routes.is_connected(*host)).unwrap_or_default();
         let leader_address = self.address_of(leader, routes);
@@ -151,7 +149,7 @@ impl Node {
     /// The group's name in error messages, with a leading space; empty for the main log.
     fn group_label(&self, group: GroupId) -> String {
         match self.replica.engine.groups().get(group) {
-            Some(found) if group != FIRST_GROUP => format!(" group {:?} of {:?}", found.name, found.kind),
+            Some(found) if group != MAIN_LOG => format!(" group {:?} of {:?}", found.name, found.kind),
             _ => String::new(),
         }
     }

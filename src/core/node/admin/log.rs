@@ -1,7 +1,7 @@
 //! Sends tools the committed entries of a log, as far back as it retains them. Reading wakes no hibernating group.
 
 use super::{refused, Purpose, ToolRequest};
-use crate::engine::{GroupId, Reader, BOOTSTRAP, FIRST_GROUP};
+use crate::engine::{GroupId, Reader, BOOTSTRAP, MAIN_LOG};
 use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog, PAGE_BYTES, PAGE_ENTRIES_MAX};
 use crate::messages::admin::{Answer, Problem};
 use crate::node::Node;
@@ -36,20 +36,21 @@ impl Node {
     /// # Errors
     /// This node has no replica of the group.
     pub fn log_range(&self, group: GroupId) -> Result<Option<LogRange>, Problem> {
-        let (me, first) = (self.id, &self.replica.engine);
-        let is_here = match first.groups().get(group) {
-            _ if group == FIRST_GROUP => true,
+        let (me, main_log) = (self.id, &self.replica.engine);
+        let is_here = match main_log.groups().get(group) {
+            _ if group == MAIN_LOG => true,
             // A replica that has moved away keeps its log, but gets no more entries.
             Some(row) => row.has_replica_on(me),
-            None if first.has_passed(group) => return Ok(None),
+            None if main_log.has_passed(group) => return Ok(None),
             None => false,
         };
         let replica = self.group(group).filter(|_| is_here);
         let engine = &replica.ok_or_else(|| refused(format!("node {me} has no replica of it")))?.engine;
         let ((start, start_term), (end, end_term)) = engine.readable_range();
         let members = self.members.borrow();
-        let founders = members.record.stage.identities().into_iter().flat_map(|founders| founders.values().copied());
-        let identities = founders.chain(first.membership().members.values().map(|member| member.identity));
+        let initial_members =
+            members.record.stage.identities().into_iter().flat_map(|initial_members| initial_members.values().copied());
+        let identities = initial_members.chain(main_log.membership().members.values().map(|member| member.identity));
         Ok(Some(LogRange {
             node: me,
             start,
@@ -59,9 +60,9 @@ impl Node {
             committed: 0,
             now_ns: self.now.clock.wall_ns,
             has_retention: engine.has_retention(),
-            is_whole: start <= first.groups().get(group).map_or(BOOTSTRAP, |row| row.start.log_id()).0,
-            lost_until_ns: if group == FIRST_GROUP {
-                self.history.first_since_ns
+            is_whole: start <= main_log.groups().get(group).map_or(BOOTSTRAP, |row| row.start.log_id()).0,
+            lost_until_ns: if group == MAIN_LOG {
+                self.history.main_log_since_ns
             } else {
                 self.history.groups_since_ns
             },

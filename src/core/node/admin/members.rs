@@ -75,7 +75,7 @@ impl Node {
     /// name, the new node replaces that member when it becomes a voter.
     fn check_join(&self, join: &Join, routes: &dyn Routes) -> Result<Change, Problem> {
         let members = self.members.borrow();
-        if !members.formation.is_formed() {
+        if !members.bootstrap.is_formed() {
             return Err(self.forming_problem(routes));
         }
         let identity = <[u8; 16]>::try_from(join.identity.as_slice()).map_or(0, Identity::from_be_bytes);
@@ -94,7 +94,7 @@ impl Node {
         OlderBuild::check(join.known_version.max(versions::FIRST), self.replica.engine.versions().newest())
             .map_err(|older| Problem { is_older_build: true, ..refused(older.to_string()) })?;
         let is_running = |id| id == self.id || routes.is_connected(id);
-        if let Some(id) = running_member_named(&join.name, identity, members.formation.membership(), is_running) {
+        if let Some(id) = running_member_named(&join.name, identity, members.bootstrap.membership(), is_running) {
             let reason = format!(
                 "node {id} runs under the name {:?}: stop it first, or give the new node another name",
                 join.name

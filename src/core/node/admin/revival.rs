@@ -13,45 +13,53 @@ use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{Group, TableAction};
 use crate::engine::membership::Change;
 use crate::engine::{tokens, GroupId, NodeId};
-use crate::messages::admin::groups::{Revival, ReviveGroup};
+use crate::messages::admin::groups::{QuorumRecovery, RecoverGroupQuorum};
 use crate::messages::admin::{Answer, Problem, ProblemKind};
 use crate::messages::Inquiry;
 use crate::node::members::OWN;
 use crate::node::{Node, Routes};
 
 #[derive(Debug)]
-pub(super) struct PendingRevival {
+pub(super) struct PendingQuorumRecovery {
     request: ToolRequest,
     group: GroupId,
     is_confirmed: bool,
     /// Set once the engine has begun.
-    begun: Option<Revival>,
+    begun: Option<QuorumRecovery>,
 }
 
 enum Progress {
-    Done(Revival),
+    Done(QuorumRecovery),
     WaitsFor(String),
 }
 
 impl Node {
-    pub(super) fn begin_revival(&mut self, request: ToolRequest, asked: &ReviveGroup) -> Result<(), Problem> {
+    pub(super) fn begin_quorum_recovery(
+        &mut self,
+        request: ToolRequest,
+        asked: &RecoverGroupQuorum,
+    ) -> Result<(), Problem> {
         let group = self.replica.engine.groups().find(&asked.kind, &asked.name);
         let group = group.ok_or_else(|| refused("there is no such group: `aioraft groups` lists all"))?;
-        if self.admin_calls.revival.is_some() {
+        if self.admin_calls.quorum_recovery.is_some() {
             return Err(refused("this node is reviving a group already: try again when it is done"));
         }
-        self.admin_calls.revival =
-            Some(PendingRevival { request, group, is_confirmed: asked.is_confirmed, begun: None });
-        self.groups.survey.inquire(Some(Inquiry { group, node: self.id, asked_at_ns: self.now.clock.boottime_ns }));
+        self.admin_calls.quorum_recovery =
+            Some(PendingQuorumRecovery { request, group, is_confirmed: asked.is_confirmed, begun: None });
+        self.groups.status_reports.inquire(Some(Inquiry {
+            group,
+            node: self.id,
+            asked_at_ns: self.now.clock.boottime_ns,
+        }));
         Ok(())
     }
 
-    pub(in crate::node) fn tick_revival(&mut self, routes: &dyn Routes) {
-        let Some(mut pending) = self.admin_calls.revival.take() else { return };
-        let answer = match self.continue_revival(&mut pending, routes) {
-            Ok(Progress::Done(revival)) => Answer::Revival(revival),
+    pub(in crate::node) fn tick_quorum_recovery(&mut self, routes: &dyn Routes) {
+        let Some(mut pending) = self.admin_calls.quorum_recovery.take() else { return };
+        let answer = match self.continue_quorum_recovery(&mut pending, routes) {
+            Ok(Progress::Done(quorum_recovery)) => Answer::QuorumRecovery(quorum_recovery),
             Ok(Progress::WaitsFor(_)) if self.now.clock.boottime_ns < pending.request.deadline_ns => {
-                self.admin_calls.revival = Some(pending);
+                self.admin_calls.quorum_recovery = Some(pending);
                 return;
             }
             Ok(Progress::WaitsFor(what)) => {
@@ -60,27 +68,33 @@ impl Node {
             }
             Err(problem) => Answer::Problem(problem),
         };
-        self.groups.survey.inquire(None);
+        self.groups.status_reports.inquire(None);
         self.answer(pending.request.caller, answer);
     }
 
-    fn continue_revival(&mut self, pending: &mut PendingRevival, routes: &dyn Routes) -> Result<Progress, Problem> {
+    fn continue_quorum_recovery(
+        &mut self,
+        pending: &mut PendingQuorumRecovery,
+        routes: &dyn Routes,
+    ) -> Result<Progress, Problem> {
         let (group, wall_ns, identity) = (pending.group, self.now.clock.wall_ns, self.members.borrow().record.identity);
         let removed = || refused("the group was removed");
-        if let Some(revival) = &pending.begun {
+        if let Some(quorum_recovery) = &pending.begun {
             let engine = self.engine_of(group).ok_or_else(removed)?;
-            return Ok(match engine.continue_revival(&revival.lost, identity, wall_ns).map_err(refused)? {
-                true => Progress::Done(revival.clone()),
-                false => Progress::WaitsFor("the group's election".into()),
-            });
+            return Ok(
+                match engine.continue_quorum_recovery(&quorum_recovery.lost, identity, wall_ns).map_err(refused)? {
+                    true => Progress::Done(quorum_recovery.clone()),
+                    false => Progress::WaitsFor("the group's election".into()),
+                },
+            );
         }
         let info = self.replica.engine.groups().get(group).ok_or_else(removed)?;
-        let revival = match self.plan_revival(group, info, routes)? {
-            Progress::Done(revival) if pending.is_confirmed => revival,
+        let quorum_recovery = match self.plan_quorum_recovery(group, info, routes)? {
+            Progress::Done(quorum_recovery) if pending.is_confirmed => quorum_recovery,
             progress => return Ok(progress),
         };
-        if self.prepare_cluster(&revival.lost) {
-            let Revival { lost, last_index, .. } = &revival;
+        if self.prepare_cluster(&quorum_recovery.lost) {
+            let QuorumRecovery { lost, last_index, .. } = &quorum_recovery;
             tracing::warn!(
                 node = self.id,
                 group,
@@ -88,13 +102,13 @@ impl Node {
                 last_index,
                 "an operator requested the revival of a group from this node's replica"
             );
-            self.engine_of(group).ok_or_else(removed)?.begin_revival();
-            pending.begun = Some(revival);
+            self.engine_of(group).ok_or_else(removed)?.begin_quorum_recovery();
+            pending.begun = Some(quorum_recovery);
         }
         Ok(Progress::WaitsFor("the cluster to remove the lost members".into()))
     }
 
-    fn plan_revival(&self, group: GroupId, info: &Group, routes: &dyn Routes) -> Result<Progress, Problem> {
+    fn plan_quorum_recovery(&self, group: GroupId, info: &Group, routes: &dyn Routes) -> Result<Progress, Problem> {
         if !self.replica.engine.knows_members() {
             return Ok(Progress::WaitsFor(
                 "a leader of the cluster (without a majority, see `aioraft recover`)".into(),
@@ -103,14 +117,14 @@ impl Node {
         let members = &self.replica.engine.membership().members;
         let mut logs = vec![(self.id, self.log_end(group))];
         for peer in members.keys().copied().filter(|id| routes.is_connected(*id)) {
-            match self.groups.survey.log_end_on(peer) {
+            match self.groups.status_reports.log_end_on(peer) {
                 Some(log) => logs.push((peer, log)),
                 None => return Ok(Progress::WaitsFor(format!("the report of node {peer}"))),
             }
         }
         let best =
-            logs.iter().max_by_key(|(id, it)| (it.last_term, it.last_index, it.commit, it.is_copy, Reverse(*id)));
-        let Some(&(node, best)) = best.filter(|(_, log)| log.is_copy) else {
+            logs.iter().max_by_key(|(id, it)| (it.last_term, it.last_index, it.commit, it.is_replica, Reverse(*id)));
+        let Some(&(node, best)) = best.filter(|(_, log)| log.is_replica) else {
             return Err(refused(
                 "no running member has a current replica: start a member that has one, or see `aioraft groups \
                  --remove --force`",
@@ -136,7 +150,7 @@ impl Node {
         lost.retain(|id| *id != node && !routes.is_connected(*id));
         lost.sort_unstable();
         lost.dedup();
-        Ok(Progress::Done(Revival { node, lost, commit: best.commit, last_index: best.last_index }))
+        Ok(Progress::Done(QuorumRecovery { node, lost, commit: best.commit, last_index: best.last_index }))
     }
 
     /// Requests the next entry that the main log needs before a quorum recovery. Returns whether it has all of them.

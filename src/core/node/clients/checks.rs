@@ -48,8 +48,8 @@ impl HostedClients {
             return context.replica.engine.handle_proposal(token, command, u64::MAX);
         }
         let bytes = command.as_bytes().len();
-        let has_room = |check: &Check| check.token.is_none() && check.bytes + bytes <= CHECK_BYTES_MAX;
-        if need != Need::Nothing && !checks.back().is_some_and(has_room) {
+        let has_capacity = |check: &Check| check.token.is_none() && check.bytes + bytes <= CHECK_BYTES_MAX;
+        if need != Need::Nothing && !checks.back().is_some_and(has_capacity) {
             checks.push_back(Check::default());
         }
         if let Some(check) = checks.back_mut() {
@@ -87,7 +87,7 @@ impl HostedClients {
                 };
                 if need == Need::Nothing || is_admitted == Some(true) {
                     context.replica.engine.handle_proposal(token, command, u64::MAX);
-                } else if need == Need::Check || mutants::on(Mutant::DeclineRepeatedCommands) {
+                } else if need == Need::Check || mutants::on(Mutant::DeclineRetriedCommands) {
                     self.calls.remove(&token);
                     context.send(connection, ToClient::Declined { number: header.number });
                 } else {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{ClientCall, ClientContext, ConnectedClient, HostedClients, READ_ONLY_REASON};
 use crate::engine::coordination::ClaimAnswer;
 use crate::engine::group_table::{check_kind_and_name, TableAction};
-use crate::engine::{epoch, Reader, FIRST_GROUP};
+use crate::engine::{epoch, Reader, MAIN_LOG};
 use crate::messages::client::answers::encode_claims;
 use crate::node::output::ToClient;
 
@@ -25,7 +25,7 @@ impl HostedClients {
     }
 
     /// Closes the session of a client that stays connected.
-    pub(super) fn handle_rest(&mut self, context: &mut ClientContext<'_>, connection: u64) {
+    pub(super) fn handle_hibernate(&mut self, context: &mut ClientContext<'_>, connection: u64) {
         let Some(client) = self.connected.get_mut(&connection) else { return };
         let own_session = client.own_session();
         (client.session, client.ttl, client.must_reopen) = (0, None, false);
@@ -51,7 +51,7 @@ impl HostedClients {
         payload: &[u8],
     ) -> bool {
         let Some(TableAction::Create { kind, name, .. }) = TableAction::decode(payload) else { return false };
-        let is_valid = context.replica.group == FIRST_GROUP && check_kind_and_name(&kind, &name).is_ok();
+        let is_valid = context.replica.group == MAIN_LOG && check_kind_and_name(&kind, &name).is_ok();
         if is_valid {
             self.catch_up_for(
                 context,

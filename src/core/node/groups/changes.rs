@@ -81,14 +81,14 @@ pub(super) fn next_moves(
         let has_successor = placement.hosts.iter().any(|id| group_conf.voters.contains(id));
         let is_complete =
             has_successor && placement.hosts.iter().all(|id| group_conf.voters.contains(id) || promoted.contains(&id));
-        let former = group_conf.voters.iter().chain(&group_conf.learners).filter(|id| is_complete && !is_host(id));
+        let previous = group_conf.voters.iter().chain(&group_conf.learners).filter(|id| is_complete && !is_host(id));
         let gone = members.members.keys().filter(|id| cluster.retired.contains(**id) && !has_replica(id));
         changes.extend(promoted.iter().map(|id| Change::Promote(**id)));
         let dismiss = |id: &NodeId| match placement.leaving.contains(id) && by_itself(*id) {
             true => group_conf.voters.contains(id).then_some(Change::Demote(*id)),
             false => Some(Change::Withdraw(*id)),
         };
-        changes.extend(former.filter_map(dismiss).chain(gone.map(|id| Change::Remove(*id))));
+        changes.extend(previous.filter_map(dismiss).chain(gone.map(|id| Change::Remove(*id))));
     }
     // Record the version of the placement (the list of hosts), so that a later leader with an older placement does not
     // undo these changes.
@@ -129,7 +129,7 @@ mod tests {
 
     fn members(ids: &[NodeId]) -> Membership {
         let identities = ids.iter().map(|id| (*id, u128::from(*id))).collect::<Identities>();
-        Membership::from_founders(ids, &identities)
+        Membership::from_initial_members(ids, &identities)
     }
 
     #[test]

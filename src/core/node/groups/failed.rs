@@ -15,8 +15,8 @@ pub(in crate::node) const REBUILD_TOKEN: Token = DRIVER_TOKEN | 1 << 57;
 
 /// The backoff between a failure and its rebuild, unless the log must be compacted earlier. It doubles if the new
 /// application fails too, because each rebuild sends the whole state.
-const PAUSE_MIN: Duration = Duration::from_secs(10);
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+const BACKOFF_MIN: Duration = Duration::from_secs(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
 /// How long a rebuild may take. This doubles with each attempt, so that a state of any size arrives in the end.
 const REBUILD_ELECTION_TIMEOUTS: u32 = 10;
@@ -28,7 +28,7 @@ pub(super) struct Failure {
     /// Whether the application supports snapshots.
     can_rebuild: bool,
     at: Duration,
-    pause: Duration,
+    backoff: Duration,
     /// When to rebuild although the log is short; `None` if that cannot help.
     rebuild_at: Option<Duration>,
     is_rebuilding: bool,
@@ -72,22 +72,22 @@ impl Node {
         let Some(local) = self.groups.replicas.get_mut(&group).filter(|_| is_in_use) else { return };
         let engine = &mut local.replica.engine;
         engine.set_application_failed(true);
-        let recent = local.failure.as_ref().filter(|last| now < last.at + 2 * PAUSE_MAX);
-        let pause = recent.map_or(PAUSE_MIN, |last| (2 * last.pause).min(PAUSE_MAX));
+        let recent = local.failure.as_ref().filter(|last| now < last.at + 2 * BACKOFF_MAX);
+        let backoff = recent.map_or(BACKOFF_MIN, |last| (2 * last.backoff).min(BACKOFF_MAX));
         // A replay that fails its check shows edited code. The operator chooses the fix (rule E2).
         let is_by_check = engine.replay_record().stop.as_ref().is_some_and(|stop| stop.is_check);
         local.failure = Some(Box::new(Failure {
             is_current: true,
             can_rebuild: engine.are_snapshots_possible() && !mutants::on(Mutant::NeverRebuild),
             at: now,
-            pause,
-            rebuild_at: (!is_by_check).then_some(now + pause),
+            backoff,
+            rebuild_at: (!is_by_check).then_some(now + backoff),
             is_rebuilding: false,
             attempts: 0,
             retry_at: now,
             handover: None,
         }));
-        self.groups.turns.request_at(now + pause, group);
+        self.groups.turns.request_at(now + backoff, group);
     }
 
     /// A group has a new application, or its replica has moved away.
@@ -128,7 +128,7 @@ impl Node {
         sources.retain(|id| engine.is_healthy_peer(*id));
         sources.sort_by_key(|id| Some(*id) != engine.leader().0);
         let Some(source) = sources.iter().cycle().nth(failure.attempts as usize) else {
-            failure.retry_at = now + PAUSE_MIN;
+            failure.retry_at = now + BACKOFF_MIN;
             return self.groups.turns.request_at(failure.retry_at, group);
         };
         let time_ns = u64::try_from(failure.grown(timeout * REBUILD_ELECTION_TIMEOUTS).as_nanos()).unwrap_or(u64::MAX);
@@ -156,7 +156,7 @@ impl Node {
             );
             return self.deliver(Completion::GroupRebuilt { group });
         }
-        failure.retry_at = now + failure.grown(self.settings.tuning.election_timeout).min(PAUSE_MAX);
+        failure.retry_at = now + failure.grown(self.settings.tuning.election_timeout).min(BACKOFF_MAX);
         failure.attempts = failure.attempts.saturating_add(1);
         self.groups.turns.request_at(failure.retry_at, group);
     }
@@ -164,8 +164,8 @@ impl Node {
 
 impl super::GroupReplica {
     /// Hands the leadership of a failed replica to a healthy voter. Returns whether there is one: the leader must not
-    /// hibernate then. It first waits for `pause`, in which followers that have failed too report that.
-    pub(super) fn hand_over_if_failed(&mut self, now: Duration, pause: Duration, deadline_ns: u64) -> bool {
+    /// hibernate then. It first waits for `delay`, in which followers that have failed too report that.
+    pub(super) fn hand_over_if_failed(&mut self, now: Duration, delay: Duration, deadline_ns: u64) -> bool {
         let Some(failure) = self.failure.as_mut().filter(|failure| failure.is_current) else { return false };
         let engine = &mut self.replica.engine;
         let mut healthy: Vec<NodeId> = engine.sorted_conf_state().voters;
@@ -173,7 +173,7 @@ impl super::GroupReplica {
         let Some(successor) = crate::engine::preferred_leader(self.replica.group, &healthy) else { return false };
         let (_, term) = engine.leader();
         failure.handover.take_if(|(of_term, _)| *of_term != term);
-        if now >= failure.handover.get_or_insert((term, now + pause)).1 {
+        if now >= failure.handover.get_or_insert((term, now + delay)).1 {
             self.replica.internal_calls.begin(now);
             engine.handle_transfer(OWN, Some(successor), deadline_ns);
         }

@@ -29,8 +29,8 @@ pub(super) fn judge(
     for (id, group) in table.iter() {
         // A replica that has yet to receive the state knows neither the voters, nor whether its leader still leads.
         let is_empty = |report: Option<&ReplicaHealth>| report.is_some_and(|it| it.empty.binary_search(&id).is_ok());
-        let copies = || running.iter().filter(|(node, report)| group.has_replica_on(**node) && !is_empty(**report));
-        let reports = || copies().filter_map(|(node, report)| Some((*node, (*report)?)));
+        let replicas = || running.iter().filter(|(node, report)| group.has_replica_on(**node) && !is_empty(**report));
+        let reports = || replicas().filter_map(|(node, report)| Some((*node, (*report)?)));
         // Followers that hibernate do not notice that their leader has lost its majority, so the voters are counted
         // too.
         let spare = match &group.placement {
@@ -40,12 +40,12 @@ pub(super) fn judge(
         };
         let is_missed = reports().map(|(_, report)| report.leaderless.binary_search(&id).is_ok()).min() == Some(true);
         let grows = || reports().any(|(_, report)| report.growing.binary_search(&id).is_ok());
-        let spare = spare.or_else(|| grows().then_some(u64::MAX)).filter(|_| !is_missed && copies().next().is_some());
+        let spare = spare.or_else(|| grows().then_some(u64::MAX)).filter(|_| !is_missed && replicas().next().is_some());
         let failed_on = reports().filter(|(_, report)| report.failed.binary_search(&id).is_ok());
         let failed_on = failed_on.map(|(node, _)| node).collect::<Vec<_>>();
         // A replica that has failed or hangs votes, but answers no call.
         let hung = reports().filter(|(node, report)| report.hangs && !failed_on.contains(node)).count();
-        let states = copies().count() - failed_on.len() - hung;
+        let states = replicas().count() - failed_on.len() - hung;
         let spare_states = states.saturating_sub(1) as u64;
         dead.extend((spare.is_none() || states == 0).then_some(id));
         tolerated = tolerated.min(spare.unwrap_or(0)).min(spare_states);

@@ -16,9 +16,9 @@ const CALLS_ELECTION_TIMEOUTS: u32 = 10;
 
 /// Whether the leader of `group` lets the previous host `id` withdraw by itself. It does not wait for a node that is
 /// absent, nor for one whose removal from the cluster would then wait for the end of a lock.
-pub(super) fn withdraws_by_itself(first: &Engine, group: &Engine, id: NodeId, may_have_calls: bool) -> bool {
-    first.membership().members.get(&id).is_some_and(|member| member.leaving_since == 0)
-        && !first.groups().absent.contains(&id)
+pub(super) fn withdraws_by_itself(main_log: &Engine, group: &Engine, id: NodeId, may_have_calls: bool) -> bool {
+    main_log.membership().members.get(&id).is_some_and(|member| member.leaving_since == 0)
+        && !main_log.groups().absent.contains(&id)
         && (may_have_calls || group.coordination().claim_count(id) > 0)
         && !mutants::on(Mutant::WithdrawUnderLocks)
 }
@@ -60,15 +60,15 @@ impl GroupReplica {
     }
 
     /// The changes with which this replica, that of node `me`, leaves its group, if they are due.
-    pub(super) fn withdrawal(&self, me: NodeId, first: &Replica) -> Option<[Change; 2]> {
+    pub(super) fn withdrawal(&self, me: NodeId, main_log: &Replica) -> Option<[Change; 2]> {
         let engine = &self.replica.engine;
         if self.presence != Presence::Leaving || !engine.conf_state().learners.contains(&me) {
             return None;
         }
-        let placement = first.engine.groups().get(self.replica.group)?.placement.as_ref()?;
+        let placement = main_log.engine.groups().get(self.replica.group)?.placement.as_ref()?;
         // The application learns of a move before it applies the entry that has begun it.
         let is_in_use = matches!(self.replica.application, Application::Open(_))
-            && (first.application_applied < placement.version
+            && (main_log.application_applied < placement.version
                 || engine.has_application_calls()
                 || engine.coordination().claim_count(me) > 0);
         (!is_in_use).then_some([Change::PlacementVersion(placement.version), Change::Withdraw(me)])

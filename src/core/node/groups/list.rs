@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::{GroupReplica, GroupReplicas};
 use crate::engine::group_table::Group;
 use crate::engine::{GroupId, NodeId};
-use crate::messages::admin::groups::{Filter, GroupCopy, GroupCounts, ListedGroup};
+use crate::messages::admin::groups::{Filter, GroupCounts, ListedGroup, ListedReplica};
 use crate::node::Node;
 use crate::port::{GroupListing, GroupOrder};
 
@@ -31,7 +31,7 @@ impl GroupReplicas {
     }
 
     /// This node's replica of a group, unless it has moved to another member.
-    fn copy(&self, group: GroupId) -> Option<&GroupReplica> {
+    fn hosted_replica(&self, group: GroupId) -> Option<&GroupReplica> {
         self.replicas.get(&group).map(|local| &**local).filter(|local| !local.has_moved_away())
     }
 
@@ -60,9 +60,9 @@ impl GroupReplica {
         self.load.log_bytes(&volume) + volume.snapshot_bytes
     }
 
-    fn describe(&self, now_ns: u64) -> GroupCopy {
+    fn describe(&self, now_ns: u64) -> ListedReplica {
         let (engine, volume) = (&self.replica.engine, self.replica.engine.usage());
-        GroupCopy {
+        ListedReplica {
             leader: engine.leader().0.unwrap_or_default(),
             log_bytes: self.load.log_bytes(&volume),
             snapshot_bytes: volume.snapshot_bytes,
@@ -91,7 +91,7 @@ impl Node {
     ) -> (Vec<ListedGroup>, usize) {
         let now_ns = self.now.clock.boottime_ns;
         let rank = |id: GroupId| {
-            let Some(local) = self.groups.copy(id) else { return 0 };
+            let Some(local) = self.groups.hosted_replica(id) else { return 0 };
             match order {
                 GroupOrder::Name => 0,
                 GroupOrder::Size => local.bytes(),
@@ -118,8 +118,8 @@ impl Node {
     }
 
     fn describe(&self, id: GroupId, group: &Group) -> ListedGroup {
-        let copy = self.groups.copy(id);
-        let members = match (copy, &group.placement) {
+        let replica = self.groups.hosted_replica(id);
+        let members = match (replica, &group.placement) {
             // Voters and learners only. The group's `Membership` also lists nodes whose replicas have moved away.
             (Some(local), _) => {
                 let conf = local.replica.engine.conf_state();
@@ -128,7 +128,7 @@ impl Node {
             (None, Some(placement)) => placement.hosts.clone(),
             (None, None) => self.replica.engine.membership().members.keys().copied().collect(),
         };
-        let copy = copy.map(|local| local.describe(self.now.clock.boottime_ns));
-        ListedGroup { id, kind: group.kind.clone(), name: group.name.clone(), copy, members }
+        let replica = replica.map(|local| local.describe(self.now.clock.boottime_ns));
+        ListedGroup { id, kind: group.kind.clone(), name: group.name.clone(), replica, members }
     }
 }

@@ -14,19 +14,19 @@ impl Node {
     /// leaders of the other groups have reported.
     pub fn group_locks(&self, most: usize, text: &str) -> GroupLockList {
         let (table, counts) = (self.replica.engine.groups(), self.group_counts());
-        let reports = self.groups.survey.peers.values().filter(|_| counts.copies < counts.known);
+        let reports = self.groups.status_reports.peers.values().filter(|_| counts.copies < counts.known);
         let is_elsewhere = |lock: &&GroupLock| table.get(lock.id).is_some_and(|group| !group.has_replica_on(self.id));
         let reported = reports.clone().flat_map(|report| &report.locks.locks).filter(is_elsewhere).cloned();
         let read_max = if text.is_empty() { most.saturating_add(1) } else { usize::MAX };
         let all = self.own_locks(read_max, |_, _| true).chain(reported);
         let mut list = GroupLockList::first(all.filter(|it| it.lock.name.contains(text)), most);
-        list.lacks_reported = reports.clone().any(|report| report.locks.is_cut);
+        list.lacks_reported = reports.clone().any(|report| report.locks.is_truncated);
         list
     }
 
     /// At most `most` timers of this node's replicas, beginning with those of the main log.
     pub fn timers(&self, most: usize) -> Vec<(GroupId, ListedTimer)> {
-        let others = self.groups.survey.with_locks.iter().filter_map(|id| self.groups.get(*id));
+        let others = self.groups.status_reports.with_locks.iter().filter_map(|id| self.groups.get(*id));
         let timers = std::iter::once(&self.replica).chain(others).flat_map(|replica| {
             let now_ns = replica.engine.estimated_time_ns(self.now.clock);
             replica.engine.coordination().timers(now_ns).map(move |timer| (replica.group, timer))
@@ -48,7 +48,7 @@ impl Node {
         is_wanted: impl Fn(&Group, &Engine) -> bool + 'a,
     ) -> impl Iterator<Item = GroupLock> + 'a {
         let (table, node) = (self.replica.engine.groups(), self.id);
-        let ids = self.groups.survey.with_locks.iter().copied();
+        let ids = self.groups.status_reports.with_locks.iter().copied();
         let replicas = ids.filter_map(|id| Some((id, table.get(id)?, &self.groups.get(id)?.engine)));
         replicas.filter(move |(_, group, engine)| is_wanted(group, engine)).flat_map(move |(id, group, engine)| {
             let now_ns = engine.status().timestamp_ns;

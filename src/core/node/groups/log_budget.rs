@@ -11,14 +11,14 @@
 //! While the disk has free space, a log counts only as far as it is larger than its group's snapshot. Otherwise large
 //! states would be written again and again for a few entries.
 //!
-//! Commands can come faster than snapshots are written. Then the longer logs stop growing briefly ([`LogRoom`]), but
+//! Commands can come faster than snapshots are written. Then the longer logs stop growing briefly ([`LogCapacity`]), but
 //! only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::GroupReplica;
-use crate::engine::{Engine, GroupId, LogRoom};
+use crate::engine::{Engine, GroupId, LogCapacity};
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Tuning};
 
@@ -26,7 +26,7 @@ use crate::node::{Node, Tuning};
 const AT_ONCE: usize = 32;
 
 /// After this time, a snapshot no longer holds up others. Its application may hang.
-const PATIENCE: Duration = Duration::from_secs(10);
+const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// If no log was compacted for this many election timeouts, commands no longer wait.
 const STALLED_ELECTION_TIMEOUTS: u32 = 3;
@@ -67,7 +67,7 @@ pub(super) struct LogBudget {
     waiting: Vec<GroupId>,
     /// Whether these keep no trail, because the disk is almost full.
     is_urgent: bool,
-    /// The logs that are being compacted, each with the end of its [`PATIENCE`].
+    /// The logs that are being compacted, each with the end of its [`SNAPSHOT_WAIT_MAX`].
     running: BTreeMap<GroupId, Duration>,
     /// When failed snapshots are tried again. An engine counts that backoff in ticks, which it lacks while it
     /// hibernates.
@@ -77,7 +77,7 @@ pub(super) struct LogBudget {
     /// When a log was last compacted, or none had to be.
     progressed_at: Duration,
     /// The free capacity of the logs that have more than `short_bytes`.
-    room: LogRoom,
+    capacity: LogCapacity,
     short_bytes: u64,
     /// The size of the log's files.
     file_bytes: u64,
@@ -86,27 +86,27 @@ pub(super) struct LogBudget {
 }
 
 impl LogBudget {
-    pub fn room_for(&self, size: LogSize) -> LogRoom {
+    pub fn capacity_for(&self, size: LogSize) -> LogCapacity {
         if size.bytes > self.short_bytes {
-            self.room
+            self.capacity
         } else {
-            LogRoom::Free
+            LogCapacity::Free
         }
     }
 
-    fn update_room(&mut self, tuning: &Tuning, groups: usize, now: Duration) {
+    fn update_capacity(&mut self, tuning: &Tuning, groups: usize, now: Duration) {
         if std::mem::take(&mut self.has_progressed) || self.running.is_empty() {
             self.progressed_at = now;
         }
         let quarter = (LogSize::budget(tuning).bytes / 4).max(1);
         self.short_bytes = quarter / groups.max(1) as u64;
-        self.room = match self.used.bytes / quarter {
+        self.capacity = match self.used.bytes / quarter {
             _ if now.saturating_sub(self.progressed_at) > tuning.election_timeout * STALLED_ELECTION_TIMEOUTS => {
-                LogRoom::Free
+                LogCapacity::Free
             }
-            ..5 => LogRoom::Free,
-            5 => LogRoom::Tight,
-            6.. => LogRoom::Full,
+            ..5 => LogCapacity::Free,
+            5 => LogCapacity::Tight,
+            6.. => LogCapacity::Full,
         };
     }
 
@@ -114,7 +114,7 @@ impl LogBudget {
     pub fn recount(&mut self, local: &mut GroupReplica, now: Duration) {
         let (engine, mut size) = (&local.replica.engine, LogSize::default());
         let may_rebuild = local.failure.as_ref().is_some_and(|failure| failure.may_rebuild(now));
-        if (engine.can_shorten_log() || may_rebuild) && !local.is_ending() {
+        if (engine.can_force_compaction() || may_rebuild) && !local.is_ending() {
             let usage = engine.usage();
             size.bytes = local.load.log_bytes(&usage);
             // As for one group: entries alone cause no snapshot that is larger than they are.
@@ -123,7 +123,7 @@ impl LogBudget {
             }
             size.bytes = size.bytes.saturating_sub(engine.log_allowance());
         }
-        if !engine.is_shortening_log() && !local.failure.as_ref().is_some_and(|failure| failure.is_rebuilding()) {
+        if !engine.is_forcing_compaction() && !local.failure.as_ref().is_some_and(|failure| failure.is_rebuilding()) {
             self.has_progressed |= self.running.remove(&local.replica.group).is_some();
         }
         let others = self.used.excess_over(std::mem::replace(&mut local.log_size, size));
@@ -150,11 +150,11 @@ impl Node {
     /// Begins the forced compaction of logs, if they exceed the budget.
     pub(in crate::node) fn keep_log_budget(&mut self) {
         if self.groups.replicas.is_empty() || self.closing.has_begun() || mutants::on(Mutant::NoLogBudget) {
-            self.groups.logs.room = LogRoom::Free;
+            self.groups.logs.capacity = LogCapacity::Free;
             return;
         }
         let (tuning, now, logs) = (&self.settings.tuning, self.now.uptime, &mut self.groups.logs);
-        logs.update_room(tuning, self.groups.replicas.len(), now);
+        logs.update_capacity(tuning, self.groups.replicas.len(), now);
         let budget = LogSize::budget(tuning);
         if logs.used.excess_over(budget) == LogSize::default() && logs.waiting.is_empty() {
             return;
@@ -177,9 +177,9 @@ impl Node {
                 failure.hasten();
                 groups.wake(group);
             } else {
-                local.replica.engine.shorten_log(!groups.logs.is_urgent);
+                local.replica.engine.force_compaction(!groups.logs.is_urgent);
             }
-            groups.logs.running.insert(group, now + PATIENCE);
+            groups.logs.running.insert(group, now + SNAPSHOT_WAIT_MAX);
             groups.due.insert(group);
             free -= 1;
         }
@@ -232,8 +232,8 @@ impl Node {
     /// A group's snapshot has failed. It is tried again after its backoff, even if the group hibernates meanwhile.
     pub(in crate::node) fn schedule_snapshot_retry(&mut self, group: GroupId) {
         let Some(replica) = self.groups.get(group) else { return };
-        let pause = self.settings.tuning.tick_interval() * replica.engine.snapshot_pause_ticks();
-        self.groups.logs.retries.insert(group, self.now.uptime + pause);
+        let backoff = self.settings.tuning.tick_interval() * replica.engine.snapshot_backoff_ticks();
+        self.groups.logs.retries.insert(group, self.now.uptime + backoff);
     }
 
     /// Ends the backoffs that have expired. Polls the logs that are being compacted, which may wait for their
@@ -244,7 +244,7 @@ impl Node {
         let mut retries = std::mem::take(&mut groups.logs.retries);
         retries.retain(|group, at| {
             if *at <= now {
-                groups.poll_soon(*group).into_iter().for_each(|replica| replica.engine.end_snapshot_pause());
+                groups.poll_soon(*group).into_iter().for_each(|replica| replica.engine.end_snapshot_backoff());
             }
             *at > now
         });
@@ -261,12 +261,16 @@ mod tests {
     fn p5_long_logs_stop_growing_beyond_the_budget_unless_snapshots_hang() {
         let tuning = Tuning { log_bytes: 8000, snapshot_bytes: 8000, ..short_timeouts() };
         let size = |bytes| LogSize { bytes, entries: 0 };
-        let room = |used, own, waited_s| {
-            let mut logs = LogBudget { used: size(used), running: [(2, PATIENCE)].into(), ..LogBudget::default() };
-            logs.update_room(&tuning, 10, Duration::from_secs(waited_s));
-            logs.room_for(size(own))
+        let capacity = |used, own, waited_s| {
+            let mut logs =
+                LogBudget { used: size(used), running: [(2, SNAPSHOT_WAIT_MAX)].into(), ..LogBudget::default() };
+            logs.update_capacity(&tuning, 10, Duration::from_secs(waited_s));
+            logs.capacity_for(size(own))
         };
-        assert_eq!([4999, 5000, 6000].map(|used| room(used, 101, 0)), [LogRoom::Free, LogRoom::Tight, LogRoom::Full]);
-        assert_eq!([room(6000, 100, 0), room(6000, 101, 1)], [LogRoom::Free; 2]);
+        assert_eq!(
+            [4999, 5000, 6000].map(|used| capacity(used, 101, 0)),
+            [LogCapacity::Free, LogCapacity::Tight, LogCapacity::Full]
+        );
+        assert_eq!([capacity(6000, 100, 0), capacity(6000, 101, 1)], [LogCapacity::Free; 2]);
     }
 }

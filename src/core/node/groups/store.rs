@@ -40,13 +40,13 @@ impl GroupStore {
         group: &Group,
         shares: usize,
     ) -> Result<(Replica, Option<PersistRequest>), Fault> {
-        let stored = self.stored.remove(&id).filter(|_| !mutants::on(Mutant::GroupsStartAnew));
+        let stored = self.stored.remove(&id).filter(|_| !mutants::on(Mutant::GroupsForgetLogs));
         let start = group.start.clone();
         let first_write = stored.is_none().then(|| PersistRequest::bootstrap(start.log_id()));
         let StoredGroup { state, snapshot } =
             stored.unwrap_or_else(|| StoredGroup { state: GroupState::bootstrap(start.log_id()), snapshot: None });
         let mut settings = self.settings.clone();
-        settings.voters.clone_from(&group.founders);
+        settings.voters.clone_from(&group.initial_members);
         settings.identities.clear();
         settings.seed ^= id;
         settings.has_objects = true;

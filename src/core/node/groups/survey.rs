@@ -19,7 +19,7 @@ use crate::node::history::ClusterHistory;
 use crate::node::{Node, Packet, Routes};
 
 /// The minimum delay after a scan, per group. It keeps scans below a hundredth of the time while groups keep changing.
-const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
+const DELAY_PER_GROUP: Duration = Duration::from_micros(100);
 
 /// How often the rate of commits and the holders of locks are renewed.
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub(super) struct Observed {
 }
 
 #[derive(Default)]
-pub(in crate::node) struct Survey {
+pub(in crate::node) struct StatusReports {
     /// This node's last report.
     own: GroupReport,
     /// The last report of each connected peer.
@@ -49,7 +49,7 @@ pub(in crate::node) struct Survey {
     health: Option<GroupHealth>,
     /// When that result is outdated.
     due_at: Option<Duration>,
-    paused_until: Duration,
+    delayed_until: Duration,
     /// The entries that this node has committed as a leader since `measured_at`.
     commits: u64,
     measured_at: Duration,
@@ -57,9 +57,9 @@ pub(in crate::node) struct Survey {
     have_locks_changed: bool,
     pub(super) arrival: Arrival,
     /// The entries that replicas have applied on their way here.
-    copied_entries: u64,
+    transferred_entries: u64,
     /// When a new replica, on any node, was last known to receive data.
-    pub copied_at: Duration,
+    pub transferred_at: Duration,
     /// See [`GroupReport::inquiry`].
     inquiry: Option<Inquiry>,
     /// The failed jobs in the logs that all nodes have.
@@ -80,7 +80,7 @@ pub(in crate::node) struct Survey {
     pub history: ClusterHistory,
 }
 
-impl Survey {
+impl StatusReports {
     /// Something has changed on which the health of the groups depends.
     pub fn request(&mut self) {
         self.due_at = Some(Duration::ZERO);
@@ -90,7 +90,7 @@ impl Survey {
     /// A peer has connected or disconnected. The status shows that at once, and its figures must agree.
     pub fn reset_peer(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
-        self.paused_until = Duration::ZERO;
+        self.delayed_until = Duration::ZERO;
         self.request();
     }
 
@@ -100,11 +100,11 @@ impl Survey {
             return;
         }
         if report.copied > before.map_or(0, |before| before.copied) {
-            self.copied_at = now;
+            self.transferred_at = now;
         }
         let is_news = |before: &GroupReport| {
             (&before.health, before.inquiry, before.reach_ns) != (&report.health, report.inquiry, report.reach_ns)
-                || (&before.admitted, &before.twins) != (&report.admitted, &report.twins)
+                || (&before.admitted, &before.clones) != (&report.admitted, &report.clones)
                 || before.sqlite_release != report.sqlite_release
         };
         if before.is_none_or(is_news) {
@@ -284,7 +284,7 @@ impl Survey {
             self.have_locks_changed |= new.has_locks || before.has_locks;
         }
         if local.is_arriving {
-            self.copied_entries += new.applied.saturating_sub(before.applied);
+            self.transferred_entries += new.applied.saturating_sub(before.applied);
         }
         match (before.has_locks, new.has_locks) {
             (false, true) => _ = self.with_locks.insert(local.replica.group),
@@ -301,36 +301,36 @@ impl Survey {
 impl Node {
     /// The health of all groups of the cluster; `None` if it has none.
     pub fn group_health(&self) -> Option<GroupHealth> {
-        let Survey { own, peers, health, .. } = &self.groups.survey;
+        let StatusReports { own, peers, health, .. } = &self.groups.status_reports;
         let health = health.clone()?;
         let commits_per_s = peers.values().fold(own.commits_per_s, |sum, it| sum.saturating_add(it.commits_per_s));
         Some(GroupHealth { commits_per_s, ..health })
     }
 
     /// Renews what is due, and informs the peers of changes. Call this after the replicas were polled.
-    pub(in crate::node) fn continue_survey(&mut self, routes: &dyn Routes) {
-        let (survey, now) = (&self.groups.survey, self.now.uptime);
-        let is_due = survey.due_at.is_some_and(|at| now >= at.max(survey.paused_until));
-        let is_activity_due = now.saturating_sub(survey.measured_at) >= ACTIVITY_INTERVAL;
+    pub(in crate::node) fn update_status_reports(&mut self, routes: &dyn Routes) {
+        let (status_reports, now) = (&self.groups.status_reports, self.now.uptime);
+        let is_due = status_reports.due_at.is_some_and(|at| now >= at.max(status_reports.delayed_until));
+        let is_activity_due = now.saturating_sub(status_reports.measured_at) >= ACTIVITY_INTERVAL;
         // A closing node closes its applications, which is no failure.
         if !(is_due || is_activity_due) || self.closing.has_begun() {
             return;
         }
-        if (is_due && self.survey(routes)) | (is_activity_due && self.measure_activity(routes)) {
-            self.groups.survey.own.number += 1;
+        if (is_due && self.scan(routes)) | (is_activity_due && self.measure_activity(routes)) {
+            self.groups.status_reports.own.number += 1;
             for peer in routes.connected_peers() {
-                self.groups.survey.report().into_iter().for_each(|report| self.send(peer, report));
+                self.groups.status_reports.report().into_iter().for_each(|report| self.send(peer, report));
             }
         }
     }
 
     /// Returns whether this node's report has changed.
-    fn survey(&mut self, routes: &dyn Routes) -> bool {
+    fn scan(&mut self, routes: &dyn Routes) -> bool {
         let connected = routes.connected_peers();
         let me = self.id;
         let runs = |id| id == me || connected.contains(&id);
-        self.groups.survey.peers.retain(|id, _| connected.contains(id));
-        let (mut own, due_at) = self.survey_replicas(runs);
+        self.groups.status_reports.peers.retain(|id, _| connected.contains(id));
+        let (mut own, due_at) = self.scan_replicas(runs);
         if !self.hung_disks().is_empty() {
             own.storing_peers = connected.iter().copied().filter(|peer| !self.hung_disks().contains(peer)).collect();
             own.storing_peers.sort_unstable();
@@ -339,43 +339,46 @@ impl Node {
             let members = self.replica.engine.membership().members.keys().copied();
             own.unreached = members.filter(|id| self.replica.engine.has_vote(*id) && !runs(*id)).collect();
         }
-        let running = self.groups.survey.reports_of(&connected, (me, &own));
+        let running = self.groups.status_reports.reports_of(&connected, (me, &own));
         let election_timeout = self.settings.tuning.election_timeout;
-        let links_due_at = self.impairments.cut_links.note(&running, self.now.uptime, election_timeout);
+        let links_due_at = self.impairments.partial_partitions.note(&running, self.now.uptime, election_timeout);
         let lag_due_at = self.impairments.note_lag(&running, self.now.uptime, election_timeout);
         self.reporting.is_status_changed |= self.impairments.update(&running);
         self.impairments.inform(&mut self.replica.engine);
         own.failures_tolerated = self.spare_voters_of_led_groups(|id| runs(id) && !self.impairments.has_found(id));
-        let inquiries = self.groups.survey.peers.values().filter_map(|report| report.inquiry);
+        let inquiries = self.groups.status_reports.peers.values().filter_map(|report| report.inquiry);
         let log_ends = inquiries.map(|it| LogEnd { inquiry: Some(it), ..self.log_end(it.group) }).collect::<Vec<_>>();
-        self.survey_twins();
+        self.detect_clones();
         let admitted = self.admitted_starts();
-        let history = self.survey_history();
-        self.reporting.is_status_changed |= std::mem::replace(&mut self.groups.survey.history, history) != history;
-        let pause = PAUSE_PER_GROUP * self.group_counts().known as u32;
-        let (engine, survey) = (&self.replica.engine, &mut self.groups.survey);
-        let (table, running) = (engine.groups(), survey.reports_of(&connected, (me, &own)));
+        let history = self.scan_history();
+        self.reporting.is_status_changed |=
+            std::mem::replace(&mut self.groups.status_reports.history, history) != history;
+        let delay = DELAY_PER_GROUP * self.group_counts().known as u32;
+        let (engine, status_reports) = (&self.replica.engine, &mut self.groups.status_reports);
+        let (table, running) = (engine.groups(), status_reports.reports_of(&connected, (me, &own)));
         let (health, dead) = judge(table, &engine.conf_state().voters, &running);
-        survey.health = (!table.is_empty()).then_some(health);
-        let has_changed = survey.own.health != own
-            || (survey.own.inquiry, &survey.own.log_ends) != (survey.inquiry, &log_ends)
-            || survey.own.failed_jobs != survey.led_failed_jobs
-            || survey.own.builds != survey.builds
-            || survey.own.schedule_trouble != survey.schedule_trouble
-            || survey.own.snapshot_trouble != survey.snapshot_trouble
-            || survey.own.sqlite_release != survey.sqlite_release
-            || (&survey.own.admitted, &survey.own.twins) != (&admitted, &self.twins)
-            || survey.own.number == 0 && !table.is_empty();
-        (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
-        survey.own.failed_jobs = survey.led_failed_jobs;
-        survey.own.schedule_trouble.clone_from(&survey.schedule_trouble);
-        survey.own.snapshot_trouble.clone_from(&survey.snapshot_trouble);
-        survey.own.sqlite_release.clone_from(&survey.sqlite_release);
-        survey.warn_of_other_releases(me);
-        survey.own.builds.clone_from(&survey.builds);
-        (survey.own.admitted, survey.own.twins) = (admitted, self.twins.clone());
-        let due_at = due_at.into_iter().chain(lag_due_at).chain(links_due_at).chain(self.survey_arrivals(&dead)).min();
-        (self.groups.survey.due_at, self.groups.survey.paused_until) = (due_at, self.now.uptime + pause);
+        status_reports.health = (!table.is_empty()).then_some(health);
+        let has_changed = status_reports.own.health != own
+            || (status_reports.own.inquiry, &status_reports.own.log_ends) != (status_reports.inquiry, &log_ends)
+            || status_reports.own.failed_jobs != status_reports.led_failed_jobs
+            || status_reports.own.builds != status_reports.builds
+            || status_reports.own.schedule_trouble != status_reports.schedule_trouble
+            || status_reports.own.snapshot_trouble != status_reports.snapshot_trouble
+            || status_reports.own.sqlite_release != status_reports.sqlite_release
+            || (&status_reports.own.admitted, &status_reports.own.clones) != (&admitted, &self.clones)
+            || status_reports.own.number == 0 && !table.is_empty();
+        (status_reports.own.health, status_reports.own.inquiry, status_reports.own.log_ends) =
+            (own, status_reports.inquiry, log_ends);
+        status_reports.own.failed_jobs = status_reports.led_failed_jobs;
+        status_reports.own.schedule_trouble.clone_from(&status_reports.schedule_trouble);
+        status_reports.own.snapshot_trouble.clone_from(&status_reports.snapshot_trouble);
+        status_reports.own.sqlite_release.clone_from(&status_reports.sqlite_release);
+        status_reports.warn_of_other_releases(me);
+        status_reports.own.builds.clone_from(&status_reports.builds);
+        (status_reports.own.admitted, status_reports.own.clones) = (admitted, self.clones.clone());
+        let due_at = due_at.into_iter().chain(lag_due_at).chain(links_due_at).chain(self.scan_arrivals(&dead)).min();
+        (self.groups.status_reports.due_at, self.groups.status_reports.delayed_until) =
+            (due_at, self.now.uptime + delay);
         has_changed
     }
 
@@ -383,7 +386,7 @@ impl Node {
     pub(in crate::node) fn log_end(&self, group: GroupId) -> LogEnd {
         if let Some(local) = self.groups.replicas.get(&group) {
             let log = local.replica.engine.log_end();
-            return LogEnd { is_copy: log.is_copy && !local.has_moved_away(), ..log };
+            return LogEnd { is_replica: log.is_replica && !local.has_moved_away(), ..log };
         }
         let none = LogEnd::default();
         self.groups.store.stored.get(&group).map_or(none, |stored| {
@@ -395,18 +398,18 @@ impl Node {
 
     /// Also returns when the next replica will have been without a leader for too long. A new group, or one whose
     /// leadership is transferred, has none for a short time.
-    fn survey_replicas(&self, runs: impl Fn(NodeId) -> bool) -> (ReplicaHealth, Option<Duration>) {
-        let first = &self.replica.engine;
+    fn scan_replicas(&self, runs: impl Fn(NodeId) -> bool) -> (ReplicaHealth, Option<Duration>) {
+        let main_log = &self.replica.engine;
         let mut health = ReplicaHealth {
-            hangs: first.hangs(self.id),
-            stall: self.stalls.of(self.id).cloned(),
-            keeps_up: self.stalls.keeps_up().map(|keeps_up| keeps_up && !first.hangs(self.id)),
-            has_hung_disk: first.has_hung_disk(self.id),
+            hangs: main_log.hangs(self.id),
+            stall: self.progress_watchdog.of(self.id).cloned(),
+            keeps_up: self.progress_watchdog.keeps_up().map(|keeps_up| keeps_up && !main_log.hangs(self.id)),
+            has_hung_disk: main_log.has_hung_disk(self.id),
             is_starting: !self.impairments.is_accepted,
             is_refused: self.impairments.is_refused,
             ..ReplicaHealth::default()
         };
-        let mut lagging = first.lagging_voters().iter().copied().collect::<BTreeSet<_>>();
+        let mut lagging = main_log.lagging_voters().iter().copied().collect::<BTreeSet<_>>();
         let mut due_at = None;
         for (group, local) in self.groups.replicas.iter().filter(|(_, local)| !local.has_moved_away()) {
             let Observed { leads, leaderless_since, has_failed, .. } = local.observed;
@@ -442,23 +445,23 @@ impl Node {
     fn measure_activity(&mut self, routes: &dyn Routes) -> bool {
         let mut members = self.replica.engine.membership().members.iter();
         let is_awaited = members.any(|(id, it)| it.departure().is_some() && routes.is_connected(*id));
-        let locks = std::mem::take(&mut self.groups.survey.have_locks_changed).then(|| self.locks_to_report());
+        let locks = std::mem::take(&mut self.groups.status_reports.have_locks_changed).then(|| self.locks_to_report());
         let reach_ns = self.reach_ns();
-        let (survey, now) = (&mut self.groups.survey, self.now.uptime);
-        let elapsed = now.saturating_sub(std::mem::replace(&mut survey.measured_at, now));
-        let rate = (std::mem::take(&mut survey.commits) as f64 / elapsed.as_secs_f64()).round() as u64;
-        let mut has_changed = std::mem::replace(&mut survey.own.commits_per_s, rate) != rate;
-        if std::mem::replace(&mut survey.own.reach_ns, reach_ns) != reach_ns {
+        let (status_reports, now) = (&mut self.groups.status_reports, self.now.uptime);
+        let elapsed = now.saturating_sub(std::mem::replace(&mut status_reports.measured_at, now));
+        let rate = (std::mem::take(&mut status_reports.commits) as f64 / elapsed.as_secs_f64()).round() as u64;
+        let mut has_changed = std::mem::replace(&mut status_reports.own.commits_per_s, rate) != rate;
+        if std::mem::replace(&mut status_reports.own.reach_ns, reach_ns) != reach_ns {
             has_changed = true;
-            survey.request();
+            status_reports.request();
         }
-        let copied = survey.copied_entries + routes.snapshot_bytes_received();
-        if copied > survey.own.copied {
-            (survey.own.copied, survey.copied_at) = (copied, now);
+        let copied = status_reports.transferred_entries + routes.snapshot_bytes_received();
+        if copied > status_reports.own.copied {
+            (status_reports.own.copied, status_reports.transferred_at) = (copied, now);
             has_changed |= is_awaited;
         }
-        if let Some(locks) = locks.filter(|locks| *locks != survey.own.locks) {
-            (survey.own.locks, has_changed) = (locks, true);
+        if let Some(locks) = locks.filter(|locks| *locks != status_reports.own.locks) {
+            (status_reports.own.locks, has_changed) = (locks, true);
         }
         has_changed
     }
@@ -471,26 +474,26 @@ mod tests {
     #[test]
     fn a_late_report_is_ignored_and_a_new_rate_causes_no_scan() {
         let report = |number| GroupReport { number, commits_per_s: number, ..GroupReport::default() };
-        let mut survey = Survey::default();
-        survey.handle_report(2, report(1), Duration::ZERO);
-        assert!(survey.due_at.take().is_some());
-        survey.handle_report(2, report(3), Duration::ZERO);
-        survey.handle_report(2, report(2), Duration::ZERO);
-        assert_eq!((survey.peers[&2].commits_per_s, survey.due_at), (3, None));
-        survey.reset_peer(2);
-        survey.handle_report(2, report(1), Duration::ZERO);
-        assert_eq!(survey.peers[&2].commits_per_s, 1, "it has restarted");
+        let mut status_reports = StatusReports::default();
+        status_reports.handle_report(2, report(1), Duration::ZERO);
+        assert!(status_reports.due_at.take().is_some());
+        status_reports.handle_report(2, report(3), Duration::ZERO);
+        status_reports.handle_report(2, report(2), Duration::ZERO);
+        assert_eq!((status_reports.peers[&2].commits_per_s, status_reports.due_at), (3, None));
+        status_reports.reset_peer(2);
+        status_reports.handle_report(2, report(1), Duration::ZERO);
+        assert_eq!(status_reports.peers[&2].commits_per_s, 1, "it has restarted");
     }
 
     #[test]
     fn g10_only_an_answer_to_the_current_inquiry_counts() {
         let current = Inquiry { group: 8, node: 1, asked_at_ns: 2 };
-        let mut survey = Survey::default();
-        survey.inquire(Some(current));
+        let mut status_reports = StatusReports::default();
+        status_reports.inquire(Some(current));
         for answered in [Inquiry { asked_at_ns: 1, ..current }, Inquiry { node: 3, ..current }, current] {
             let log_ends = vec![LogEnd { inquiry: Some(answered), ..LogEnd::default() }];
-            survey.handle_report(2, GroupReport { log_ends, ..GroupReport::default() }, Duration::ZERO);
-            assert_eq!(survey.log_end_on(2).is_some(), answered == current);
+            status_reports.handle_report(2, GroupReport { log_ends, ..GroupReport::default() }, Duration::ZERO);
+            assert_eq!(status_reports.log_end_on(2).is_some(), answered == current);
         }
     }
 }

@@ -18,7 +18,7 @@ impl Node {
     /// The log of a group cannot be continued.
     pub(in crate::node) fn update_groups(&mut self, changed: &[GroupId], routes: &dyn Routes) -> Result<(), Fault> {
         let is_replaying = self.replica.engine.is_replaying();
-        self.groups.survey.request();
+        self.groups.status_reports.request();
         for group in changed {
             let Some(info) = self.replica.engine.groups().get(*group).cloned() else {
                 self.remove_group(*group);
@@ -39,7 +39,7 @@ impl Node {
             }
             // The group's leader changes its members to match the table. Thousands of groups may move, so each waits for
             // its turn (rule G3).
-            if info.is_being_removed || before.is_none() && info.founders.contains(&self.id) {
+            if info.is_being_removed || before.is_none() && info.initial_members.contains(&self.id) {
                 self.groups.wake(*group);
             } else {
                 self.groups.poll_soon(*group);
@@ -64,15 +64,15 @@ impl Node {
     fn add_group(&mut self, id: GroupId, group: &Group, routes: &dyn Routes) -> Result<(), Fault> {
         let (mut replica, first_write) = self.groups.store.open(id, group, self.groups.shares)?;
         // A node that starts or joins may have thousands of groups, so each waits for its turn, or for its leader.
-        if first_write.is_none() || !group.founders.contains(&self.id) {
-            replica.engine.begin_rest();
+        if first_write.is_none() || !group.initial_members.contains(&self.id) {
+            replica.engine.begin_hibernation();
         }
         if let Some(persist) = first_write {
             self.push_output(Output::Write(WriteTask::Ready(id, persist)));
         }
         replica.engine.protect_locks_through(self.members.borrow().record.lingering_boot);
         replica.engine.set_hung_nodes(self.hung_nodes());
-        replica.engine.set_stalled_nodes(&self.stalls.members());
+        replica.engine.set_stalled_nodes(&self.progress_watchdog.members());
         self.disk.inform(&mut replica.engine);
         for peer in routes.connected_peers() {
             replica.engine.set_peer_joins_ballots(peer, self.members.borrow().joins_ballots(peer));
@@ -129,8 +129,8 @@ impl Node {
             self.groups.alarms.remove(&(local.wake_at_ns, group));
             self.groups.due.remove(&group);
             self.groups.logs.forget(&local);
-            self.groups.survey.with_locks.remove(&group);
-            self.groups.put_to_rest(group);
+            self.groups.status_reports.with_locks.remove(&group);
+            self.groups.hibernate(group);
             self.groups.share_memory();
             let reason = Fatal::new(GROUP_REMOVED_REASON.to_owned());
             self.close_application(group, Some(reason), ReadFailure::Refused, GROUP_REMOVED_REASON);

@@ -19,7 +19,7 @@ use crate::node::{Node, Replica, Routes};
 pub const TURNS_AT_ONCE: usize = 128;
 
 /// This many times fewer groups send the state to a new replica at once.
-const COPIES_DIVISOR: usize = 12;
+const TRANSFERS_DIVISOR: usize = 12;
 
 /// The groups that wait for their turn, or have it.
 #[derive(Default)]
@@ -104,30 +104,30 @@ impl Node {
             self.groups.turns.lost_at.remove(&peer);
             self.groups.inform_each(|replica| replica.engine.handle_peer_lost(peer));
         }
-        self.tick_copies(routes);
+        self.tick_transfers(routes);
     }
 
     /// Ends the turns of the groups that have sent the state to their new replicas, and begins the next.
-    fn tick_copies(&mut self, routes: &dyn Routes) {
-        let mut copies = std::mem::take(&mut self.groups.copy_turns);
-        copies.tick(self.now.uptime);
-        copies.running.retain(|group, _| self.groups.is_awake(*group) && self.must_send_copy(*group, routes));
-        while let Some(group) = copies.take_next(self.settings.turns_at_once.div_ceil(COPIES_DIVISOR)) {
-            if self.must_send_copy(group, routes) {
-                copies.running.insert(group, self.end_of_turn());
+    fn tick_transfers(&mut self, routes: &dyn Routes) {
+        let mut transfers = std::mem::take(&mut self.groups.transfer_turns);
+        transfers.tick(self.now.uptime);
+        transfers.running.retain(|group, _| self.groups.is_awake(*group) && self.must_send_state(*group, routes));
+        while let Some(group) = transfers.take_next(self.settings.turns_at_once.div_ceil(TRANSFERS_DIVISOR)) {
+            if self.must_send_state(group, routes) {
+                transfers.running.insert(group, self.end_of_turn());
                 self.groups.wake(group);
             } else {
                 self.groups.turns.request(group);
             }
         }
-        self.groups.copy_turns = copies;
+        self.groups.transfer_turns = transfers;
     }
 
     /// Whether this node leads a group, and a connected host of it has acknowledged no entry.
-    fn must_send_copy(&self, group: GroupId, routes: &dyn Routes) -> bool {
-        let first = &self.replica.engine;
-        let (Some(replica), Some(info)) = (self.groups.get(group), first.groups().get(group)) else { return false };
-        let mut hosts = first.membership().members.keys().filter(|id| info.presence(**id) == Presence::Host);
+    fn must_send_state(&self, group: GroupId, routes: &dyn Routes) -> bool {
+        let main_log = &self.replica.engine;
+        let (Some(replica), Some(info)) = (self.groups.get(group), main_log.groups().get(group)) else { return false };
+        let mut hosts = main_log.membership().members.keys().filter(|id| info.presence(**id) == Presence::Host);
         replica.engine.leader().0 == Some(self.id)
             && hosts.any(|id| !replica.engine.has_replicated(*id, 1) && routes.is_connected(*id))
     }
@@ -153,8 +153,8 @@ impl Node {
                 continue;
             };
             let engine = &local.replica.engine;
-            if !self.groups.is_awake(group) && self.must_send_copy(group, routes) {
-                self.groups.copy_turns.request(group);
+            if !self.groups.is_awake(group) && self.must_send_state(group, routes) {
+                self.groups.transfer_turns.request(group);
             } else if (engine.leader().0 == Some(self.id) || engine.needs_election()) && !self.groups.is_awake(group) {
                 self.groups.turns.running.insert(group, ends_at);
                 self.groups.wake(group).into_iter().for_each(|replica| replica.engine.seek_leader());

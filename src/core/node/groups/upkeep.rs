@@ -73,7 +73,7 @@ impl Node {
         let (cluster, conf) = (self.replica.engine.membership(), self.replica.engine.conf_state());
         let table = self.replica.engine.groups();
         let GroupReplicas { replicas, awake, balance, turns, .. } = &mut self.groups;
-        let (mut resting, mut settled, mut departed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut hibernating, mut settled, mut departed) = (Vec::new(), Vec::new(), Vec::new());
         for group in &*awake {
             let Some(local) = replicas
                 .get_mut(group)
@@ -168,9 +168,9 @@ impl Node {
                     local.replica.internal_calls.begin(now);
                     engine.handle_transfer(OWN, Some(target), deadline_ns);
                 }
-                _ if is_moving || !engine.try_rest_as_leader() => {}
+                _ if is_moving || !engine.try_hibernate_as_leader() => {}
                 target => {
-                    resting.push(*group);
+                    hibernating.push(*group);
                     if target.is_some() {
                         if now >= local.next_transfer_at {
                             local.next_transfer_at = now + LEADER_TRANSFER_INTERVAL;
@@ -180,8 +180,8 @@ impl Node {
                 }
             }
         }
-        for group in resting {
-            self.groups.put_to_rest(group);
+        for group in hibernating {
+            self.groups.hibernate(group);
         }
         if !settled.is_empty() && !self.groups.is_table_change_pending {
             self.change_table(&group_table::TableAction::FinishMoves(settled));

@@ -1,11 +1,11 @@
 //! The status as operators' tools and clients get it.
 
-use super::PortService;
-use crate::engine::{GroupId, FIRST_GROUP};
+use super::AppChannelService;
+use crate::engine::{GroupId, MAIN_LOG};
 use crate::messages::admin::{ListedPeer, RunningQuery, Status};
 use crate::port::{PeerStatus, Work};
 
-impl PortService<'_> {
+impl AppChannelService<'_> {
     /// The status that tools get.
     pub fn status_for_operators(&mut self) -> Status {
         self.publish_status();
@@ -13,11 +13,11 @@ impl PortService<'_> {
     }
 
     fn published_status(&self) -> Status {
-        let status = self.ports.first.status.lock().clone();
+        let status = self.app_channels.main_log.status.lock().clone();
         let of_groups = status.group_health.as_ref().and_then(|health| health.trouble.clone());
         let (obstacle, of_disks) = (self.node.obstacle(self.network.routes()), self.node.describe_hung_disks());
         let of_stalls = self.node.describe_stalls();
-        let of_snapshots = self.node.groups.survey.snapshot_trouble();
+        let of_snapshots = self.node.groups.status_reports.snapshot_trouble();
         let troubles =
             [of_disks, of_stalls, obstacle, of_groups, of_snapshots, status.out_of_reach, status.certificates_trouble];
         let trouble = troubles.into_iter().flatten().collect::<Vec<_>>();
@@ -37,7 +37,7 @@ impl PortService<'_> {
             voters_trouble: status.voters_trouble,
             commit: status.commit,
             applied: status.applied,
-            application_applied: self.ports.first.cursor.applied(),
+            application_applied: self.app_channels.main_log.cursor.applied(),
             first_index: status.first_index,
             retained_since_ns: status.retained_since_ns,
             retention_ns: status.retention_ns,
@@ -55,7 +55,7 @@ impl PortService<'_> {
             lists_locks: true,
             difference: status.difference,
             failed_jobs: status.failed_jobs,
-            unswitched_logs: self.ports.reported.unswitched_logs,
+            unswitched_logs: self.app_channels.reported.unswitched_logs,
             memory: status.memory,
             memory_trouble: status.memory_trouble,
             groups: status.groups,
@@ -70,7 +70,7 @@ impl PortService<'_> {
     }
 
     fn running_query(&self, group: GroupId, connection: u64) -> Option<RunningQuery> {
-        let activity = self.node.stalls.activity;
+        let activity = self.node.progress_watchdog.activity;
         match activity.work {
             _ if activity.group != group => None,
             Work::ClientQuery(token) => self.node.clients(group)?.call_of(token, connection).map(RunningQuery::Call),
@@ -80,7 +80,7 @@ impl PortService<'_> {
     }
 
     fn status_of_group(&mut self, group: GroupId) -> Status {
-        let Some(replica) = self.node.group(group).filter(|_| group != FIRST_GROUP) else {
+        let Some(replica) = self.node.group(group).filter(|_| group != MAIN_LOG) else {
             return self.status_for_operators();
         };
         // Thousands of groups may ask in one round.
@@ -94,7 +94,7 @@ impl PortService<'_> {
             leader: engine.leader.unwrap_or_default(),
             commit: engine.commit,
             applied: engine.applied,
-            application_applied: self.ports.get(group).map_or(0, |port| port.cursor.applied()),
+            application_applied: self.app_channels.get(group).map_or(0, |app_channel| app_channel.cursor.applied()),
             first_index: engine.first_index,
             retained_since_ns: engine.retained_since_ns,
             last_index: engine.last_index,

@@ -13,7 +13,7 @@ use crate::node::auto_changes::NAME_KEY;
 /// The fewest voters that tolerate a failure.
 const TOLERANT_VOTERS: usize = 3;
 /// How many places a full cluster frees at once, because a rollout starts several nodes together.
-const ROOM: usize = 8;
+const FREE_SLOTS_MIN: usize = 8;
 
 /// A member, as one node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct View<'a> {
     /// How long a voter may be away before it is replaced.
     pub replace_after: Duration,
     /// How many nodes have bootstrapped the cluster.
-    pub founders: usize,
+    pub initial_members: usize,
 }
 
 impl View<'_> {
@@ -105,13 +105,13 @@ impl View<'_> {
     }
 
     /// The changes that begin to remove closed learners from a full cluster: the longest absent first, and seeds last.
-    pub fn changes_for_room(&self) -> Vec<Change> {
+    pub fn changes_to_free_slots(&self) -> Vec<Change> {
         if self.membership.members.len() < MEMBERS_MAX {
             return Vec::new();
         }
         let closed = self.members().filter(|(id, member)| member.departure().is_some() && !self.voters.contains(id));
         let closed = closed.filter_map(|(id, member)| Some((member.is_seed(), Reverse(self.away(id)?), id)));
-        let count = (self.members().count() + ROOM).saturating_sub(MEMBERS_MAX);
+        let count = (self.members().count() + FREE_SLOTS_MIN).saturating_sub(MEMBERS_MAX);
         BTreeSet::from_iter(closed).into_iter().take(count).map(|(.., id)| Change::Leave(id)).collect()
     }
 
@@ -129,7 +129,7 @@ impl View<'_> {
     }
 
     fn has_spare_voter(&self, voters: &[NodeId]) -> bool {
-        self.agreed(Member::wanted_voters).is_none() && voters.len() > self.founders.max(TOLERANT_VOTERS)
+        self.agreed(Member::wanted_voters).is_none() && voters.len() > self.initial_members.max(TOLERANT_VOTERS)
     }
 
     /// The best members for the votes. They are spread over as many zones as possible. Within that, higher priorities
@@ -247,7 +247,7 @@ mod tests {
                 leader: 2,
                 health,
                 replace_after: Duration::MAX,
-                founders: 3,
+                initial_members: 3,
             };
             match view.step_for_voters() {
                 Some(Step::Change(changes)) => changes,

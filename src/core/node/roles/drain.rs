@@ -76,7 +76,7 @@ impl Node {
 
     fn change_drain(&mut self, drain: Option<Departure>) {
         self.roles.drain = drain;
-        self.roles.hand_over.begin_anew();
+        self.roles.hand_over.restart();
         self.end_outdated_watch();
     }
 
@@ -141,7 +141,7 @@ impl Node {
         if end.is_ok() && self.roles.drain_record.as_ref().is_some_and(|it| it.watch.is_none()) {
             return self.report_wait(Remainder::Record);
         }
-        self.roles.hand_over.begin_anew();
+        self.roles.hand_over.restart();
         let is_finished = end.is_ok();
         let (Ok(detail) | Err(detail)) = end;
         Drain { node: self.id, is_finished, has_failed: !is_finished, detail }

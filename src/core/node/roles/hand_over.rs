@@ -16,7 +16,7 @@ const STALL_ELECTION_TIMEOUTS: u32 = 20;
 const STALL_MIN: Duration = Duration::from_secs(3);
 
 /// The delay between two checks, each of which reads all replicas.
-const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
+const DELAY_PER_GROUP: Duration = Duration::from_micros(100);
 
 #[derive(Default)]
 pub(super) struct HandOver {
@@ -28,7 +28,7 @@ pub(super) struct HandOver {
 
 impl HandOver {
     /// Gives the next attempt the whole time, unless a call still waits.
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn restart(&mut self) {
         if self.calls.is_empty() {
             self.left = None;
         }
@@ -80,7 +80,7 @@ impl Node {
         self.begin_to_linger(deadline_ns);
         // A node that leaves cannot take that back.
         self.roles.closing = self.roles.closing.max(Some(departure));
-        self.roles.hand_over.begin_anew();
+        self.roles.hand_over.restart();
         self.roles.hand_over.calls.push(Call { token, deadline_ns, goes_on });
     }
 
@@ -89,7 +89,7 @@ impl Node {
         if self.roles.hand_over.calls.is_empty() || self.now.uptime < self.roles.hand_over.check_at {
             return;
         }
-        self.roles.hand_over.check_at = self.now.uptime + PAUSE_PER_GROUP * self.group_counts().copies as u32;
+        self.roles.hand_over.check_at = self.now.uptime + DELAY_PER_GROUP * self.group_counts().copies as u32;
         for call in std::mem::take(&mut self.roles.hand_over.calls) {
             let is_late = self.now.clock.boottime_ns >= call.deadline_ns;
             let goes_on = call.goes_on && !mutants::on(Mutant::HandOverIgnoresProgress);
@@ -121,7 +121,7 @@ impl Node {
         let (last, now) = (&mut self.roles.hand_over.left, self.now.uptime);
         // An election in between is no progress.
         last.take_if(|(before, _)| *before != left && left != Remainder::Cluster);
-        let since = last.get_or_insert((left, now)).1.max(self.groups.survey.copied_at);
+        let since = last.get_or_insert((left, now)).1.max(self.groups.status_reports.transferred_at);
         now >= since + STALL_MIN.max(self.settings.tuning.election_timeout * STALL_ELECTION_TIMEOUTS)
     }
 

@@ -4,7 +4,7 @@ use std::sync::mpsc::{channel, Receiver, Sender};
 use std::time::Duration;
 
 use super::*;
-use crate::engine::FIRST_GROUP;
+use crate::engine::MAIN_LOG;
 use crate::storage::snapshot::{SnapshotName, SnapshotReceiver};
 use crate::test_log::TestLog;
 
@@ -124,7 +124,7 @@ impl Fixture {
     }
 
     fn begin(&self) -> Arc<dyn Capture> {
-        self.captures.begin(FIRST_GROUP, 7, 3, b"meta".to_vec())
+        self.captures.begin(MAIN_LOG, 7, 3, b"meta".to_vec())
     }
 
     fn permit(&self, permits: usize) {
@@ -161,7 +161,7 @@ fn chunk_boundaries_and_the_head_are_preserved() {
     capture.finish();
     assert!(capture.is_over());
     let file = fixture.outcome().unwrap();
-    let head = Head { group: FIRST_GROUP, index: 7, term: 3, form: SnapshotForm::Chunks, meta: b"meta".to_vec() };
+    let head = Head { group: MAIN_LOG, index: 7, term: 3, form: SnapshotForm::Chunks, meta: b"meta".to_vec() };
     assert_eq!(file.head(), &head);
     assert_eq!(*fixture.written.lock(), [&b"one"[..], b"", b"three"]);
 }
@@ -191,13 +191,13 @@ fn the_queue_is_bounded_also_with_many_small_pieces() {
             pieces += 1;
         }
         assert!(pieces <= most, "{pieces} of {size} bytes");
-        assert!(!capture.has_room());
+        assert!(!capture.has_capacity());
         let (application, wakeups) = waker();
-        assert!(capture.wake_when_room(Arc::new(application)));
+        assert!(capture.wake_on_capacity(Arc::new(application)));
         wakeups.try_recv().unwrap_err();
         fixture.permit(pieces);
         wakeups.recv_timeout(DEADLINE).unwrap();
-        assert!(capture.has_room());
+        assert!(capture.has_capacity());
         capture.wait_for_room();
         capture.finish();
         fixture.outcome().unwrap();
@@ -282,7 +282,7 @@ fn an_ended_capture_accepts_and_drops_pieces() {
     }
     assert!(capture.write(Box::new(Shared(piece.clone()))));
     assert_eq!(Arc::strong_count(&piece), 1);
-    assert!(capture.has_room());
+    assert!(capture.has_capacity());
     capture.finish();
     assert!(fixture.captures.take_outcomes().is_empty());
     assert!(fixture.captures.is_idle());
@@ -323,10 +323,10 @@ fn errors_of_the_disk_are_logged_and_the_end_of_the_node_is_not() {
 #[test]
 fn the_end_of_the_node_ends_unfinished_captures() {
     let Fixture { captures, permits, .. } = Fixture::new();
-    let capture = captures.begin(FIRST_GROUP, 7, 3, Vec::new());
+    let capture = captures.begin(MAIN_LOG, 7, 3, Vec::new());
     capture.open(SnapshotForm::Chunks);
     drop(captures);
     drop(permits);
     assert!(capture.is_over());
-    assert!(capture.has_room());
+    assert!(capture.has_capacity());
 }

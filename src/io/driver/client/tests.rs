@@ -102,32 +102,32 @@ impl App {
             let command = Command::new(&token.to_le_bytes());
             Proposal { token, command, deadline_ns }
         });
-        self.spawned.port.inbox.propose_many(proposals);
+        self.spawned.app_channel.inbox.propose_many(proposals);
     }
 
     fn request(&self, request: Request) {
-        self.spawned.port.inbox.request(request);
+        self.spawned.app_channel.inbox.request(request);
     }
 
     /// Takes completions, and applies their results, until `find` returns something.
     async fn until<T>(&mut self, what: &str, mut find: impl FnMut(&Completion) -> Option<T>) -> T {
-        let port = self.spawned.port.clone();
+        let app_channel = self.spawned.app_channel.clone();
         let search = async {
             loop {
                 while let Some(completion) = self.seen.pop_front() {
                     if let Completion::Apply { entries, through, bytes } = &completion {
                         let results = entries.iter().map(|it| (it.token.unwrap(), it.command.payload().to_vec()));
                         self.results.extend(results);
-                        port.cursor.set_applied(*through);
-                        port.completions.mark_applied(*bytes);
-                        port.inbox.wake_driver();
+                        app_channel.cursor.set_applied(*through);
+                        app_channel.completions.mark_applied(*bytes);
+                        app_channel.inbox.wake_driver();
                     }
                     if let Some(found) = find(&completion) {
                         return found;
                     }
                 }
-                port.completions.acknowledge_wake();
-                port.completions.take(&mut self.seen);
+                app_channel.completions.acknowledge_wake();
+                app_channel.completions.take(&mut self.seen);
                 if self.seen.is_empty() {
                     self.notify.notified().await;
                 }
@@ -194,7 +194,7 @@ fn commands_are_applied_in_order_and_their_results_come_back() {
         app.wait_for_results(1000).await;
         assert_eq!(cluster.payloads(), payloads(1..=1000));
         assert!(app.results.iter().all(|(token, result)| token.to_le_bytes() == result[..]));
-        assert_eq!(app.spawned.port.cursor.applied(), 1000);
+        assert_eq!(app.spawned.app_channel.cursor.applied(), 1000);
         for token in 1001..=1010 {
             app.propose([token], None);
             app.wait_for_results(token as usize).await;
@@ -260,9 +260,9 @@ fn a_timeout_reports_whether_the_command_was_sent() {
         assert_eq!(app.failure(1).await, Failure::TimedOut);
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut unconnected = App::new(options(vec![Address::Tcp(closed.to_string())]));
-        let port = unconnected.spawned.port.clone();
+        let app_channel = unconnected.spawned.app_channel.clone();
         with_deadline("a refused connection", async {
-            while port.status.lock().obstacle.is_none() {
+            while app_channel.status.lock().obstacle.is_none() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         })
@@ -459,7 +459,7 @@ fn sent_commands_of_an_expired_session_have_an_unknown_outcome_and_the_client_co
         app.propose([1], None);
         app.request(Request::WatchClaim { token: 2, claim: 9, until: WatchUntil::Ended });
         let acquire = Command::of(CommandKind::Coordination, b"\0");
-        app.spawned.port.inbox.propose(Proposal { token: 3, command: acquire, deadline_ns: None });
+        app.spawned.app_channel.inbox.propose(Proposal { token: 3, command: acquire, deadline_ns: None });
         with_deadline("both proposals", one.until(|host| host.proposed.borrow().len() == 2)).await;
         cluster.live_sessions.borrow_mut().clear();
         one.kill();
@@ -530,7 +530,7 @@ fn the_client_itself_refuses_a_command_that_is_too_long() {
         let host = Host::start(1, &cluster, NetworkOptions::default());
         let mut app = App::started(options(vec![address_of_host(&host)])).await;
         let command = Command::new(&vec![0; (1 << 20) + 1]);
-        app.spawned.port.inbox.propose(Proposal { token: 1, command, deadline_ns: None });
+        app.spawned.app_channel.inbox.propose(Proposal { token: 1, command, deadline_ns: None });
         let Failure::TooLong { reason } = app.failure(1).await else { panic!("it was never sent") };
         assert!(reason.contains("1048577") && reason.contains("1048576"), "{reason}");
         app.propose([2], None);

@@ -8,7 +8,7 @@ use super::{replay_committed, GroupReport, Report, READ_BYTES};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{GroupTable, TableAction};
 use crate::engine::snapshot::Meta;
-use crate::engine::{epoch, GroupId, InitialState, FIRST_GROUP};
+use crate::engine::{epoch, GroupId, InitialState, MAIN_LOG};
 use crate::storage::disk::LogContents;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::GroupState;
@@ -32,7 +32,7 @@ impl Report {
         let groups = match self.replicated {
             // The log of a removed group may remain until the node next starts, so the table decides what is listed.
             Some(_) => table.iter().map(|(group, _)| group).collect::<Vec<_>>(),
-            None => log.groups.keys().copied().filter(|group| *group != FIRST_GROUP).collect(),
+            None => log.groups.keys().copied().filter(|group| *group != MAIN_LOG).collect(),
         };
         for group in groups {
             let (state, snapshot, info) = (log.groups.remove(&group), snapshots.remove(&group), table.get(group));
@@ -60,7 +60,7 @@ impl Report {
             // has moved to another member.
             let (Some(state), Some(info), Some(record)) = (state, info, &self.node) else { continue };
             if is_local && self.damage.is_empty() {
-                let founders = info.founders.iter().map(|founder| (*founder, 0)).collect();
+                let initial_members = info.initial_members.iter().map(|initial_member| (*initial_member, 0)).collect();
                 let opening = InitialState {
                     group,
                     start: info.start.clone(),
@@ -69,7 +69,7 @@ impl Report {
                     durable: None,
                     is_new_cluster: false,
                 };
-                match replay_committed((record.id, record.boot), &founders, opening, log.reader.clone()) {
+                match replay_committed((record.id, record.boot), &initial_members, opening, log.reader.clone()) {
                     Ok(replicated) if is_selected => self.replicated = Some(replicated),
                     Ok(_) => {}
                     Err(error) => self.damage.push(error),
@@ -83,9 +83,10 @@ impl Report {
 /// that entry any more, or if it cannot be read.
 fn name_from_log(log: &LogContents, group: GroupId) -> Option<GroupName> {
     let index = epoch::plain(group);
-    let has_entry = |first: &GroupState| first.term(index).is_some_and(|term| epoch::qualify(index, term) == group);
-    log.groups.get(&FIRST_GROUP).filter(|first| index > first.truncated.0 && has_entry(first))?;
-    let entries = log.reader.entries(FIRST_GROUP, index, index + 1, READ_BYTES).ok()?;
+    let has_entry =
+        |main_log: &GroupState| main_log.term(index).is_some_and(|term| epoch::qualify(index, term) == group);
+    log.groups.get(&MAIN_LOG).filter(|main_log| index > main_log.truncated.0 && has_entry(main_log))?;
+    let entries = log.reader.entries(MAIN_LOG, index, index + 1, READ_BYTES).ok()?;
     let data = entries.into_iter().next()?.data;
     let command = Command::from_bytes(data).ok().filter(|command| CommandKind::Group.is_kind_of(command.as_bytes()))?;
     match TableAction::decode(command.payload())? {

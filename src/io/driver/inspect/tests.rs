@@ -22,14 +22,14 @@ use crate::storage::{GroupWrite, OpenLog, WriteBatch};
 const ID: u64 = 3;
 const IDENTITY: u128 = 0xabc;
 
-fn record(stage: FormationStage) -> NodeRecord {
+fn record(stage: BootstrapStage) -> NodeRecord {
     let (cluster, peers) = ("test".to_owned(), BTreeMap::new());
     NodeRecord {
         id: ID,
         cluster,
         identity: IDENTITY,
         boot: 4,
-        founding_version: 0,
+        bootstrap_version: 0,
         nonce: 9,
         earlier_nonces: Vec::new(),
         found_batches: Vec::new(),
@@ -42,7 +42,7 @@ fn record(stage: FormationStage) -> NodeRecord {
 }
 
 fn formed_record() -> NodeRecord {
-    record(FormationStage::Formed([(1, 7), (2, 8), (ID, IDENTITY)].into()))
+    record(BootstrapStage::Formed([(1, 7), (2, 8), (ID, IDENTITY)].into()))
 }
 
 fn command(index: u64, boot: u64, number: u64) -> Entry {
@@ -63,7 +63,7 @@ fn group() -> GroupWrite {
     let entries = vec![no_op(2), command(3, 4, 1), command(4, 4, 2), command(5, 4, 2), no_op(6)];
     let hard_state = Some(HardState { term: 3, vote: 2, commit: 5 });
     GroupWrite {
-        group: FIRST_GROUP,
+        group: MAIN_LOG,
         truncated: Some(BOOTSTRAP),
         entries: entries.into(),
         hard_state,
@@ -79,7 +79,7 @@ fn batch(record: &NodeRecord, groups: Vec<GroupWrite>) -> WriteBatch {
 fn snapshot(opened: &OpenLog) -> (Vec<u8>, Vec<u8>) {
     let conf_state = ConfState { voters: vec![1, 2, ID], learners: vec![9], ..Default::default() };
     let meta = Meta { conf_state, timestamp_ns: 4000, ..Default::default() }.encode();
-    let head = Head { group: FIRST_GROUP, index: 4, term: 2, form: SnapshotForm::Bytes, meta };
+    let head = Head { group: MAIN_LOG, index: 4, term: 2, form: SnapshotForm::Bytes, meta };
     let mut writer = opened.snapshots.create(&head).unwrap();
     writer.write_chunk(b"state").unwrap();
     (snapshot::SNAPSHOT_RECORD_KEY.to_vec(), writer.finish().unwrap().name().encode_to_vec())
@@ -140,10 +140,10 @@ fn a_directory_is_shown_from_its_snapshot_on() {
     let home = directory(|opened| {
         let record = snapshot(opened);
         opened.writer.write(batch(&formed_record(), vec![GroupWrite { records: vec![record], ..group() }])).unwrap();
-        let truncated = GroupWrite { group: FIRST_GROUP, truncated: Some((4, 2)), ..Default::default() };
+        let truncated = GroupWrite { group: MAIN_LOG, truncated: Some((4, 2)), ..Default::default() };
         opened.writer.write(batch(&formed_record(), vec![truncated])).unwrap();
         // A snapshot that is being received from another node.
-        let name = SnapshotName { group: FIRST_GROUP, index: 9, term: 3, bytes: 200, checksum: 5 };
+        let name = SnapshotName { group: MAIN_LOG, index: 9, term: 3, bytes: 200, checksum: 5 };
         opened.snapshots.receive(&name).unwrap().write(b"aiosnaps").unwrap();
     });
     let report = report_of(&home);
@@ -162,7 +162,7 @@ fn a_directory_is_shown_from_its_snapshot_on() {
 
 #[test]
 fn before_the_cluster_is_formed_nothing_is_replicated() {
-    for stage in [FormationStage::Unformed, FormationStage::Prepared([(1, 7), (2, 8), (ID, IDENTITY)].into())] {
+    for stage in [BootstrapStage::Unformed, BootstrapStage::Prepared([(1, 7), (2, 8), (ID, IDENTITY)].into())] {
         let home = directory(|opened| {
             let entries = Vec::new();
             let hard_state = Some(HardState { term: 1, vote: 0, commit: 1 });
@@ -220,7 +220,7 @@ fn damage_is_reported_with_the_error_of_a_starting_node() {
             opened.snapshots.retain(&[]).unwrap();
         }),
         ("the engine's part of the snapshot", |opened| {
-            let head = Head { group: FIRST_GROUP, index: 4, term: 2, form: SnapshotForm::Bytes, meta: vec![0xff] };
+            let head = Head { group: MAIN_LOG, index: 4, term: 2, form: SnapshotForm::Bytes, meta: vec![0xff] };
             let file = opened.snapshots.create(&head).unwrap().finish().unwrap();
             let records = vec![(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), file.name().encode_to_vec())];
             opened.writer.write(batch(&formed_record(), vec![GroupWrite { records, ..group() }])).unwrap();

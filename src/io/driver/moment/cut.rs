@@ -29,7 +29,7 @@ const NO_MEMBER: NodeId = NodeId::MAX;
 
 /// The point in time up to which a log is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum PointInTime {
     /// Before the first entry with a later wall time, in nanoseconds since 1970. Wall times can go back when the leader
     /// changes, so a later entry may have an earlier one. It is left out all the same: a state is that of one index.
     Time(u64),
@@ -52,7 +52,7 @@ pub struct Reach {
 
 /// Why there is no backup for the point in time.
 #[derive(Debug, thiserror::Error)]
-pub enum MomentError {
+pub enum PointInTimeError {
     /// A request to a node failed.
     #[error(transparent)]
     Call(#[from] CallError),
@@ -68,7 +68,7 @@ pub enum MomentError {
     Refused(String),
 }
 
-impl MomentError {
+impl PointInTimeError {
     /// Whether another member may succeed. The members' logs begin at different entries: a node that has got a snapshot
     /// from its leader has none before that.
     pub(super) fn may_be_of_one_node(&self) -> bool {
@@ -111,7 +111,7 @@ impl MomentError {
 pub struct Base {
     /// `None` for the state with which the group was created.
     snapshot: Option<Arc<dyn SnapshotFile>>,
-    start: Cut,
+    start: Cutoff,
     /// The identities of the cluster's members at the time of the backup, as far as they were known.
     identities: Vec<Identity>,
     /// Whether it can only be from before the target, even if the log no longer has its timestamp.
@@ -120,7 +120,7 @@ pub struct Base {
 
 /// A group after one entry.
 #[derive(Clone)]
-pub struct Cut {
+pub struct Cutoff {
     group: GroupId,
     /// The replicated state, with the index of the entry.
     pub state: ReplicatedState,
@@ -134,27 +134,27 @@ impl Base {
     ///
     /// # Errors
     /// The snapshot cannot serve as a base.
-    pub fn of_backup(snapshot: Arc<dyn SnapshotFile>) -> Result<Self, MomentError> {
-        let start = Cut::of_snapshot(snapshot.head())?;
+    pub fn of_backup(snapshot: Arc<dyn SnapshotFile>) -> Result<Self, PointInTimeError> {
+        let start = Cutoff::of_snapshot(snapshot.head())?;
         let identities = start.state.membership.members.values().map(|member| member.identity);
         let identities = identities.filter(|identity| *identity != 0).collect();
         Ok(Self { snapshot: Some(snapshot), start, identities, is_known_to_be_earlier: false })
     }
 
     /// The base of another group of the same backup.
-    pub(super) fn for_group(&self, snapshot: Arc<dyn SnapshotFile>) -> Result<Self, MomentError> {
+    pub(super) fn for_group(&self, snapshot: Arc<dyn SnapshotFile>) -> Result<Self, PointInTimeError> {
         Ok(Self { identities: self.identities.clone(), ..Self::of_backup(snapshot)? })
     }
 
     /// The base of a group of the same cluster whose log is applied from its first entry.
-    pub(super) fn for_new_group(&self, group: GroupId, row: &Group) -> Result<Self, MomentError> {
-        let founders = row.founders.iter().map(|founder| (*founder, 0)).collect();
+    pub(super) fn for_new_group(&self, group: GroupId, row: &Group) -> Result<Self, PointInTimeError> {
+        let initial_members = row.initial_members.iter().map(|initial_member| (*initial_member, 0)).collect();
         let (state, start) = (GroupState::bootstrap(row.start.log_id()), row.start.clone());
         let term = state.truncated.1;
         let opening = InitialState { group, start, state, snapshot: None, durable: None, is_new_cluster: false };
         let state =
-            replay_committed((NO_MEMBER, 0), &founders, opening, memory::open().reader).map_err(replay_error)?;
-        let start = Cut { group, state, term, wall_ns: None };
+            replay_committed((NO_MEMBER, 0), &initial_members, opening, memory::open().reader).map_err(replay_error)?;
+        let start = Cutoff { group, state, term, wall_ns: None };
         Ok(Self { snapshot: None, start, identities: self.identities.clone(), is_known_to_be_earlier: false })
     }
 
@@ -175,20 +175,20 @@ impl Base {
     ///
     /// # Errors
     /// The log does not lead from here to that moment, or cannot be read.
-    pub fn cut(&self, log: &mut GroupLog<'_>, moment: Moment) -> Result<Cut, MomentError> {
+    pub fn cut(&self, log: &mut GroupLog<'_>, point_in_time: PointInTime) -> Result<Cutoff, PointInTimeError> {
         if let Some(reason) = self.why_not_continued(log)? {
             return Err(out_of_reach(log, reason));
         }
         let index = self.start.state.index;
-        let mut cut = Cut { wall_ns: log.first_time((log.range.start + 1..=index).rev())?, ..self.start.clone() };
-        let has_reached_moment = cut.advance(log, moment)? || {
+        let mut cutoff = Cutoff { wall_ns: log.first_time((log.range.start + 1..=index).rev())?, ..self.start.clone() };
+        let has_reached_target = cutoff.advance(log, point_in_time)? || {
             // Only the leader knows whether there are further entries before the target.
             log.catch_up()?;
-            cut.advance(log, moment)?
+            cutoff.advance(log, point_in_time)?
         };
-        match self.why_not_of_moment(&cut, moment, &log.range, has_reached_moment) {
+        match self.why_not_at_target(&cutoff, point_in_time, &log.range, has_reached_target) {
             Some(reason) => Err(out_of_reach(log, reason)),
-            None => Ok(cut),
+            None => Ok(cutoff),
         }
     }
 
@@ -228,28 +228,30 @@ impl Base {
             .then(|| format!("the base backup belongs to another log: its entry {index} differs from this cluster's")))
     }
 
-    /// Returns why the state at `cut` is not that of the target. Unless the log `has_reached_moment`, it has ended
+    /// Returns why the state at `cutoff` is not that of the target. Unless the log `has_reached_target`, it has ended
     /// there.
-    fn why_not_of_moment(
+    fn why_not_at_target(
         &self,
-        cut: &Cut,
-        moment: Moment,
+        cutoff: &Cutoff,
+        point_in_time: PointInTime,
         range: &LogRange,
-        has_reached_moment: bool,
+        has_reached_target: bool,
     ) -> Option<String> {
         let base_index = self.start.state.index;
-        match moment {
-            Moment::Index(index) if ![0, epoch::of_term(cut.term)].contains(&epoch::of_index(index)) => {
+        match point_in_time {
+            PointInTime::Index(index) if ![0, epoch::of_term(cutoff.term)].contains(&epoch::of_index(index)) => {
                 Some(format!("the index {index} belongs to another epoch than the log"))
             }
-            Moment::Index(index) if epoch::plain(index) < base_index => Some(format!(
+            PointInTime::Index(index) if epoch::plain(index) < base_index => Some(format!(
                 "the base backup ends with entry {base_index}, which is after the target: use an earlier backup"
             )),
-            Moment::Index(_) => (!has_reached_moment).then(|| format!("the log ends with entry {}", cut.state.index)),
-            Moment::Time(wall_ns) if !has_reached_moment && wall_ns > range.now_ns => {
+            PointInTime::Index(_) => {
+                (!has_reached_target).then(|| format!("the log ends with entry {}", cutoff.state.index))
+            }
+            PointInTime::Time(wall_ns) if !has_reached_target && wall_ns > range.now_ns => {
                 Some("that time is in the future".into())
             }
-            Moment::Time(wall_ns) => match cut.wall_ns {
+            PointInTime::Time(wall_ns) => match cutoff.wall_ns {
                 Some(at) if at > wall_ns => {
                     Some("the base backup was taken after that time: use an earlier backup".into())
                 }
@@ -261,20 +263,20 @@ impl Base {
         }
     }
 
-    /// Writes the chunks of the snapshot at `cut`: this base, and the commands since.
+    /// Writes the chunks of the snapshot at `cutoff`: this base, and the commands since.
     ///
     /// # Errors
     /// The log or the base cannot be read, or the file cannot be written.
     pub fn write_chunks(
         &self,
         log: &mut GroupLog<'_>,
-        cut: &Cut,
+        cutoff: &Cutoff,
         writer: &mut dyn SnapshotWriter,
-    ) -> Result<(), MomentError> {
+    ) -> Result<(), PointInTimeError> {
         tail::write_base(writer, self.snapshot.as_ref()).map_err(BackupError::from)?;
         let mut after = self.start.state.index;
-        while after < cut.state.index {
-            let mut page = log.read(after, cut.state.index)?;
+        while after < cutoff.state.index {
+            let mut page = log.read(after, cutoff.state.index)?;
             after += page.entries.len() as u64;
             // The node's own verdicts count, and not those of the first pass: only the node knows the entries that an
             // operator has had it pass over (rule E4).
@@ -288,11 +290,11 @@ impl Base {
     }
 }
 
-impl Cut {
-    fn of_snapshot(head: &Head) -> Result<Self, MomentError> {
-        let unusable = |reason: String| MomentError::Refused(format!("the base backup cannot be used: {reason}"));
+impl Cutoff {
+    fn of_snapshot(head: &Head) -> Result<Self, PointInTimeError> {
+        let unusable = |reason: String| PointInTimeError::Refused(format!("the base backup cannot be used: {reason}"));
         let state = ReplicatedState::decode(&head.meta).map_err(|error| unusable(error.to_string()))?;
-        if state.bookmark.is_some() {
+        if state.metadata_snapshot.is_some() {
             return Err(unusable("it does not contain the state, so it was not written by `aioraft backup`".into()));
         }
         Ok(Self {
@@ -310,10 +312,10 @@ impl Cut {
     }
 
     /// Applies the entries of the log's range that belong to the target. Returns whether it is known to have no others.
-    fn advance(&mut self, log: &mut GroupLog<'_>, moment: Moment) -> Result<bool, MomentError> {
-        let (last_index, last_ns) = match moment {
-            Moment::Index(index) => (epoch::plain(index), u64::MAX),
-            Moment::Time(wall_ns) => (u64::MAX, wall_ns),
+    fn advance(&mut self, log: &mut GroupLog<'_>, point_in_time: PointInTime) -> Result<bool, PointInTimeError> {
+        let (last_index, last_ns) = match point_in_time {
+            PointInTime::Index(index) => (epoch::plain(index), u64::MAX),
+            PointInTime::Time(wall_ns) => (u64::MAX, wall_ns),
         };
         let is_later = |entry: &Entry| command::wall_ns_of(entry).is_some_and(|at| at > last_ns);
         let (mut after, through) = (self.state.index, last_index.min(log.range.end));
@@ -343,7 +345,7 @@ impl Cut {
     }
 
     /// Lets an engine start from this state, as if that were its snapshot, with a log of these committed entries.
-    fn apply(&mut self, entries: Vec<Entry>) -> Result<(), MomentError> {
+    fn apply(&mut self, entries: Vec<Entry>) -> Result<(), PointInTimeError> {
         let Some(&Entry { index: last_index, term: last_term, .. }) = entries.last() else { return Ok(()) };
         self.wall_ns = entries.iter().rev().find_map(command::wall_ns_of).or(self.wall_ns);
         let (group, index, term) = (self.group, self.state.index, self.term);
@@ -380,17 +382,17 @@ fn is_for_application(entry: &Entry) -> bool {
     kind.is_some_and(|kind| kind.has_result() || kind == CommandKind::Note)
 }
 
-fn replay_error(error: impl std::fmt::Display) -> MomentError {
-    MomentError::Refused(format!("the log cannot be applied to the base backup: {error}"))
+fn replay_error(error: impl std::fmt::Display) -> PointInTimeError {
+    PointInTimeError::Refused(format!("the log cannot be applied to the base backup: {error}"))
 }
 
 /// Adds to `reason` which times the log has.
-fn out_of_reach(log: &mut GroupLog<'_>, reason: String) -> MomentError {
+fn out_of_reach(log: &mut GroupLog<'_>, reason: String) -> PointInTimeError {
     let LogRange { node, end, end_term, now_ns, has_retention, .. } = log.range;
     let is_of_this_epoch =
         |log: &mut GroupLog<'_>, index| Ok(epoch::of_term(log.term_at(index)?) >= epoch::of_term(end_term));
     match log.last_index_before(is_of_this_epoch).and_then(|start| log.first_time(start + 1..=end)) {
-        Ok(since_ns) => MomentError::OutOfReach(
+        Ok(since_ns) => PointInTimeError::OutOfReach(
             reason,
             Reach { node, since_ns: since_ns.unwrap_or(now_ns), until_ns: now_ns, has_retention },
         ),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::Driver;
-use crate::engine::{GroupId, FIRST_GROUP};
+use crate::engine::{GroupId, MAIN_LOG};
 use crate::messages::admin::{Answer, GroupFile, Problem, ProblemKind, Response};
 use crate::node::admin::{Caller, ToTool};
 use crate::storage::snapshot::SnapshotFile;
@@ -32,7 +32,7 @@ impl BackupFiles {
     }
 
     fn keep_open(&mut self, connection: u64, file: Arc<dyn SnapshotFile>) {
-        if file.name().group == FIRST_GROUP {
+        if file.name().group == MAIN_LOG {
             self.files.insert(connection, file);
             return;
         }
@@ -44,7 +44,7 @@ impl BackupFiles {
     }
 
     fn file_of(&self, connection: u64, group: GroupId) -> Option<Arc<dyn SnapshotFile>> {
-        if group == FIRST_GROUP {
+        if group == MAIN_LOG {
             return self.files.get(&connection).cloned();
         }
         self.group_files.get(&connection)?.iter().rfind(|file| file.name().group == group).cloned()
@@ -61,7 +61,7 @@ impl Driver {
             ToTool::Backup(name) => match self.data.snapshots.open(&name) {
                 Ok(file) => {
                     self.backup_files.keep_open(connection, Arc::clone(&file));
-                    if name.group != FIRST_GROUP {
+                    if name.group != MAIN_LOG {
                         let wrap = move |piece| Answer::GroupFile(GroupFile { name, piece });
                         return self.network.answer_with_piece(connection, number, file, 0, wrap);
                     }

@@ -25,7 +25,7 @@ impl Driver {
     pub(super) fn deliver(&mut self, group: GroupId, completion: Completion) {
         match self.pending_restores.get_mut(&group).and_then(VecDeque::back_mut) {
             Some(restore) if !may_overtake(&completion, &restore.name) => restore.later_completions.push(completion),
-            _ => self.ports.deliver(group, completion),
+            _ => self.app_channels.deliver(group, completion),
         }
     }
 
@@ -50,9 +50,9 @@ impl Driver {
                     return self.tolerate_shortage(error);
                 }
             };
-            self.ports.deliver(group, Completion::Restore { file, source: restore.source });
+            self.app_channels.deliver(group, Completion::Restore { file, source: restore.source });
             for completion in restore.later_completions {
-                self.ports.deliver(group, completion);
+                self.app_channels.deliver(group, completion);
             }
         }
         Ok(())

@@ -4,7 +4,7 @@
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{moment, Driver, Stop};
+use super::{clock_reading, Driver, Stop};
 use crate::driver::captures;
 use crate::engine::{GroupId, SnapshotMarker};
 use crate::messages::client::Reply;
@@ -26,7 +26,7 @@ impl Environment for Driver {
     }
 
     fn now(&self) -> ClockReading {
-        moment(self.started_at)
+        clock_reading(self.started_at)
     }
 
     fn pass_disk_results(&mut self) -> Result<(), Stop> {
@@ -38,7 +38,7 @@ impl Environment for Driver {
             self.free_disk_space();
         }
         self.node.handle_log_history(report.figures.history);
-        self.ports.record_log(report.figures, report.fsyncs);
+        self.app_channels.record_log(report.figures, report.fsyncs);
         if let Some(failure) = report.failure {
             return Err(failure.into());
         }
@@ -110,7 +110,7 @@ impl Environment for Driver {
                 Output::Restore(name) => self.restore(name)?,
                 Output::CloseGroup { group, reason } => {
                     self.pending_restores.remove(&group);
-                    self.ports.close(group, reason);
+                    self.app_channels.close(group, reason);
                 }
                 Output::RemoveSnapshots { mut keep } => {
                     keep.extend(self.pending_restores.values().flatten().map(|restore| restore.name));
@@ -120,7 +120,7 @@ impl Environment for Driver {
                 Output::StopDialling(peer) => self.network.stop_dialling(peer),
                 Output::ClearGuesses => self.network.clear_guesses(),
                 Output::Disconnect(peer) => self.network.remove_peer(peer),
-                Output::MembersChanged => self.ports.outdate_status(),
+                Output::MembersChanged => self.app_channels.outdate_status(),
                 Output::LogAutoChanges(changes) => {
                     tracing::debug!(node = self.id, ?changes, "this node proposes an automatic membership change");
                 }
@@ -141,21 +141,21 @@ impl Environment for Driver {
         if self.is_application_hung() || self.pending_restores.contains_key(&group) {
             return None;
         }
-        self.ports.get(group).map(|port| port.completions.unapplied_bytes())
+        self.app_channels.get(group).map(|app_channel| app_channel.completions.unapplied_bytes())
     }
 
     fn unapplied_bytes_of_groups(&self) -> usize {
-        self.ports.first().completions.unapplied_bytes_of_groups()
+        self.app_channels.main_log().completions.unapplied_bytes_of_groups()
     }
 
     fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool) {
-        self.service().update_group_port(group, has_withheld);
+        self.service().update_group_channel(group, has_withheld);
     }
 
     fn send_completions(&mut self, has_ticked: bool) {
         self.service().update_status(has_ticked);
         if !self.is_application_hung() {
-            self.ports.push();
+            self.app_channels.push();
         }
     }
 }

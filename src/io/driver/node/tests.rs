@@ -13,12 +13,12 @@ use super::*;
 use crate::driver::options::Listen;
 use crate::driver::tests as driver_tests;
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::formation::{Formation, FormationReport, FormationStage};
+use crate::engine::formation::{Bootstrap, BootstrapReport, BootstrapStage};
 use crate::engine::group_table::TableAction;
 use crate::engine::level::{self, KnownLevels};
 use crate::engine::membership::{encode_changes, Change, Membership};
 use crate::engine::snapshot::Meta;
-use crate::engine::{coordination, CallEnd, Failure, GroupId, FIRST_GROUP};
+use crate::engine::{coordination, CallEnd, Failure, GroupId, MAIN_LOG};
 use crate::messages::client::{self as messages, Requests};
 use crate::messages::{DurableState, Hello, Role};
 use crate::node::identity::{NodeRecord, StartNonces};
@@ -88,7 +88,7 @@ impl LogWriter for FaultyWriter {
 /// Node 1 of a cluster of `nodes`, whose other nodes do not exist. Its application does nothing by itself.
 struct Rig {
     driver: Driver,
-    port: Port,
+    app_channel: AppChannel,
     log_fails: Arc<AtomicBool>,
     log_write_lock: Arc<Mutex<()>>,
 }
@@ -97,7 +97,7 @@ impl Rig {
     fn new(nodes: u64) -> Self {
         let mut options = options(nodes);
         let wake = Arc::new(Notify::new());
-        let port = Port {
+        let app_channel = AppChannel {
             activity: Default::default(),
             inbox: Arc::new(Inbox::new(Box::new(DriverWaker(wake.clone())))),
             completions: Arc::new(Completions::new(Box::new(NoWake))),
@@ -113,13 +113,13 @@ impl Rig {
         let writer = std::mem::replace(&mut resumed.writer, crate::storage::OpenLog::in_memory().writer);
         resumed.writer =
             Box::new(FaultyWriter { writer, must_fail: log_fails.clone(), write_lock: log_write_lock.clone() });
-        let driver = Driver::new(options, started, port.clone(), wake).unwrap();
-        Self { driver, port, log_fails, log_write_lock }
+        let driver = Driver::new(options, started, app_channel.clone(), wake).unwrap();
+        Self { driver, app_channel, log_fails, log_write_lock }
     }
 
     /// The handshake of peer `id`.
-    fn hello(&self, id: NodeId, identity: u128, stage: FormationStage) -> Rc<Hello> {
-        let members = Formation::members_text(&self.driver.options.members);
+    fn hello(&self, id: NodeId, identity: u128, stage: BootstrapStage) -> Rc<Hello> {
+        let members = Bootstrap::members_text(&self.driver.options.members);
         Rc::new(Hello {
             cluster: CLUSTER.into(),
             lineage: 0,
@@ -132,7 +132,7 @@ impl Rig {
             earlier_nonces: Vec::new(),
             role: Role::Peer,
             advertise: String::new(),
-            formation: FormationReport::new(identity, members, stage).encode(),
+            bootstrap: BootstrapReport::new(identity, members, stage).encode(),
             durable_state: DurableState::default(),
             keepalive_interval_ms: 0,
             max_entry_bytes: u64::MAX,
@@ -146,7 +146,7 @@ impl Rig {
 
     /// Runs rounds until the call of `token` has passed its deadline, and returns its failure.
     async fn wait_for_timeout(&mut self, token: u64) -> Failure {
-        self.until("expired", |rig| rig.driver.node.first().engine.next_deadline_ns() == u64::MAX).await;
+        self.until("expired", |rig| rig.driver.node.main_log().engine.next_deadline_ns() == u64::MAX).await;
         let mut failures = self.completions().into_iter().filter_map(|done| match done {
             Completion::Ended(of, CallEnd::Failed(failure)) if of == token => Some(failure),
             _ => None,
@@ -155,7 +155,7 @@ impl Rig {
     }
 
     fn connect_peer(&mut self, peer: NodeId, identity: u128) {
-        let hello = self.hello(peer, identity, FormationStage::Unformed);
+        let hello = self.hello(peer, identity, BootstrapStage::Unformed);
         self.driver.handle_network_event(NetworkEvent::Up { peer, hello, connection: 1 });
     }
 
@@ -164,18 +164,18 @@ impl Rig {
         let mut rig = Self::new(3);
         rig.connect_peer(2, 20);
         let identity = rig.driver.node.members.borrow().record.identity;
-        let formed = rig.hello(2, 20, FormationStage::Formed([(1, identity), (2, 20), (3, 30)].into()));
-        rig.driver.handle_network_event(NetworkEvent::Formation { from: 2, body: formed.formation.clone() });
-        rig.until("formed", |rig| rig.driver.node.members.borrow().formation.is_formed()).await;
+        let formed = rig.hello(2, 20, BootstrapStage::Formed([(1, identity), (2, 20), (3, 30)].into()));
+        rig.driver.handle_network_event(NetworkEvent::Bootstrap { from: 2, body: formed.bootstrap.clone() });
+        rig.until("formed", |rig| rig.driver.node.members.borrow().bootstrap.is_formed()).await;
         rig
     }
 
     /// Creates a group, once this node leads the main log.
     async fn create_group(&mut self, name: &str) -> GroupId {
-        self.until("leads", |rig| rig.driver.node.first().engine.status().applied == 2).await;
+        self.until("leads", |rig| rig.driver.node.main_log().engine.status().applied == 2).await;
         let create = TableAction::Create { kind: "rooms".into(), name: name.into(), replicas: 0 };
         let command = Command::of(CommandKind::Group, &create.encode());
-        self.port.inbox.propose(Proposal { token: 0, command, deadline_ns: None });
+        self.app_channel.inbox.propose(Proposal { token: 0, command, deadline_ns: None });
         self.until("created", |rig| rig.driver.node.group(3).is_some()).await;
         3
     }
@@ -186,7 +186,7 @@ impl Rig {
     }
 
     fn receive_raft(&mut self, from: NodeId, messages: Vec<Message>) {
-        self.driver.handle_network_event(NetworkEvent::Raft { from, group: FIRST_GROUP, messages });
+        self.driver.handle_network_event(NetworkEvent::Raft { from, group: MAIN_LOG, messages });
     }
 
     /// Runs one round in which the clock ticks.
@@ -210,12 +210,12 @@ impl Rig {
     }
 
     fn propose(&self, token: u64, payload: &[u8]) {
-        self.port.inbox.propose(Proposal { token, command: Command::new(payload), deadline_ns: None });
+        self.app_channel.inbox.propose(Proposal { token, command: Command::new(payload), deadline_ns: None });
     }
 
     fn completions(&self) -> VecDeque<Completion> {
         let mut taken = VecDeque::new();
-        self.port.completions.take(&mut taken);
+        self.app_channel.completions.take(&mut taken);
         taken
     }
 }
@@ -240,19 +240,19 @@ fn m1_an_unformed_node_answers_no_raft_message() {
         for message in [message(MessageType::MsgHeartbeat, 4), append, vote] {
             rig.receive_raft(2, vec![message]);
             rig.ticks(2 * election_ticks).await;
-            let status = rig.driver.node.first().engine.status();
+            let status = rig.driver.node.main_log().engine.status();
             assert_eq!((status.term, status.last_index, status.leader), (1, 1, None));
         }
-        assert_eq!(rig.port.status.lock().role, "forming");
+        assert_eq!(rig.app_channel.status.lock().role, "forming");
         // Once the cluster is formed, it answers.
         let identity = rig.driver.node.members.borrow().record.identity;
         let all = [(1, identity), (2, 20), (3, 30)].into();
-        let formed = rig.hello(2, 20, FormationStage::Formed(all));
-        rig.driver.handle_network_event(NetworkEvent::Formation { from: 2, body: formed.formation.clone() });
-        rig.until("formed", |rig| rig.driver.node.members.borrow().formation.is_formed()).await;
+        let formed = rig.hello(2, 20, BootstrapStage::Formed(all));
+        rig.driver.handle_network_event(NetworkEvent::Bootstrap { from: 2, body: formed.bootstrap.clone() });
+        rig.until("formed", |rig| rig.driver.node.members.borrow().bootstrap.is_formed()).await;
         rig.receive_raft(2, vec![message(MessageType::MsgRequestVote, 6)]);
         rig.ticks(1).await;
-        assert_eq!(rig.driver.node.first().engine.status().term, 6);
+        assert_eq!(rig.driver.node.main_log().engine.status().term, 6);
     });
 }
 
@@ -263,21 +263,21 @@ fn d1_a_start_removes_no_snapshot_before_the_log_that_does_not_name_it_is_durabl
     let mut opened = crate::storage::OpenLog::in_memory();
     let meta = Meta {
         conf_state: ConfState { voters: vec![1], ..Default::default() },
-        membership: Membership::from_founders(&[1], &[(1, 10)].into()),
+        membership: Membership::from_initial_members(&[1], &[(1, 10)].into()),
         ..Default::default()
     };
     let names = [7, 8].map(|index| {
-        let head = Head { group: FIRST_GROUP, index, term: 1, form: SnapshotForm::Bytes, meta: meta.encode() };
+        let head = Head { group: MAIN_LOG, index, term: 1, form: SnapshotForm::Bytes, meta: meta.encode() };
         *opened.snapshots.create(&head).unwrap().finish().unwrap().name()
     });
     let nonces = |nonce| StartNonces { identity: 10, nonce, seed: 0 };
     let mut record = NodeRecord::for_this_start(None, 1, CLUSTER, &nonces(1), 0).unwrap();
-    record.stage = FormationStage::Formed([(1, 10)].into());
+    record.stage = BootstrapStage::Formed([(1, 10)].into());
     opened.node_records.extend([record.as_stored()]);
     let mut state = GroupState { truncated: (8, 1), last_index: 8, ..Default::default() };
     (state.hard_state.term, state.hard_state.commit) = (1, 8);
     state.records.insert(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), names[1].encode_to_vec());
-    opened.groups.insert(FIRST_GROUP, state);
+    opened.groups.insert(MAIN_LOG, state);
     let snapshots = opened.snapshots.clone();
     let start = |must_fail, groups, node_records| {
         let OpenLog { writer, reader, .. } = crate::storage::OpenLog::in_memory();
@@ -303,10 +303,10 @@ fn m2_a_removed_node_runs_until_a_member_reports_its_removal() {
         let plan = rig
             .driver
             .node
-            .first()
+            .main_log()
             .engine
             .membership()
-            .plan(&rig.driver.node.first().engine.conf_state(), &[Change::Remove(1)])
+            .plan(&rig.driver.node.main_log().engine.conf_state(), &[Change::Remove(1)])
             .unwrap();
         let mut command = Command::of(CommandKind::Membership, &encode_changes(&[Change::Remove(1)], false));
         command.set_origin(2, 1, 1);
@@ -315,18 +315,18 @@ fn m2_a_removed_node_runs_until_a_member_reports_its_removal() {
         entry.data = plan.conf_change(command.into_bytes()).encode_to_vec();
         let append = Message { entries: vec![entry], commit: 2, ..message(MessageType::MsgAppend, 5) };
         rig.receive_raft(2, vec![append]);
-        rig.until("it has applied that", |rig| rig.driver.node.members.borrow().formation.membership().version == 2)
+        rig.until("it has applied that", |rig| rig.driver.node.members.borrow().bootstrap.membership().version == 2)
             .await;
         // Other nodes may have lost this change in a power failure, and need the removed node's vote.
         rig.ticks(2 * tuning().election_ticks()).await;
         rig.receive_raft(2, vec![Message { index: 2, log_term: 5, ..message(MessageType::MsgRequestVote, 6) }]);
         rig.ticks(1).await;
-        assert_eq!(rig.driver.node.first().engine.status().term, 6);
+        assert_eq!(rig.driver.node.main_log().engine.status().term, 6);
 
-        let mut report = FormationReport::decode(&rig.hello(2, 20, FormationStage::Unformed).formation).unwrap();
+        let mut report = BootstrapReport::decode(&rig.hello(2, 20, BootstrapStage::Unformed).bootstrap).unwrap();
         report.stage = rig.driver.node.members.borrow().record.stage.clone();
-        report.membership = Some(rig.driver.node.first().engine.membership().clone());
-        rig.driver.handle_network_event(NetworkEvent::Formation { from: 2, body: report.encode() });
+        report.membership = Some(rig.driver.node.main_log().engine.membership().clone());
+        rig.driver.handle_network_event(NetworkEvent::Bootstrap { from: 2, body: report.encode() });
         assert!(matches!(rig.tick().await, Err(Stop::Ended(Exclusion::Removed))));
     });
 }
@@ -348,9 +348,9 @@ fn the_status_shows_a_change_of_the_members_that_is_applied_and_not_durable_yet(
         // Postpones the next tick: it could update the whole status, and so hide a missing update.
         rig.driver.node.tick_at(rig.driver.started_at.elapsed() + Duration::from_secs(60));
         assert!(rig.driver.round().unwrap().is_continue());
-        assert_eq!(rig.driver.node.first().engine.membership().version, 2);
-        assert_eq!(rig.driver.node.members.borrow().formation.membership().version, 1, "peers are not informed yet");
-        let third = rig.port.status.lock().peers.iter().find(|peer| peer.id == 3).cloned().unwrap();
+        assert_eq!(rig.driver.node.main_log().engine.membership().version, 2);
+        assert_eq!(rig.driver.node.members.borrow().bootstrap.membership().version, 1, "peers are not informed yet");
+        let third = rig.app_channel.status.lock().peers.iter().find(|peer| peer.id == 3).cloned().unwrap();
         assert_eq!(third.metadata, metadata);
     });
 }
@@ -360,14 +360,14 @@ fn the_status_shows_a_change_of_the_members_that_is_applied_and_not_durable_yet(
 fn a_read_only_client_cannot_close_the_session_of_another_client() {
     run(async {
         let mut rig = Rig::new(1); // its network knows neither client, so neither may write
-        let clients = |rig: &Rig| rig.driver.node.first().engine.status().clients;
-        rig.until("leads", |rig| rig.driver.node.first().engine.status().applied == 2).await;
+        let clients = |rig: &Rig| rig.driver.node.main_log().engine.status().clients;
+        rig.until("leads", |rig| rig.driver.node.main_log().engine.status().applied == 2).await;
         let ttl_ns = 60_000_000_000;
-        rig.receive_from_client(1, &messages::ClientRequest::Open { session: 0, ttl_ns, group: FIRST_GROUP });
+        rig.receive_from_client(1, &messages::ClientRequest::Open { session: 0, ttl_ns, group: MAIN_LOG });
         rig.until("opened", |rig| clients(rig) == 1).await;
-        let (session, _) = rig.driver.node.first().engine.clients().renewal_times().next().unwrap();
-        rig.receive_from_client(2, &messages::ClientRequest::Open { session, ttl_ns, group: FIRST_GROUP });
-        rig.port.cursor.set_applied(u64::MAX);
+        let (session, _) = rig.driver.node.main_log().engine.clients().renewal_times().next().unwrap();
+        rig.receive_from_client(2, &messages::ClientRequest::Open { session, ttl_ns, group: MAIN_LOG });
+        rig.app_channel.cursor.set_applied(u64::MAX);
         rig.until("both have a session", |rig| rig.driver.node.client_metrics().0 == 0).await;
         rig.receive_from_client(2, &messages::ClientRequest::Close);
         rig.ticks(5).await;
@@ -416,15 +416,20 @@ fn g3_the_status_of_a_hibernating_group_is_updated_with_each_event() {
     run(async {
         let mut rig = Rig::new(1);
         let group = rig.create_group("lobby").await;
-        let port = rig.port.of_group(group, 1, Box::new(NoWake));
-        rig.port.inbox.request(Request::OpenGroup { group, port: port.clone(), takes_snapshots: false });
-        rig.until("at rest", |rig| !rig.driver.node.is_group_awake(group) && port.status.lock().applied == 2).await;
+        let app_channel = rig.app_channel.of_group(group, 1, Box::new(NoWake));
+        rig.app_channel.inbox.request(Request::OpenGroup {
+            group,
+            app_channel: app_channel.clone(),
+            takes_snapshots: false,
+        });
+        rig.until("at rest", |rig| !rig.driver.node.is_group_awake(group) && app_channel.status.lock().applied == 2)
+            .await;
         rig.driver.node.tick_at(rig.driver.started_at.elapsed() + Duration::from_secs(60));
-        port.status.lock().applied = 0;
+        app_channel.status.lock().applied = 0;
         let groups = [(group, DurableReadies::default())].into();
         rig.driver.node.handle_durable(DurableWrites { groups, ..DurableWrites::default() });
         assert!(rig.driver.round().unwrap().is_continue());
-        assert_eq!(port.status.lock().applied, 2);
+        assert_eq!(app_channel.status.lock().applied, 2);
     });
 }
 
@@ -446,10 +451,10 @@ fn a_node_paused_while_idle_still_waits_for_its_leader() {
             u64::from(idle_ticks) + 1,
             "after the pause, the node runs only the ticks of its planned sleep, and one more"
         );
-        let status = rig.driver.node.first().engine.status();
+        let status = rig.driver.node.main_log().engine.status();
         assert_eq!((status.role, status.leader), ("follower", Some(2)), "the pause does not start an election");
         assert!(rig.driver.node.idle_ticks() > 0, "its leader's heartbeats have time to arrive");
-        rig.until("an election", |rig| rig.driver.node.first().engine.status().role == "pre-candidate").await;
+        rig.until("an election", |rig| rig.driver.node.main_log().engine.status().role == "pre-candidate").await;
     });
 }
 
@@ -460,10 +465,10 @@ fn m1_an_unformed_node_never_campaigns() {
         rig.connect_peer(2, 20);
         for _ in 0..5 * tuning().election_ticks() {
             rig.ticks(1).await;
-            let status = rig.driver.node.first().engine.status();
+            let status = rig.driver.node.main_log().engine.status();
             assert_eq!((status.term, status.role), (1, "follower"));
         }
-        let status = rig.port.status.lock().clone();
+        let status = rig.app_channel.status.lock().clone();
         assert_eq!((status.term, status.role), (1, "forming"));
     });
 }
@@ -477,16 +482,16 @@ fn m1_a_peer_that_disconnected_before_it_stored_anything_may_return_with_another
         rig.connect_peer(3, 30);
         rig.ticks(5).await;
         assert_eq!(
-            rig.driver.node.members.borrow().formation.stage(),
-            &FormationStage::Unformed,
+            rig.driver.node.members.borrow().bootstrap.stage(),
+            &BootstrapStage::Unformed,
             "node 2 is not there"
         );
-        assert_eq!(rig.driver.node.members.borrow().formation.missing_founders(), [2]);
+        assert_eq!(rig.driver.node.members.borrow().bootstrap.missing_initial_members(), [2]);
         rig.connect_peer(2, 21);
-        rig.until("prepared", |rig| rig.driver.node.members.borrow().formation.stage() != &FormationStage::Unformed)
+        rig.until("prepared", |rig| rig.driver.node.members.borrow().bootstrap.stage() != &BootstrapStage::Unformed)
             .await;
         let members = rig.driver.node.members.borrow();
-        assert_eq!(members.formation.stage().identities().unwrap()[&2], 21);
+        assert_eq!(members.bootstrap.stage().identities().unwrap()[&2], 21);
     });
 }
 
@@ -498,17 +503,17 @@ fn before_the_cluster_is_formed_errors_name_missing_nodes_and_why() {
         rig.until("both were dialled", |rig| refused(rig, 2) && refused(rig, 3)).await;
         let deadline_ns = Some(1);
         let command = Command::new(b"x");
-        rig.port.inbox.propose(Proposal { token: 1, command, deadline_ns });
+        rig.app_channel.inbox.propose(Proposal { token: 1, command, deadline_ns });
         let _ = rig.driver.round().unwrap();
         let Failure::TimedOutUnsent { reason } = rig.wait_for_timeout(1).await else { panic!("another failure") };
         for part in ["not formed", "node 2: connecting to 127.0.0.2:1 failed", "node 3: connecting to 127.0.0.3:1"] {
             assert!(reason.contains(part), "{reason}");
         }
-        rig.port.inbox.request(Request::ReadBarrier { token: 2, deadline_ns });
+        rig.app_channel.inbox.request(Request::ReadBarrier { token: 2, deadline_ns });
         let _ = rig.driver.round().unwrap();
         assert_eq!(rig.wait_for_timeout(2).await, Failure::TimedOutUnsent { reason });
         rig.ticks(Tuning::HEARTBEAT_TICKS as usize).await;
-        let status = rig.port.status.lock().clone();
+        let status = rig.app_channel.status.lock().clone();
         assert!(status.peers.iter().all(|peer| peer.trouble.as_ref().unwrap().contains(&peer.address)), "{status:?}");
     });
 }
@@ -518,7 +523,7 @@ fn without_a_leader_errors_name_unreachable_nodes_and_why() {
     run(async {
         let mut rig = Rig::formed_of_three().await;
         rig.until("both were dialled", |rig| (2..=3).all(|peer| rig.driver.network.dial_error(peer).is_some())).await;
-        rig.port.inbox.request(Request::ReadBarrier { token: 2, deadline_ns: Some(1) });
+        rig.app_channel.inbox.request(Request::ReadBarrier { token: 2, deadline_ns: Some(1) });
         let _ = rig.driver.round().unwrap();
         let Failure::TimedOutUnsent { reason } = rig.wait_for_timeout(2).await else { panic!("another failure") };
         for part in ["there was no leader", "node 2: connecting to 127.0.0.2:1", "node 3: connecting to 127.0.0.3:1"] {
@@ -548,7 +553,7 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
     let _guard = tracing::dispatcher::set_default(&log.dispatch());
     run(async {
         let mut rig = Rig::formed_of_three().await;
-        let term = 1 + rig.driver.node.first().engine.status().term;
+        let term = 1 + rig.driver.node.main_log().engine.status().term;
         let malformed = [
             Message { msg_type: 99, ..message(MessageType::MsgAppend, term) },
             message(MessageType::MsgPropose, term),
@@ -565,7 +570,7 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
         }
         for _ in 0..20 {
             let reason = "a field has a value".to_owned();
-            rig.driver.handle_network_event(NetworkEvent::Dropped { from: 2, group: FIRST_GROUP, reason });
+            rig.driver.handle_network_event(NetworkEvent::Dropped { from: 2, group: MAIN_LOG, reason });
         }
     });
     let here = log.lines("dropped a message from node 2: ");
@@ -589,11 +594,11 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
 fn a_failed_log_stops_the_node_without_answers() {
     run(async {
         let mut rig = Rig::new(1);
-        rig.until("leads", |rig| rig.driver.node.first().engine.status().role == "leader").await;
-        rig.until("has begun its term", |rig| rig.driver.node.first().engine.status().applied == 2).await;
+        rig.until("leads", |rig| rig.driver.node.main_log().engine.status().role == "leader").await;
+        rig.until("has begun its term", |rig| rig.driver.node.main_log().engine.status().applied == 2).await;
         rig.ticks(2).await;
         rig.completions();
-        let applied = rig.driver.node.first().engine.status().applied;
+        let applied = rig.driver.node.main_log().engine.status().applied;
         rig.log_fails.store(true, Ordering::SeqCst);
         rig.propose(1, b"x");
         let mut stop = None;
@@ -606,7 +611,7 @@ fn a_failed_log_stops_the_node_without_answers() {
         }
         let stop = stop.expect("the node goes on without a log");
         assert!(stop.contains("the log or a snapshot failed") && stop.contains("the disk is gone"), "{stop}");
-        assert_eq!(rig.driver.node.first().engine.status().applied, applied);
+        assert_eq!(rig.driver.node.main_log().engine.status().applied, applied);
         let answered = rig.completions().into_iter().filter(|done| !matches!(done, Completion::Leadership(_)));
         assert_eq!(answered.count(), 0);
     });
@@ -642,7 +647,7 @@ fn c1_an_application_that_falls_behind_gets_no_more_entries_until_it_catches_up(
             rig.propose(token, &vec![token as u8; PAYLOAD]);
         }
         let last = 2 + COUNT as u64;
-        rig.until("applied", |rig| rig.driver.node.first().engine.status().applied == last).await;
+        rig.until("applied", |rig| rig.driver.node.main_log().engine.status().applied == last).await;
         rig.ticks(10).await;
         let (mut seen, mut waiting, mut delivered) = (Vec::new(), VecDeque::new(), 0);
         let limit = tuning().max_unapplied_bytes + APPLY_BATCH_BYTES + 2 * PAYLOAD;
@@ -654,25 +659,25 @@ fn c1_an_application_that_falls_behind_gets_no_more_entries_until_it_catches_up(
                 waiting.push_back((through, bytes));
             }
             let outstanding = waiting.iter().map(|(_, bytes)| bytes).sum::<usize>();
-            assert_eq!(rig.port.completions.unapplied_bytes(), outstanding);
+            assert_eq!(rig.app_channel.completions.unapplied_bytes(), outstanding);
             assert!(outstanding <= limit, "{outstanding} bytes are waiting for the application");
             let Some((through, bytes)) = waiting.pop_front() else { break };
-            rig.port.cursor.set_applied(through);
-            rig.port.completions.mark_applied(bytes);
-            rig.port.inbox.wake_driver();
+            rig.app_channel.cursor.set_applied(through);
+            rig.app_channel.completions.mark_applied(bytes);
+            rig.app_channel.inbox.wake_driver();
             let _ = rig.driver.round().unwrap();
         }
         assert_eq!(delivered, COUNT * PAYLOAD);
         let expected = (0..COUNT as u64).map(|token| (3 + token, Some(token)));
         assert_eq!(seen, expected.collect::<Vec<_>>(), "every entry is delivered once, in order");
-        assert_eq!(rig.port.cursor.applied(), last);
+        assert_eq!(rig.app_channel.cursor.applied(), last);
     });
 }
 
 /// A group of a [`Rig`].
 struct RigGroup {
     id: GroupId,
-    port: Port,
+    app_channel: AppChannel,
     /// The bytes of each batch that its application has not applied yet.
     waiting: VecDeque<usize>,
     /// How many commands the driver has delivered to its application.
@@ -682,7 +687,7 @@ struct RigGroup {
 impl RigGroup {
     fn take(&mut self) {
         let mut taken = VecDeque::new();
-        self.port.completions.take(&mut taken);
+        self.app_channel.completions.take(&mut taken);
         for done in taken {
             if let Completion::Apply { entries, bytes, .. } = done {
                 self.delivered += entries.len();
@@ -699,22 +704,26 @@ fn c1_groups_share_the_limit_of_unapplied_bytes_and_do_not_block_each_other() {
     const PAYLOAD: usize = 4 << 10;
     run(async {
         let mut rig = Rig::new(1);
-        rig.until("leads", |rig| rig.driver.node.first().engine.status().applied == 2).await;
+        rig.until("leads", |rig| rig.driver.node.main_log().engine.status().applied == 2).await;
         for number in 0..GROUPS {
             let create = TableAction::Create { kind: "rooms".into(), name: number.to_string(), replicas: 0 };
             let command = Command::of(CommandKind::Group, &create.encode());
-            rig.port.inbox.propose(Proposal { token: number, command, deadline_ns: None });
+            rig.app_channel.inbox.propose(Proposal { token: number, command, deadline_ns: None });
         }
         let ids = 3..3 + GROUPS;
         rig.until("created", |rig| ids.clone().all(|id| rig.driver.node.group(id).is_some())).await;
         let mut groups = Vec::new();
         for id in ids {
-            let port = rig.port.of_group(id, 1, Box::new(NoWake));
-            rig.port.inbox.request(Request::OpenGroup { group: id, port: port.clone(), takes_snapshots: false });
+            let app_channel = rig.app_channel.of_group(id, 1, Box::new(NoWake));
+            rig.app_channel.inbox.request(Request::OpenGroup {
+                group: id,
+                app_channel: app_channel.clone(),
+                takes_snapshots: false,
+            });
             for token in 0..COUNT as u64 {
-                port.inbox.propose(Proposal { token, command: Command::new(&[0; PAYLOAD]), deadline_ns: None });
+                app_channel.inbox.propose(Proposal { token, command: Command::new(&[0; PAYLOAD]), deadline_ns: None });
             }
-            groups.push(RigGroup { id, port, waiting: VecDeque::new(), delivered: 0 });
+            groups.push(RigGroup { id, app_channel, waiting: VecDeque::new(), delivered: 0 });
         }
         let is_applied = |rig: &Rig, id| rig.driver.node.group(id).unwrap().engine.status().applied > COUNT as u64;
         rig.until("applied", |rig| groups.iter().all(|group| is_applied(rig, group.id))).await;
@@ -724,13 +733,13 @@ fn c1_groups_share_the_limit_of_unapplied_bytes_and_do_not_block_each_other() {
         // The last batch that begins below the shared limit may exceed it. After that, each group gets one small batch.
         let most = tuning().max_unapplied_bytes * 5 / 4 + GROUPS as usize * 2 * PAYLOAD;
         assert!(all <= most, "{all} bytes are waiting where {most} may");
-        assert_eq!(rig.port.completions.unapplied_bytes_of_groups(), all);
+        assert_eq!(rig.app_channel.completions.unapplied_bytes_of_groups(), all);
         assert!(groups.iter().all(|group| (1..COUNT).contains(&group.delivered)), "each got some entries, not all");
         // One application continues while the others hang. It wakes its node only if it has to.
         let mut last = groups.pop().unwrap();
         while let Some(bytes) = last.waiting.pop_front() {
-            if last.port.completions.mark_applied(bytes) == 0 && last.port.completions.has_withheld() {
-                last.port.inbox.wake_driver();
+            if last.app_channel.completions.mark_applied(bytes) == 0 && last.app_channel.completions.has_withheld() {
+                last.app_channel.inbox.wake_driver();
             }
             let _ = rig.driver.round().unwrap();
             last.take();
@@ -738,10 +747,10 @@ fn c1_groups_share_the_limit_of_unapplied_bytes_and_do_not_block_each_other() {
         assert_eq!(last.delivered, COUNT);
         // Entries of closed groups no longer count towards the shared limit.
         let left = groups.iter().flat_map(|group| &group.waiting).sum::<usize>();
-        assert_eq!(rig.port.completions.unapplied_bytes_of_groups(), left);
-        let Rig { driver, port, .. } = rig;
+        assert_eq!(rig.app_channel.completions.unapplied_bytes_of_groups(), left);
+        let Rig { driver, app_channel, .. } = rig;
         drop((driver, groups));
-        assert_eq!(port.completions.unapplied_bytes_of_groups(), 0);
+        assert_eq!(app_channel.completions.unapplied_bytes_of_groups(), 0);
     });
 }
 
@@ -750,12 +759,12 @@ fn c5_a_read_of_applied_entries_includes_those_that_the_application_has_just_app
     run(async {
         let mut rig = Rig::new(1);
         rig.propose(1, b"x");
-        rig.until("applied", |rig| rig.driver.node.first().engine.status().applied == 3).await;
+        rig.until("applied", |rig| rig.driver.node.main_log().engine.status().applied == 3).await;
         rig.ticks(1).await;
         rig.completions();
         // Between two rounds, the application applies the entry, sees the new index, and sends a read.
-        rig.port.cursor.set_applied(3);
-        rig.port.inbox.request(Request::ReadApplied { token: 2, after: 0, max_bytes: 1 << 20 });
+        rig.app_channel.cursor.set_applied(3);
+        rig.app_channel.inbox.request(Request::ReadApplied { token: 2, after: 0, max_bytes: 1 << 20 });
         let _ = rig.driver.round().unwrap();
         let ranges = rig.completions().into_iter().filter_map(|done| match done {
             Completion::Range { token: 2, result: Ok((entries, through)), .. } => Some((entries.len(), through)),

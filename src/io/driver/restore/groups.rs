@@ -19,16 +19,16 @@ const WRITERS: usize = 8;
 pub(super) fn table(
     file: &Path,
     backup: &Backup,
-    former: &GroupTable,
-    founder: NodeId,
+    previous: &GroupTable,
+    initial_member: NodeId,
 ) -> Result<(GroupTable, Vec<(String, String)>), RestoreError> {
     let mismatch = || RestoreError::Groups { file: file.to_path_buf() };
     let mut saved = backup.groups().collect::<BTreeSet<_>>();
     if saved.len() != backup.groups().count() {
         return Err(mismatch());
     }
-    let (mut table, mut without_copy) = (GroupTable::default(), Vec::new());
-    for (id, group) in former.iter() {
+    let (mut table, mut without_replica) = (GroupTable::default(), Vec::new());
+    for (id, group) in previous.iter() {
         if saved.remove(&id) {
             // The restored node becomes the group's only initial member. A new replica starts with the initial members
             // as its voters. If the original cluster's initial members stayed, a new node that reuses one of their ids
@@ -36,15 +36,15 @@ pub(super) fn table(
             let replicas = group.placement.as_ref().map_or(0, |placement| placement.replicas);
             let group = Group {
                 is_being_removed: group.is_being_removed,
-                ..Group::new(&group.kind, &group.name, vec![founder])
+                ..Group::new(&group.kind, &group.name, vec![initial_member])
             };
-            table.create(id, group, replicas, &[founder].into());
+            table.create(id, group, replicas, &[initial_member].into());
         } else if !backup.missing.removed.contains(&id) {
-            without_copy.push((group.kind.clone(), group.name.clone()));
+            without_replica.push((group.kind.clone(), group.name.clone()));
         }
     }
     match saved.is_empty() {
-        true => Ok((table, without_copy)),
+        true => Ok((table, without_replica)),
         false => Err(mismatch()),
     }
 }

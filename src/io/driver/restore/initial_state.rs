@@ -64,12 +64,12 @@ pub(super) struct NewGroup {
 }
 
 impl<'a> RestoreParams<'a> {
-    /// The parameters for a backup whose main log has the snapshot `first`.
-    pub fn new(file: &'a Path, first: &dyn SnapshotFile, id: NodeId, identity: Identity, wall_ns: u64) -> Self {
+    /// The parameters for a backup whose main log has the snapshot `main_log`.
+    pub fn new(file: &'a Path, main_log: &dyn SnapshotFile, id: NodeId, identity: Identity, wall_ns: u64) -> Self {
         // `plan_group` reports a state that cannot be decoded.
-        let meta = Meta::decode(&first.head().meta).unwrap_or_default();
+        let meta = Meta::decode(&main_log.head().meta).unwrap_or_default();
         let epoch = meta.membership.recoveries().saturating_add(LOST_RECOVERIES);
-        let known_token = match meta.dated_token(first.head().index) {
+        let known_token = match meta.dated_token(main_log.head().index) {
             0 => former::undated_offset(epoch),
             token => token.max(meta.groups.former.last_token()),
         };
@@ -81,8 +81,8 @@ impl<'a> RestoreParams<'a> {
         let Head { group, index, term, form, meta } = snapshot.head();
         let meta_error = |source| RestoreError::Meta { file: self.file.to_path_buf(), source };
         let mut meta = Meta::decode(meta).map_err(meta_error)?;
-        if meta.bookmark.is_some() {
-            return Err(RestoreError::Bookmark(self.file.to_path_buf()));
+        if meta.metadata_snapshot.is_some() {
+            return Err(RestoreError::MetadataSnapshot(self.file.to_path_buf()));
         }
         let position = start_position(*index, *term, self.wall_ns)?.filter(|_| *group == expected);
         let position_error =

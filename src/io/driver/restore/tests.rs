@@ -53,7 +53,7 @@ fn meta() -> Meta {
             name,
         );
     }
-    let mut membership = Membership::from_founders(&[1, 2, 3], &BTreeMap::new());
+    let mut membership = Membership::from_initial_members(&[1, 2, 3], &BTreeMap::new());
     membership.incarnation = 2 << RECOVERY_SHIFT;
     let conf_state = ConfState { voters: vec![1, 2, 3], ..Default::default() };
     Meta { conf_state, timestamp_ns: 77, membership, coordination, ..Default::default() }
@@ -63,7 +63,7 @@ fn meta() -> Meta {
 fn backup_with(home: &Path, meta: &Meta, groups: &[GroupId], missing: MissingGroups) -> PathBuf {
     let (opened, file) = (disk::open(&home.join("former")).unwrap(), home.join("backup"));
     let mut backup = BackupWriter::begin(&file).unwrap();
-    for group in [FIRST_GROUP].iter().chain(groups) {
+    for group in [MAIN_LOG].iter().chain(groups) {
         let head =
             Head { group: *group, index: INDEX + group, term: TERM, form: SnapshotForm::Chunks, meta: meta.encode() };
         let mut writer = opened.snapshots.create(&head).unwrap();
@@ -93,8 +93,8 @@ fn meta_with_groups() -> Meta {
     meta
 }
 
-fn founder() -> Founder {
-    Founder { id: 5, cluster: "test".into() }
+fn initial_member() -> InitialMember {
+    InitialMember { id: 5, cluster: "test".into() }
 }
 
 /// A restore with these random numbers, at this time.
@@ -102,11 +102,11 @@ fn write(
     file: &Path,
     backup: &Backup,
     dir: &Path,
-    founder: &Founder,
+    initial_member: &InitialMember,
     nonces: &StartNonces,
     wall_ns: u64,
 ) -> Result<Restored, RestoreError> {
-    write_into(&mut mark_and_open(dir, false)?, file, backup, dir, founder, nonces, wall_ns)
+    write_into(&mut mark_and_open(dir, false)?, file, backup, dir, initial_member, nonces, wall_ns)
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn m4_a_restored_cluster_begins_above_the_indexes_terms_and_tokens_of_the_origin
     // Restores the same backup again a second later.
     for (number, now_ns) in [NOW_NS, NOW_NS + 1_000_000_000].into_iter().enumerate() {
         let dir = home.path().join(number.to_string());
-        let restored = write(&file, &opened, &dir, &founder(), &nonces, now_ns).unwrap();
+        let restored = write(&file, &opened, &dir, &initial_member(), &nonces, now_ns).unwrap();
         assert_eq!((restored.index, restored.former), (INDEX + 1, vec![1, 2, 3]));
         let report = inspect(&dir, None).unwrap();
         assert_eq!(report.damage, Vec::<String>::new());
@@ -151,11 +151,11 @@ fn m4_a_backup_of_a_restored_cluster_can_be_restored_twice_as_well() {
 #[test]
 fn m4_restored_groups_begin_above_their_original_indexes_with_only_the_initial_member() {
     let home = tempfile::tempdir().unwrap();
-    let missing = MissingGroups { removed: vec![9], without_copy: Vec::new() };
+    let missing = MissingGroups { removed: vec![9], without_replica: Vec::new() };
     let file = backup_with(home.path(), &meta_with_groups(), &[7, 8], missing);
     let dir = home.path().join("new");
-    let restored = restore(&file, &dir, &founder()).unwrap();
-    assert_eq!((restored.groups, restored.groups_without_copy), (2, vec![]));
+    let restored = restore(&file, &dir, &initial_member()).unwrap();
+    assert_eq!((restored.groups, restored.groups_without_replica), (2, vec![]));
     let opened = disk::open(&dir).unwrap();
     let read = |group: GroupId| {
         let state = &opened.groups[&group];
@@ -167,11 +167,11 @@ fn m4_restored_groups_begin_above_their_original_indexes_with_only_the_initial_m
             file.chunks().collect::<Result<Vec<_>, _>>().unwrap(),
         )
     };
-    let table = read(FIRST_GROUP).1.groups;
+    let table = read(MAIN_LOG).1.groups;
     assert_eq!(table.iter().map(|(id, _)| id).collect::<Vec<_>>(), [7, 8]);
     // Nodes that join later can have the ids of a group's initial members in the original cluster, so those ids must be
     // gone from the table.
-    assert!(table.iter().all(|(_, group)| group.founders == [5] && group.has_replica_on(5)));
+    assert!(table.iter().all(|(_, group)| group.initial_members == [5] && group.has_replica_on(5)));
     let placement = table.get(8).unwrap().placement.clone().unwrap();
     assert_eq!((placement.replicas, placement.hosts, placement.leaving), (2, vec![5], vec![]));
     for group in [7, 8] {
@@ -189,12 +189,12 @@ fn groups_that_a_backup_lacks_are_named() {
     let named = |names: &[&str]| names.iter().map(|name| ("shops".to_owned(), (*name).to_owned())).collect::<Vec<_>>();
     // Older versions, which did not back up groups, wrote such files.
     let file = backup(home.path(), &meta_with_groups());
-    let restored = restore(&file, &home.path().join("one"), &founder()).unwrap();
-    assert_eq!((restored.groups, restored.groups_without_copy), (0, named(&["north", "south", "west"])));
-    let missing = MissingGroups { removed: vec![7], without_copy: vec![9] };
+    let restored = restore(&file, &home.path().join("one"), &initial_member()).unwrap();
+    assert_eq!((restored.groups, restored.groups_without_replica), (0, named(&["north", "south", "west"])));
+    let missing = MissingGroups { removed: vec![7], without_replica: vec![9] };
     let file = backup_with(home.path(), &meta_with_groups(), &[8], missing);
-    let restored = restore(&file, &home.path().join("two"), &founder()).unwrap();
-    assert_eq!((restored.groups, restored.groups_without_copy), (1, named(&["west"])));
+    let restored = restore(&file, &home.path().join("two"), &initial_member()).unwrap();
+    assert_eq!((restored.groups, restored.groups_without_replica), (1, named(&["west"])));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_backup_with_groups_that_its_cluster_did_not_have_is_refused() {
     let home = tempfile::tempdir().unwrap();
     for groups in [&[7, 8, 9, 10][..], &[7, 8, 9, 7]] {
         let file = backup_with(home.path(), &meta_with_groups(), groups, MissingGroups::default());
-        let error = restore(&file, &home.path().join("new"), &founder()).unwrap_err();
+        let error = restore(&file, &home.path().join("new"), &initial_member()).unwrap_err();
         assert!(matches!(error, RestoreError::Groups { .. }), "{error}");
         assert!(!home.path().join("new").exists());
     }
@@ -215,18 +215,18 @@ fn a_directory_that_another_process_has_begun_to_use_is_refused() {
     let (dir, nonces) = (home.path().join("new"), nonces::draw().unwrap());
     let node = disk::open(&dir).unwrap();
     let opened = backup::open(&file).unwrap();
-    let error = write(&file, &opened, &dir, &founder(), &nonces, NOW_NS).unwrap_err();
+    let error = write(&file, &opened, &dir, &initial_member(), &nonces, NOW_NS).unwrap_err();
     assert!(matches!(error, RestoreError::Storage(StorageError::Locked { .. })), "{error}");
     drop(node);
-    write(&file, &opened, &dir, &founder(), &nonces, NOW_NS).unwrap();
-    let error = write(&file, &opened, &dir, &founder(), &nonces, NOW_NS).unwrap_err();
+    write(&file, &opened, &dir, &initial_member(), &nonces, NOW_NS).unwrap();
+    let error = write(&file, &opened, &dir, &initial_member(), &nonces, NOW_NS).unwrap_err();
     assert!(matches!(error, RestoreError::NotEmpty { .. }), "{error}");
 }
 
 #[test]
 fn l1_locks_of_the_original_cluster_are_free_and_ticks_are_remembered() {
     let mut before = meta();
-    let tick = CoordinationAction::Tick { claim: 1, at_ns: 60, is_replicated: false, is_done: true, keep_ns: 0 };
+    let tick = CoordinationAction::Tick { claim: 1, at_ns: 60, is_cluster_time: false, is_done: true, keep_ns: 0 };
     let mut command = Command::new(b"");
     command.set_origin(9, 1, 2);
     let position = LogPosition { index: 450, timestamp_ns: 6, token_offset: undated_offset(2) };
@@ -245,13 +245,13 @@ fn l1_locks_of_the_original_cluster_are_free_and_ticks_are_remembered() {
 fn a_node_starts_from_a_restored_directory() {
     let home = tempfile::tempdir().unwrap();
     let file = backup(home.path(), &meta());
-    restore(&file, &home.path().join("5"), &founder()).unwrap();
+    restore(&file, &home.path().join("5"), &initial_member()).unwrap();
     let members = [(5, "127.0.0.1:5".to_owned())].into();
     let options = options(5, &members, Listen::Address(String::new()), Some(home.path()));
     let opened = disk::open(options.data_dir.as_ref().unwrap()).unwrap();
     let resumed = resume(&options, opened, &nonces::draw().unwrap()).unwrap();
     assert_eq!(resumed.engine.conf_state().voters, [5]);
-    assert!(resumed.members.borrow().formation.is_formed());
+    assert!(resumed.members.borrow().bootstrap.is_formed());
 }
 
 #[test]
@@ -263,7 +263,8 @@ fn a_refused_restore_leaves_the_directory_unchanged() {
     fs::create_dir(dir.join(LOST_AND_FOUND)).unwrap();
     let list = |dir: &Path| fs::read_dir(dir).unwrap().map(|it| it.unwrap().file_name()).collect::<Vec<_>>();
     let (opened, nonces) = (backup::open(&file).unwrap(), nonces::draw().unwrap());
-    let error = write(&file, &opened, &home.path().join("early"), &founder(), &nonces, 1_000_000_000).unwrap_err();
+    let error =
+        write(&file, &opened, &home.path().join("early"), &initial_member(), &nonces, 1_000_000_000).unwrap_err();
     assert!(matches!(error, RestoreError::Clock(1)), "{error}");
 
     let truncated = home.path().join("newer");
@@ -271,13 +272,13 @@ fn a_refused_restore_leaves_the_directory_unchanged() {
     bytes.truncate(100);
     fs::write(&truncated, &bytes).unwrap();
     for target in [dir.clone(), home.path().join("none")] {
-        let error = restore(&truncated, &target, &founder()).unwrap_err();
+        let error = restore(&truncated, &target, &initial_member()).unwrap_err();
         assert!(error.to_string().contains("is not a complete backup") && !error.is_directory_error(), "{error}");
     }
     assert_eq!((list(&dir), home.path().join("none").exists()), (vec![LOST_AND_FOUND.into()], false));
 
-    restore(&file, &dir, &founder()).unwrap();
-    let error = restore(&file, &dir, &founder()).unwrap_err();
+    restore(&file, &dir, &initial_member()).unwrap();
+    let error = restore(&file, &dir, &initial_member()).unwrap_err();
     assert!(matches!(error, RestoreError::NotEmpty { .. }) && error.is_directory_error(), "{error}");
     assert_eq!(inspect(&dir, None).unwrap().damage, Vec::<String>::new());
 }
@@ -288,9 +289,9 @@ fn a_path_through_a_missing_folder_does_not_make_a_directory_new() {
     let (file, used) = (backup(home.path(), &meta()), home.path().join("used"));
     fs::create_dir(&used).unwrap();
     fs::write(used.join("notes"), "keep").unwrap();
-    restore(&file, &home.path().join("missing/../used"), &founder()).unwrap_err();
+    restore(&file, &home.path().join("missing/../used"), &initial_member()).unwrap_err();
     assert_eq!((fs::read_dir(&used).unwrap().count(), home.path().join("missing").exists()), (1, false));
-    restore(&file, &used.join("../new"), &founder()).unwrap();
+    restore(&file, &used.join("../new"), &initial_member()).unwrap();
 }
 
 #[test]
@@ -324,10 +325,10 @@ fn m7_an_unfinished_restore_is_taken_over_unless_it_is_locked() {
     let (file, dir) = (backup(home.path(), &meta()), home.path().join("new"));
     restore_mark::write(&dir).unwrap();
     let running = storage::disk::open(&dir).unwrap();
-    let error = restore(&file, &dir, &founder()).unwrap_err();
+    let error = restore(&file, &dir, &initial_member()).unwrap_err();
     assert!(matches!(error, RestoreError::Storage(StorageError::Locked { .. })), "{error}");
     drop(running);
-    restore(&home.path().join("missing"), &dir, &founder()).unwrap_err();
+    restore(&home.path().join("missing"), &dir, &initial_member()).unwrap_err();
     assert!(restore_mark::exists(&dir), "the directory still lacks its data");
-    restore(&file, &dir, &founder()).unwrap();
+    restore(&file, &dir, &initial_member()).unwrap();
 }

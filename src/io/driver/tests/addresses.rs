@@ -30,7 +30,7 @@ fn a_cluster_continues_when_all_addresses_in_its_log_change_at_once() {
     let mut hosts = restart_at_new_addresses(hosts, dir.path(), Some(&metadata));
     for host in hosts.values_mut() {
         host.until("known", |host| {
-            let status = host.spawned.port.status.lock();
+            let status = host.spawned.app_channel.status.lock();
             status.peers.iter().all(|peer| peer.metadata == metadata)
         });
     }
@@ -86,7 +86,7 @@ fn errors_say_which_addresses_were_tried_and_how_the_list_differs() {
     let tried = [&elsewhere[&1], &members[&2]].map(|address| format!("connecting to {address} failed"));
     let difference = format!("members= says {}, and the cluster knows {}", elsewhere[&1], members[&2]);
     one.until("said", |host| {
-        let status = host.spawned.port.status.lock();
+        let status = host.spawned.app_channel.status.lock();
         let trouble = status.peers.iter().find(|peer| peer.id == 2).and_then(|peer| peer.trouble.clone());
         trouble.is_some_and(|trouble| tried.iter().chain([&difference]).all(|part| trouble.contains(part)))
     });

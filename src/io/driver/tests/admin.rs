@@ -200,7 +200,7 @@ fn all_groups_are_listed_and_the_status_counts_them() {
         let kind = if number % 2 == 0 { "even" } else { "odd" };
         let action = TableAction::Create { kind: kind.into(), name: name(number), replicas: 0 };
         let command = Command::of(CommandKind::Group, &action.encode());
-        hosts[&1].spawned.port.inbox.propose(port::Proposal { token: number, command, deadline_ns: None });
+        hosts[&1].spawned.app_channel.inbox.propose(port::Proposal { token: number, command, deadline_ns: None });
     }
     let all = GroupCounts { known: 2_000, copies: 2_000, led: 2_000, leaderless: 0, failed: 0 };
     let begun = Instant::now();
@@ -214,11 +214,11 @@ fn all_groups_are_listed_and_the_status_counts_them() {
     let Ok(Answer::Groups(part)) = ask(address, AdminOperation::Groups(ListGroups::default())) else {
         panic!("no groups")
     };
-    assert!(part.is_cut, "the groups do not all fit into one answer");
+    assert!(part.is_truncated, "the groups do not all fit into one answer");
     let listed = list_groups(address, "", "");
     assert_eq!(listed.iter().map(|it| it.name.clone()).collect::<Vec<_>>(), (1..=2_000).map(name).collect::<Vec<_>>());
-    let copy = listed[0].copy.as_ref().unwrap();
-    assert_eq!((copy.leader, &listed[0].members, copy.has_failed), (1, &vec![1], false));
+    let replica = listed[0].replica.as_ref().unwrap();
+    assert_eq!((replica.leader, &listed[0].members, replica.has_failed), (1, &vec![1], false));
     assert_eq!(list_groups(address, "even", "").len(), 1_000);
     assert_eq!(list_groups(address, "even", "199").len(), 5, "the even numbers from 1990 to 1998");
     assert_eq!(list_groups(address, "eve", ""), []);
@@ -231,10 +231,10 @@ fn all_groups_are_listed_and_the_status_counts_them() {
 #[test]
 fn a_call_for_a_group_ends_when_the_group_is_removed() {
     let (host, address) = node_with_hanging_snapshots();
-    let port = host.spawned.port.clone();
+    let app_channel = host.spawned.app_channel.clone();
     let change = |token, action: TableAction| {
         let command = Command::of(CommandKind::Group, &action.encode());
-        port.inbox.propose(port::Proposal { token, command, deadline_ns: None });
+        app_channel.inbox.propose(port::Proposal { token, command, deadline_ns: None });
     };
     change(1, TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 });
     let begun = Instant::now();
@@ -245,8 +245,8 @@ fn a_call_for_a_group_ends_when_the_group_is_removed() {
         assert!(begun.elapsed() < DEADLINE);
     };
     let (sender, woken) = channel();
-    let of_group = port.of_group(group, 1, Box::new(WakeTest(sender)));
-    port.inbox.request(Request::OpenGroup { group, port: of_group.clone(), takes_snapshots: true });
+    let of_group = app_channel.of_group(group, 1, Box::new(WakeTest(sender)));
+    app_channel.inbox.request(Request::OpenGroup { group, app_channel: of_group.clone(), takes_snapshots: true });
     let asked = InGroup { kind: "rooms".into(), name: "lobby".into(), ask: Some(GroupOperation::Snapshot(())) };
     let call = spawn_call(&address, AdminOperation::InGroup(asked), DEADLINE);
     // The application of the group never provides the snapshot.
@@ -284,7 +284,7 @@ fn start_alone(dir: &Path, tuning: Tuning) -> (TestNode, String) {
 /// Proposes a command for the engine, and waits for its answer.
 fn apply_to_engine(host: &mut TestNode, token: Token, kind: CommandKind, action: &[u8]) {
     let command = Command::of(kind, action);
-    host.spawned.port.inbox.propose(port::Proposal { token, command, deadline_ns: None });
+    host.spawned.app_channel.inbox.propose(port::Proposal { token, command, deadline_ns: None });
     host.until("answered", |host| host.answered.contains(&token));
 }
 

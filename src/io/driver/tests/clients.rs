@@ -65,7 +65,7 @@ fn check_client_survives_leader_loss(end_leader: impl FnOnce(&InjectedFaults, u6
         applied.sort();
         assert!(applied.into_iter().eq((0..1500_u64).map(|token| token.to_be_bytes().to_vec())));
     }
-    client.spawned.port.inbox.request(Request::Close { drain: DEADLINE });
+    client.spawned.app_channel.inbox.request(Request::Close { drain: DEADLINE });
     run_all_until(&mut hosts, &mut client, "its end", |client| client.stopped.is_some());
     assert_eq!(client.stopped, Some(None));
 }
@@ -79,7 +79,7 @@ fn s1_what_a_client_proposes_is_applied_once_though_the_leader_closes() {
 fn s1_what_a_client_proposes_is_applied_once_though_the_leader_crashes() {
     check_client_survives_leader_loss(|faults, id, mut leader| {
         faults.crash(id);
-        leader.spawned.port.inbox.wake_driver();
+        leader.spawned.app_channel.inbox.wake_driver();
         leader.until("crashed", |host| host.stopped.is_some());
     });
 }

@@ -107,7 +107,7 @@ enum Access {
 
 /// A file that raft-engine truncates when it opens the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Cut {
+pub(super) struct Truncation {
     pub path: PathBuf,
     pub queue: FileQueue,
     pub number: u64,
@@ -178,23 +178,23 @@ impl LogFiles {
     }
 
     /// Makes raft-engine see a file as if it ended after `bytes`.
-    pub fn cut_before_opening(&self, queue: FileQueue, number: u64, bytes: u64) {
+    pub fn truncate_before_opening(&self, queue: FileQueue, number: u64, bytes: u64) {
         self.0.torn.lock().insert((queue, number), (bytes, false));
     }
 
     /// The truncations that opening the log has deferred.
-    pub fn deferred_cuts(&self) -> Vec<Cut> {
-        let mut cuts = Vec::new();
+    pub fn deferred_truncations(&self) -> Vec<Truncation> {
+        let mut truncations = Vec::new();
         for file in self.0.deferred.lock().iter() {
             let bytes = file.deferred.lock().iter().find_map(|change| match change {
                 DeferredChange::Truncate(bytes) => Some(*bytes),
                 DeferredChange::Write(..) => None,
             });
             if let (Some(bytes), Some((queue, number))) = (bytes, file.name) {
-                cuts.push(Cut { path: file.path.clone(), queue, number, bytes });
+                truncations.push(Truncation { path: file.path.clone(), queue, number, bytes });
             }
         }
-        cuts
+        truncations
     }
 
     /// The bytes of a file that raft-engine has recovered or written.

@@ -2,7 +2,7 @@
 
 use super::directory::file_name;
 use super::faults::DiskFaults;
-use super::tests::{crash_copy, open_small, purge_as_former_release, SMALL};
+use super::tests::{crash_copy, open_small, purge_as_earlier_release, SMALL};
 use super::*;
 use crate::storage::conformance::{batch, entries, truncated};
 use crate::storage::{GroupWrite, LogReader, LogWriter, WriteBatch};
@@ -135,7 +135,7 @@ fn defect_7_a_removed_group_leaves_nothing_in_memory_and_never_returns() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, ..) = open_small(dir.path());
     write(&mut writer, (1..10).map(|group| entry_of(group, 1)));
-    purge_as_former_release(&writer);
+    purge_as_earlier_release(&writer);
     write(&mut writer, (2..10).map(|group| GroupWrite { group, is_removed: true, ..Default::default() }));
     for index in 1..30 {
         write_garbage(&mut writer, index, 20_000);

@@ -19,8 +19,8 @@ impl GuardTimer {
         if !files.guard_is_behind() {
             return Ok(None);
         }
-        let pause = self.last_duration.saturating_mul(options.guard_pause_factor);
-        let period = options.guard_period.max(pause);
+        let delay = self.last_duration.saturating_mul(options.guard_interval_factor);
+        let period = options.guard_period.max(delay);
         let start = Instant::now();
         let remaining = period.saturating_sub(start.duration_since(self.updated_at));
         if !remaining.is_zero() {

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::{retention, Recovered};
 use crate::engine::{epoch, BOOTSTRAP};
-use crate::ids::{GroupId, FIRST_GROUP};
+use crate::ids::{GroupId, MAIN_LOG};
 use crate::node::identity::{self, NodeRecord};
 use crate::storage::snapshot::snapshot_name;
 use crate::storage::{GroupState, Retention};
@@ -49,7 +49,7 @@ pub(super) struct HistoryRecord {
     pub groups_since_ns: u64,
     /// The same for the main log.
     #[prost(uint64, tag = "5")]
-    pub first_since_ns: u64,
+    pub main_log_since_ns: u64,
     /// The boot number of the last run that has kept this record. A higher one in the node's record shows that 0.2.0 or
     /// `aioraft recover` has written to the logs since.
     #[prost(uint64, tag = "6")]
@@ -68,15 +68,15 @@ impl HistoryRecord {
     /// Returns this record after it has been compared with the logs that a starting node has `found`.
     pub fn with_unseen_losses(mut self, found: &Recovered, now: SystemTime) -> Self {
         let node = found.node_records.get(identity::KEY).and_then(|stored| NodeRecord::read(stored).ok());
-        let (last_boot, first) = (node.map_or(0, |node| node.boot), found.groups.get(&FIRST_GROUP));
-        let epoch = first.map_or(0, |log| epoch::of_term(log.hard_state.term));
+        let (last_boot, main_log) = (node.map_or(0, |node| node.boot), found.groups.get(&MAIN_LOG));
+        let epoch = main_log.map_or(0, |log| epoch::of_term(log.hard_state.term));
         if self.duration_ns == 0 || last_boot > self.boot {
             let is_recovered = self.duration_ns > 0 && epoch > self.epoch;
-            if is_recovered || found.groups.iter().any(|(group, log)| *group != FIRST_GROUP && has_lost_entries(log)) {
+            if is_recovered || found.groups.iter().any(|(group, log)| *group != MAIN_LOG && has_lost_entries(log)) {
                 self.groups_since_ns = nanoseconds(now);
             }
-            if first.is_some_and(|log| retention::start_of(log).0 > BOOTSTRAP.0) {
-                self.first_since_ns = nanoseconds(now);
+            if main_log.is_some_and(|log| retention::start_of(log).0 > BOOTSTRAP.0) {
+                self.main_log_since_ns = nanoseconds(now);
             }
         }
         Self { boot: last_boot.saturating_add(1), epoch, ..self }
@@ -121,7 +121,7 @@ impl HistoryRecord {
 
     /// Records that a group has lost entries up to this time. Returns whether the record has changed.
     pub fn note_loss(&mut self, group: GroupId, until: SystemTime) -> bool {
-        let since_ns = if group == FIRST_GROUP { &mut self.first_since_ns } else { &mut self.groups_since_ns };
+        let since_ns = if group == MAIN_LOG { &mut self.main_log_since_ns } else { &mut self.groups_since_ns };
         let is_later = self.duration_ns > 0 && nanoseconds(until) > *since_ns;
         if is_later {
             *since_ns = nanoseconds(until);

@@ -15,7 +15,7 @@ use std::ops::Range;
 use super::batch_items::{batch_len, BatchItems, Item, HEADER_LEN};
 use super::directory::FileQueue;
 use super::retention;
-use crate::ids::{GroupId, FIRST_GROUP};
+use crate::ids::{GroupId, MAIN_LOG};
 use crate::storage::{GroupState, MAX_GROUP};
 
 /// Entries that are left to raft-engine share a [`Place`] until it has this many bytes.
@@ -115,7 +115,7 @@ impl Places {
     fn add(&mut self, file: FileKey, offset: u64, batch: &[u8], is_intact: fn(&BatchItems) -> bool) -> io::Result<()> {
         let batch = BatchItems::parse(batch).ok_or_else(invalid_batch)?;
         let items = || batch.items.iter().filter(|(group, _)| *group <= MAX_GROUP);
-        let has_others = items().any(|(group, item)| *group != FIRST_GROUP && matches!(item, Item::Entries { .. }));
+        let has_others = items().any(|(group, item)| *group != MAIN_LOG && matches!(item, Item::Entries { .. }));
         let block = (has_others && is_intact(&batch)).then_some(batch.block);
         for (group, item) in items() {
             let places = self.0.entry(*group).or_default();

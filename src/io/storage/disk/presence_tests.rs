@@ -11,7 +11,7 @@ use super::*;
 use crate::storage::snapshot::{complete_file_name, Head, SnapshotForm, SNAPSHOT_RECORD_KEY};
 use crate::storage::{conformance, GroupWrite, LogWriter};
 
-const CHECKED: LogOptions = LogOptions { presence_period: Some(Duration::ZERO), guard_pause_factor: 0, ..SMALL };
+const CHECKED: LogOptions = LogOptions { presence_period: Some(Duration::ZERO), guard_interval_factor: 0, ..SMALL };
 
 #[test]
 fn d4_a_log_stops_when_its_files_are_no_longer_in_its_directory() {

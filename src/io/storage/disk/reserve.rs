@@ -59,8 +59,8 @@ impl Reserve {
 
     /// Creates the reserve if it does not exist, and the free space is at least four times its size.
     pub fn allocate(&self) {
-        let has_room = self.free_bytes().is_some_and(|free| free / 4 >= self.bytes);
-        if self.is_allocated.load(Ordering::Acquire) || !has_room {
+        let has_space = self.free_bytes().is_some_and(|free| free / 4 >= self.bytes);
+        if self.is_allocated.load(Ordering::Acquire) || !has_space {
             return;
         }
         let path = self.dir.join(FILE_NAME);

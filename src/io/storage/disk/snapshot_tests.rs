@@ -128,7 +128,7 @@ fn d1_entries_that_an_installation_removed_never_reappear() {
             let first = writer.store.files.span(FileQueue::Append).unwrap().0;
             churn(&mut writer, 20);
             assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > first, "nothing was purged");
-            super::tests::purge_as_former_release(&writer);
+            super::tests::purge_as_earlier_release(&writer);
             let rewritten = writer.store.files.span(FileQueue::Rewrite).map(|(_, last)| last);
             assert!(
                 writer.store.files.written_bytes(FileQueue::Rewrite, rewritten.unwrap()) > 1_000,

@@ -23,7 +23,7 @@ pub(super) const SMALL: LogOptions = LogOptions {
     purge_threshold_bytes: 256 << 10,
     reserve_bytes: 0,
     guard_period: Duration::ZERO,
-    guard_pause_factor: 10,
+    guard_interval_factor: 10,
     presence_period: None,
     retention: None,
     retention_setting: None,
@@ -70,7 +70,7 @@ pub(super) fn newest_log_file(dir: &Path) -> PathBuf {
 }
 
 /// Copies all live data to the rewrite queue, and deletes the append files.
-pub(super) fn purge_as_former_release(writer: &DiskWriter) {
+pub(super) fn purge_as_earlier_release(writer: &DiskWriter) {
     writer.store.peek(|engine| engine.purge_manager().must_rewrite_append_queue(None, None));
     writer.store.files.find_places(&read_records(&writer.store, 0).unwrap().groups).unwrap();
 }
@@ -816,9 +816,9 @@ fn compacted_entries_that_reappear_after_a_purge_are_dropped_again() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = open_small(dir.path());
     writer.write(batch([entries(2, 1..20, 1, 40)])).unwrap();
-    purge_as_former_release(&writer);
+    purge_as_earlier_release(&writer);
     writer.write(batch([truncated(2, 19, 1)])).unwrap();
-    purge_as_former_release(&writer);
+    purge_as_earlier_release(&writer);
     drop((writer, reader));
     let (writer, _reader, found) = open_small(dir.path());
     assert_eq!((found.groups[&2].truncated, last_index_of(&found, 2)), ((19, 1), 19));
@@ -843,7 +843,7 @@ fn a_rewrite_queue_that_lost_its_end_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = open_small(dir.path());
     writer.write(batch([entries(2, 1..20, 1, 40)])).unwrap();
-    purge_as_former_release(&writer);
+    purge_as_earlier_release(&writer);
     write_small(&mut writer, 1..2);
     drop((writer, reader));
     let path = dir.path().join("log").join(file_name(FileQueue::Rewrite, 1));
@@ -974,7 +974,7 @@ fn defect_13_replaced_entries_stay_gone_when_their_replacements_are_compacted() 
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, _, _) = open_with(dir.path(), SMALL).unwrap();
     writer.write(batch([entries(1, 1..6, 1, 20)])).unwrap();
-    purge_as_former_release(&writer);
+    purge_as_earlier_release(&writer);
     let hard_state = HardState { term: 2, vote: 3, commit: 3 };
     writer.write(batch([GroupWrite { hard_state: Some(hard_state.clone()), ..entries(1, 3..4, 2, 20) }])).unwrap();
     writer.write(batch([with_snapshot_record(truncated(1, 3, 2))])).unwrap();
@@ -1002,7 +1002,7 @@ enum Step {
     Snapshot { group: u64, ahead: u64 },
     HardState { group: u64, term: u64 },
     Maintain,
-    FormerPurge,
+    LegacyPurge,
     Reopen,
     Crash,
 }
@@ -1015,7 +1015,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         1 => (1..4u64, 0..20u64).prop_map(|(group, ahead)| Step::Snapshot { group, ahead }),
         1 => (1..4u64, 0..9u64).prop_map(|(group, term)| Step::HardState { group, term }),
         3 => Just(Step::Maintain),
-        1 => Just(Step::FormerPurge),
+        1 => Just(Step::LegacyPurge),
         1 => Just(Step::Reopen),
         1 => Just(Step::Crash),
     ]
@@ -1054,7 +1054,7 @@ fn batch_for(step: &Step, groups: &BTreeMap<GroupId, GroupState>) -> Option<Writ
             let hard_state = Some(HardState { term: *term, vote: 1, commit: 0 });
             Some(batch([GroupWrite { group: *group, hard_state, ..Default::default() }]))
         }
-        Step::Maintain | Step::FormerPurge | Step::Reopen | Step::Crash => None,
+        Step::Maintain | Step::LegacyPurge | Step::Reopen | Step::Crash => None,
     }
 }
 
@@ -1080,7 +1080,7 @@ proptest! {
                 Step::Maintain => {
                     writer.maintain().unwrap();
                 }
-                Step::FormerPurge => purge_as_former_release(&writer),
+                Step::LegacyPurge => purge_as_earlier_release(&writer),
                 Step::Reopen | Step::Crash => {
                     if matches!(step, Step::Crash) {
                         let copy = crash_copy(dir.path());

@@ -16,7 +16,7 @@ use super::guard::{Guard, GuardFile};
 use super::reader::DiskReader;
 use super::store::LogStore;
 use super::{
-    check_files, check_tail, cut_torn_batches, open_engine, page_cache, read_records, read_sequence, LogOptions,
+    check_files, check_tail, open_engine, page_cache, read_records, read_sequence, truncate_torn_batches, LogOptions,
 };
 use crate::ids::GroupId;
 use crate::storage::file_error;
@@ -224,7 +224,7 @@ fn open_read_only(
     fallback_temp_dir: Option<&Path>,
 ) -> Result<LogStore, StorageError> {
     let files = LogFiles::read_only(log, effective_guard);
-    cut_torn_batches(log, listing, &files)?;
+    truncate_torn_batches(log, listing, &files)?;
     // The directory is needed until raft-engine has opened the files.
     let dir = TemporaryDir::new(&std::env::temp_dir(), listing);
     let dir = dir.or_else(|error| fallback_temp_dir.map_or(Err(error), |parent| TemporaryDir::new(parent, listing)))?;

@@ -62,10 +62,10 @@ fn purged_log(dir: &Path) -> (DiskWriter, DiskReader) {
         let mut group = entries(1, next..next + 5, next / 100, 400);
         group.truncated = (next > 500 && next % 100 == 1).then(|| (next - 300, (next - 301) / 100));
         writer.write(batch([group])).unwrap();
-        while writer.maintain().unwrap().is_some_and(|pause| pause.is_zero()) {}
+        while writer.maintain().unwrap().is_some_and(|delay| delay.is_zero()) {}
     }
     assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > 1, "nothing was purged");
-    super::tests::purge_as_former_release(&writer);
+    super::tests::purge_as_earlier_release(&writer);
     (9..30).for_each(|index| writer.write(batch([entries(2, index..index + 1, 1, 8000)])).unwrap());
     (writer, reader)
 }
@@ -185,7 +185,7 @@ fn a_busy_log_is_never_reported_as_damaged() {
         let mut group = entries(1, next..next + 5, 1, 400);
         group.truncated = (next > 500 && next % 100 == 1).then(|| (next - 300, 1));
         writer.write(batch([group])).unwrap();
-        while writer.maintain().unwrap().is_some_and(|pause| pause.is_zero()) {}
+        while writer.maintain().unwrap().is_some_and(|delay| delay.is_zero()) {}
     }
     assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > 1, "nothing was purged");
     stop.store(true, std::sync::atomic::Ordering::Release);

@@ -21,7 +21,7 @@ use super::store::LogStore;
 use super::stored_entry::{Entries, StoredEntry};
 use super::{block_cache, records, retention, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GROUP};
 use crate::engine::level;
-use crate::ids::{GroupId, FIRST_GROUP};
+use crate::ids::{GroupId, MAIN_LOG};
 use crate::storage::snapshot::snapshot_name;
 use crate::storage::{
     check_group, EarlyLoss, EarlyLosses, GroupState, GroupWrite, LogHistory, LogStats, LogWriter, StorageError,
@@ -153,7 +153,7 @@ impl DiskWriter {
             check_group(write.group)?;
         }
         let format_of = |write: &GroupWrite| match write.group {
-            FIRST_GROUP => write.format,
+            MAIN_LOG => write.format,
             _ => write.format.max(directory::FORMAT_OF_GROUPS),
         };
         self.upgrade_format(batch.groups.iter().map(format_of).max().unwrap_or(0))?;
@@ -348,8 +348,8 @@ impl LogWriter for DiskWriter {
     fn stats(&self) -> LogStats {
         let DiskSpace { compaction_requests, free_bytes, .. } = self.space;
         let retention = self.history.duration_at(SystemTime::now());
-        let HistoryRecord { first_since_ns, groups_since_ns, .. } = self.history;
-        let history = LogHistory { retention, first_since_ns, groups_since_ns };
+        let HistoryRecord { main_log_since_ns, groups_since_ns, .. } = self.history;
+        let history = LogHistory { retention, main_log_since_ns, groups_since_ns };
         LogStats { bytes: self.store.files.bytes(), compaction_requests, free_bytes, history, ..self.figures }
     }
 }

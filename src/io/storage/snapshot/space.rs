@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::store::StoreState;
 use super::{Head, SnapshotFile, SnapshotWriter};
-use crate::engine::bookmark::Bookmark;
+use crate::engine::bookmark::MetadataSnapshot;
 use crate::ids::GroupId;
 use crate::storage::file_error;
 use crate::storage::StorageError;
@@ -81,7 +81,7 @@ impl TrialWriter {
     pub fn if_too_large(shared: &Arc<StoreState>, head: &Head, path: &Path) -> Option<Self> {
         let least_bytes = *shared.space.lock().too_large.get(&head.group)?;
         // A metadata snapshot is small, and says nothing about the size of the state.
-        if Bookmark::is_in(&head.meta) {
+        if MetadataSnapshot::is_in(&head.meta) {
             return None;
         }
         let hoped_bytes = least_bytes.saturating_add(least_bytes / 8);

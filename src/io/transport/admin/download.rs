@@ -34,7 +34,7 @@ pub enum Scope {
     /// All groups, in the possibly stale state that a node has. Groups that no node can send are left out.
     Stale,
     /// Only the main log, whose state lists all other groups.
-    FirstGroup,
+    MainLog,
     /// The main log, and the group of this kind and name, with everything that was committed before the request.
     Group(String, String),
 }
@@ -49,7 +49,7 @@ pub struct Downloaded {
     /// How many other groups it contains.
     pub groups: usize,
     /// Kind and name of the groups that it lacks.
-    pub groups_without_copy: Vec<(String, String)>,
+    pub groups_without_replica: Vec<(String, String)>,
 }
 
 impl ToolCall {
@@ -67,9 +67,9 @@ impl ToolCall {
         };
         let mut backup = BackupWriter::begin(file)?;
         backup.set_cluster(&self.cluster);
-        let first =
+        let main_log =
             self.save(&mut connection, &mut backup, &GroupFile { name, piece: Vec::new() }, AdminOperation::Piece)?;
-        let meta = Meta::decode(&first.head().meta);
+        let meta = Meta::decode(&main_log.head().meta);
         // The file's checksums are right, so a state that cannot be decoded is from a newer build.
         let refused = |error| CallError::Problem(Problem::new(ProblemKind::Unsupported, format!("{error}")));
         let table = meta.map_err(refused)?.groups;
@@ -88,8 +88,8 @@ impl ToolCall {
         }
         let (groups, missing) = downloads.finish()?;
         let name_of = |id| table.get(id).map(|group| (group.kind.clone(), group.name.clone()));
-        let groups_without_copy = missing.without_copy.iter().filter_map(|id| name_of(*id)).collect();
-        Ok(Downloaded { index: name.index, written: backup.finish(missing)?, groups, groups_without_copy })
+        let groups_without_replica = missing.without_replica.iter().filter_map(|id| name_of(*id)).collect();
+        Ok(Downloaded { index: name.index, written: backup.finish(missing)?, groups, groups_without_replica })
     }
 
     /// Adds a snapshot's file to the backup. `piece` is the file's beginning, and `piece_request` builds the request

@@ -36,7 +36,7 @@ impl<'a> GroupDownloads<'a> {
     pub fn new(call: &'a ToolCall, table: &'a GroupTable, scope: Scope) -> Self {
         let only = match &scope {
             Scope::Group(kind, name) => table.find(kind, name),
-            Scope::All | Scope::Stale | Scope::FirstGroup => None,
+            Scope::All | Scope::Stale | Scope::MainLog => None,
         };
         let selected = table.iter().filter(|(group, _)| only.is_none_or(|only| only == *group));
         let remaining = selected.map(|(group, _)| (group, Problem::default())).collect();
@@ -53,7 +53,7 @@ impl<'a> GroupDownloads<'a> {
         backup: &mut BackupWriter,
         is_cancelled: &AtomicBool,
     ) -> Result<(), DownloadError> {
-        if self.scope == Scope::FirstGroup || self.remaining.is_empty() {
+        if self.scope == Scope::MainLog || self.remaining.is_empty() {
             return Ok(());
         }
         self.download_from(&mut connection, backup)?;
@@ -89,7 +89,7 @@ impl<'a> GroupDownloads<'a> {
             Some((group, problem)) => Err(self.unsaved_error(*group, problem)),
             None => Ok((
                 self.saved,
-                MissingGroups { removed: self.removed, without_copy: self.remaining.into_keys().collect() },
+                MissingGroups { removed: self.removed, without_replica: self.remaining.into_keys().collect() },
             )),
         }
     }

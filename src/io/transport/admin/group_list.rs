@@ -20,7 +20,7 @@ impl ToolCall {
             let Filter { kind, name } = filter.clone();
             let answer = connection.ask(AdminOperation::Groups(ListGroups { after, kind, name }), self.timeout)?;
             match answer {
-                Answer::Groups(GroupList { groups, is_cut: false }) => {
+                Answer::Groups(GroupList { groups, is_truncated: false }) => {
                     found.extend(groups);
                     return Ok(found);
                 }

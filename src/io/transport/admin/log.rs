@@ -11,7 +11,7 @@ use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog, PAGE_ENTR
 use crate::messages::admin::{AdminOperation, Answer, Problem, ProblemKind};
 
 /// The backoff before a node is asked again for entries that it has yet to apply.
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
+const CATCH_UP_BACKOFF: Duration = Duration::from_millis(20);
 
 /// A node that answers requests about its logs. The simulator has its own, without a network.
 pub trait LogSource {
@@ -26,7 +26,7 @@ pub trait LogSource {
     fn read(&mut self, request: ReadLog) -> Result<LogPage, CallError>;
 
     /// How long to wait for entries that are committed, and that the node has yet to apply.
-    fn patience(&self) -> Duration;
+    fn catch_up_timeout(&self) -> Duration;
 }
 
 /// A node, reached over a connection that is opened when it is needed.
@@ -96,7 +96,7 @@ impl LogSource for RemoteLogs<'_> {
         }
     }
 
-    fn patience(&self) -> Duration {
+    fn catch_up_timeout(&self) -> Duration {
         self.call.timeout
     }
 }
@@ -139,11 +139,11 @@ impl<'a> GroupLog<'a> {
         let request = ReadLog { group: self.group, after, count, offset: 0 };
         let (mut page, began) = (self.source.read(request)?, Instant::now());
         while page.entries.is_empty() {
-            if began.elapsed() >= self.source.patience() {
+            if began.elapsed() >= self.source.catch_up_timeout() {
                 let reason = format!("node {} has not caught up in time: ask another one", self.range.node);
                 return Err(CallError::Problem(Problem::new(ProblemKind::TimedOut, reason)));
             }
-            std::thread::sleep(CATCH_UP_PAUSE);
+            std::thread::sleep(CATCH_UP_BACKOFF);
             page = self.source.read(request)?;
         }
         let indexes = page.entries.iter().map(|entry| entry.index);

@@ -4,8 +4,8 @@
 use std::io;
 
 use crate::messages::handshake::{
-    check_non_node, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal, Gate,
-    HandshakeOffer, Hello, Refusal, Role,
+    check_non_node, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal,
+    HandshakeOffer, Hello, PeerAdmission, Refusal, Role,
 };
 use crate::messages::wire::{FrameKind, WireError};
 use crate::transport::client::duplex::ClientStream;
@@ -86,16 +86,16 @@ pub async fn handshake_with_host(
 /// The handshake failed. If the node has refused the client's Hello, the client was sent the reason.
 pub(in crate::transport) async fn handshake_with_local_client(
     stream: &mut impl ClientStream,
-    gate: &dyn Gate,
+    peer_admission: &dyn PeerAdmission,
 ) -> Result<Handshake, ClientHandshakeError> {
     let (kind, body) = read_handshake(stream).await?;
     if kind != FrameKind::Hello {
         return Err(WireError::Unexpected(kind).into());
     }
     let offer = decode_offer(kind, &body)?;
-    let ours = Hello { role: Role::Client, ..gate.hello(0) };
+    let ours = Hello { role: Role::Client, ..peer_admission.hello(0) };
     let checked = match offer.hello.role {
-        Role::Client => check_non_node(&ours, &offer, true, gate),
+        Role::Client => check_non_node(&ours, &offer, true, peer_admission),
         other => {
             let reason = format!("this socket is for clients, not for {other:?}");
             Err(Refusal::new(crate::messages::RefusalCode::Role, reason))

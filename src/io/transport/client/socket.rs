@@ -58,7 +58,9 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>, socket: ClientSocket) {
 }
 
 async fn handshake(peers: Rc<Peers>, mut stream: system::Stream) {
-    match timeout(peers.options.handshake_timeout, handshake_with_local_client(&mut stream, &*peers.gate)).await {
+    match timeout(peers.options.handshake_timeout, handshake_with_local_client(&mut stream, &*peers.peer_admission))
+        .await
+    {
         Ok(Ok(handshake)) => {
             let address = system::process_of(&stream).map_or("this machine".into(), |id| format!("process {id}"));
             service::serve(&peers, &handshake, stream, None, address);

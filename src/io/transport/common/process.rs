@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::messages::handshake::{ProcessMark, EXIT_WAIT};
 
 /// The first backoff between two checks whether a process has exited. Each further backoff is twice as long.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(1);
 
 /// The mark of this process, with its open file. Other processes can verify the mark until this value is dropped.
 #[derive(Debug)]
@@ -52,14 +52,14 @@ impl LocalProcess {
     /// Whether the process exits within [`EXIT_WAIT`]. This method polls, because waiting on a pidfd would keep one
     /// descriptor open for each of possibly thousands of disconnected clients.
     pub async fn wait_for_exit(self) -> bool {
-        let (mut pause, mut remaining) = (PAUSE_MIN, EXIT_WAIT);
+        let (mut backoff, mut remaining) = (BACKOFF_MIN, EXIT_WAIT);
         while !system::has_exited(self.id) {
             if remaining.is_zero() {
                 return false;
             }
-            tokio::time::sleep(pause).await;
-            remaining -= pause;
-            pause = (2 * pause).min(remaining);
+            tokio::time::sleep(backoff).await;
+            remaining -= backoff;
+            backoff = (2 * backoff).min(remaining);
         }
         true
     }

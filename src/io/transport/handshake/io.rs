@@ -119,7 +119,7 @@ async fn dial_on_stream(
     // A certificate that is only for clients or tools must not answer as a node.
     rights.check(Role::Peer, &format!("the certificate of node {peer}")).map_err(refused)?;
     let own_process = create_own_mark(peers, role);
-    let ours = Hello { role, process: own_process.as_ref().map(|own| own.mark), ..peers.gate.hello(peer) };
+    let ours = Hello { role, process: own_process.as_ref().map(|own| own.mark), ..peers.peer_admission.hello(peer) };
     send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours.clone()))?).await?;
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(|refusal| HandshakeError::ByThem { peer, refusal })?;
@@ -164,7 +164,7 @@ async fn accept_on_stream(
     prefix: &[u8],
     peers: &Peers,
 ) -> Result<Handshake, HandshakeError> {
-    let gate = &*peers.gate;
+    let peer_admission = &*peers.peer_admission;
     let offer = match read_hello(stream, prefix).await {
         Err(HandshakeError::Wire(error)) => {
             send_refusal(stream, &Refusal::new(RefusalCode::Malformed, error.to_string())).await;
@@ -179,13 +179,13 @@ async fn accept_on_stream(
         role if role.is_non_node() => HandshakeError::Tool(refusal),
         _ => HandshakeError::ByUs { peer: from, refusal },
     };
-    let ours = || Hello { role, ..gate.hello(from) };
+    let ours = || Hello { role, ..peer_admission.hello(from) };
     let check = async {
         // Peer admission, which decides whether a peer may connect, also stores data about the peer. It must not do so
         // for a dialer that merely claims to be a node, so the certificate is checked first.
         let rights = check_certificate(stream, &offer.hello, peers)?;
         let version = match role.is_non_node() {
-            true => check_non_node(&ours(), &offer, is_local, gate)?,
+            true => check_non_node(&ours(), &offer, is_local, peer_admission)?,
             false => check_node(&ours(), &offer, peers).await?,
         };
         Ok((version, rights))
@@ -211,8 +211,8 @@ async fn accept_on_stream(
     }
     // Checked again, because the peer may have been removed during the handshake.
     let admitted = match role.is_non_node() {
-        true => gate.admit_non_node(&handshake.hello, is_local),
-        false => gate.admit(&handshake.hello),
+        true => peer_admission.admit_non_node(&handshake.hello, is_local),
+        false => peer_admission.admit(&handshake.hello),
     };
     if let Err(refusal) = admitted {
         send_refusal(stream, &refusal).await;
@@ -270,14 +270,14 @@ fn check_dialled_id(peer: NodeId, theirs: &Hello) -> Result<(), Refusal> {
 }
 
 async fn check_node(ours: &Hello, theirs: &HandshakeOffer, peers: &Peers) -> Result<u8, Refusal> {
-    let gate = &*peers.gate;
-    let version = check_peer(ours, theirs, gate)?;
+    let peer_admission = &*peers.peer_admission;
+    let version = check_peer(ours, theirs, peer_admission)?;
     // No record can become durable between the check and the wait, because both run on this thread.
-    while !gate.has_recorded(&theirs.hello) {
+    while !peer_admission.has_recorded(&theirs.hello) {
         peers.record_durable.notified().await;
     }
     // Checked again, because the peer may have restarted and connected again meanwhile.
-    gate.admit(&theirs.hello)?;
+    peer_admission.admit(&theirs.hello)?;
     Ok(version)
 }
 

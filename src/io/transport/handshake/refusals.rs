@@ -105,7 +105,7 @@ impl Peers {
             true => format!("refused to connect to node {peer}: {reason}"),
             false => format!("node {peer} refused this node: {reason}"),
         };
-        let is_replaced = code == RefusalCode::WrongNode && self.gate.is_replaced(peer);
+        let is_replaced = code == RefusalCode::WrongNode && self.peer_admission.is_replaced(peer);
         match is_transient(code, occurrence) || is_replaced {
             true => tracing::info!(node = self.me, peer, ?code, "{text}"),
             false => tracing::warn!(node = self.me, peer, ?code, "{text}"),

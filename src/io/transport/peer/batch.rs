@@ -69,7 +69,7 @@ impl FrameBatch {
     ///
     /// # Errors
     /// It is too large for a frame. The batch is unchanged.
-    pub fn formation(&mut self, body: &[u8]) -> Result<(), WireError> {
+    pub fn bootstrap(&mut self, body: &[u8]) -> Result<(), WireError> {
         self.add_frame(FrameKind::Formation, 0, |bytes| bytes.extend_from_slice(body))
     }
 
@@ -183,7 +183,7 @@ mod tests {
         batch.propose(2, &Command::new(b"x")).unwrap();
         batch.propose(2, &Command::new(b"y")).unwrap();
         batch.rejected(2, &Rejected::default()).unwrap();
-        batch.formation(b"abc").unwrap();
+        batch.bootstrap(b"abc").unwrap();
         batch.raft(1, &message).unwrap();
         let kinds: Vec<_> = frames(&mut batch).into_iter().map(|(kind, group, _)| (kind, group)).collect();
         use FrameKind::{Formation, Propose, Raft, Rejected as Reject};
@@ -207,7 +207,7 @@ mod tests {
         assert!(batch.propose(1, &Command::new(&[0; 1000])).is_err());
         assert!(batch.raft(1, &Message { context: vec![0; 1000], ..Message::default() }.into()).is_err());
         assert!(batch.rejected(1, &Rejected { numbers: vec![0; 200], ..Rejected::default() }).is_err());
-        assert!(batch.formation(&[0; 1001]).is_err());
+        assert!(batch.bootstrap(&[0; 1001]).is_err());
         batch.propose(1, &Command::new(b"after")).unwrap();
         let frames = frames(&mut batch);
         assert!(frames.iter().all(|(kind, ..)| *kind == FrameKind::Propose), "{frames:?}");

@@ -220,13 +220,13 @@ impl Reader {
     async fn read(&mut self) -> io::Result<ReadOutcome> {
         let buffer = &mut self.buffer.bytes;
         let Some(session) = &self.connection.session else {
-            let room = buffer.capacity() - buffer.len();
+            let capacity = buffer.capacity() - buffer.len();
             let count = self.read.read_buf(buffer).await?;
             self.connection.traffic.record_received(count);
             self.connection.idle.record_receive();
             return Ok(match count {
                 0 => ReadOutcome::Eof,
-                count => ReadOutcome::with_data(count == room),
+                count => ReadOutcome::with_data(count == capacity),
             });
         };
         loop {
@@ -315,7 +315,7 @@ impl Connection {
             }
             FrameKind::Formation if body == DIAL_REQUEST => receiver::dial_sender(peers, from),
             FrameKind::Formation => {
-                peers.events.push(NetworkEvent::Formation { from, body: body.to_vec() }, body.len())
+                peers.events.push(NetworkEvent::Bootstrap { from, body: body.to_vec() }, body.len())
             }
             FrameKind::Dropped => {
                 let reason = wire::decode_dropped(body)?;

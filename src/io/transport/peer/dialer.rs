@@ -29,7 +29,7 @@ const NEXT_ADDRESS_DELAY: Duration = Duration::from_secs(1);
 /// connection shows that the peer's process has ended. One attempt may not show it: the system closes a process's
 /// sockets one after another, so the listener may still accept a connection.
 const RECONNECT_ATTEMPTS: u32 = 3;
-const RECONNECT_PAUSE: Duration = Duration::from_millis(5);
+const RECONNECT_DELAY: Duration = Duration::from_millis(5);
 
 /// Keeps a connection to `peer` for as long as the task lives. A notification on `dial_now` ends the backoff before the
 /// next attempt.
@@ -54,7 +54,7 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>, peer: NodeId, dial_now: 
                 Err(failures) => report_failures(&peers, peer, &failures),
             }
         }
-        tokio::select! { () = sleep(backoff.next_pause()) => {} () = dial_now.notified() => {} }
+        tokio::select! { () = sleep(backoff.next_delay()) => {} () = dial_now.notified() => {} }
     }
 }
 
@@ -162,7 +162,7 @@ async fn redial_last_endpoint(peers: &Rc<Peers>, peer: NodeId) -> bool {
         let Some((address, endpoint)) = peers.last_endpoint(peer) else { return false };
         match timeout(NEXT_ADDRESS_DELAY, connect_endpoint(peers, peer, Role::Peer, &address, endpoint)).await {
             Ok(Ok((handshake, stream))) => return peers.admit(handshake, stream, true),
-            Ok(Err(DialError::Handshake(HandshakeError::Io(_)))) => sleep(RECONNECT_PAUSE).await,
+            Ok(Err(DialError::Handshake(HandshakeError::Io(_)))) => sleep(RECONNECT_DELAY).await,
             _ => return false,
         }
     }

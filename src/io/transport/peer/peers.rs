@@ -2,7 +2,7 @@
 //! share.
 //!
 //! A *start* of a peer is one run of its process; each has a higher boot number than the last. *Peer admission*
-//! (`Gate`) decides which connections are accepted. A *dialer* is the task that dials one peer.
+//! (`PeerAdmission`) decides which connections are accepted. A *dialer* is the task that dials one peer.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use super::ended::PeerStart;
 use super::idle;
 use super::traffic::TrafficCounters;
 use crate::engine::{GroupId, NodeId, Origin};
-use crate::messages::handshake::Gate;
+use crate::messages::handshake::PeerAdmission;
 use crate::messages::wire::WireError;
 use crate::messages::MemoryReport;
 use crate::messages::NetworkEvent;
@@ -47,7 +47,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The shared state of one node's network. No cell stays borrowed across an await or a call into peer admission.
 pub(in crate::transport) struct Peers {
     pub me: NodeId,
-    pub gate: Rc<dyn Gate>,
+    pub peer_admission: Rc<dyn PeerAdmission>,
     /// Notified when another record of this node is durable.
     pub record_durable: Notify,
     pub options: NetworkOptions,
@@ -156,14 +156,14 @@ impl Peer {
 impl Peers {
     pub fn new(
         me: NodeId,
-        gate: Rc<dyn Gate>,
+        peer_admission: Rc<dyn PeerAdmission>,
         options: NetworkOptions,
         events: Events,
         store: Arc<dyn SnapshotStore>,
     ) -> Self {
         Self {
             me,
-            gate,
+            peer_admission,
             record_durable: Notify::new(),
             services: Services {
                 snapshots: SnapshotTransfers::new(store, &options),
@@ -539,7 +539,7 @@ impl Peers {
     /// Asks `id` to dial this node and receive a snapshot over that connection, because this node might be unable to
     /// dial `id`. Returns `false` if `id` is not connected.
     pub fn request_dial(&self, id: NodeId) -> bool {
-        let is_requested = self.put(id, |batch| batch.formation(DIAL_REQUEST));
+        let is_requested = self.put(id, |batch| batch.bootstrap(DIAL_REQUEST));
         self.flush(id);
         is_requested
     }

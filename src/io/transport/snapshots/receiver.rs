@@ -213,7 +213,7 @@ impl Receiver {
             );
             return Err(Refusal::new(RefusalCode::WrongNode, reason));
         }
-        self.peers.gate.admit_snapshot(from, name)
+        self.peers.peer_admission.admit_snapshot(from, name)
     }
 
     async fn receive_file(

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout, Instant};
 
 use crate::backoff::Backoff;
-use crate::engine::{GroupId, NodeId, FIRST_GROUP};
+use crate::engine::{GroupId, NodeId, MAIN_LOG};
 use crate::messages::handshake::{decode_refusal, RefusalCode, Role};
 use crate::messages::wire::{FrameKind, WireError, HANDSHAKE_BYTES_MAX, HEADER_LEN};
 use crate::mutants::{self, Mutant};
@@ -38,7 +38,7 @@ pub(in crate::transport) async fn run(
     mut reverse_streams: mpsc::Receiver<VersionedStream>,
 ) {
     let group = file.name().group;
-    let _permit = if group == FIRST_GROUP { None } else { peers.services.snapshots.acquire_permit(to).await };
+    let _permit = if group == MAIN_LOG { None } else { peers.services.snapshots.acquire_permit(to).await };
     let span = spans::send_snapshot(group, file.name().index, file.name().bytes, to);
     let sender = Sender {
         to,
@@ -137,7 +137,7 @@ impl Sender {
                     if self.progressed_at.get() > before {
                         backoff.reset();
                     }
-                    sleep(backoff.next_pause()).await;
+                    sleep(backoff.next_delay()).await;
                 }
             }
         }

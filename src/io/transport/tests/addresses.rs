@@ -87,7 +87,7 @@ fn a_refusal_is_not_hidden_by_another_ip_address_of_the_name() {
 
     run(async {
         let (mut one, two) = (NodeConfig::new(1), NodeConfig::new(2).node());
-        two.gate.refused.borrow_mut().push(1);
+        two.peer_admission.refused.borrow_mut().push(1);
         let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         one.options.resolver = Rc::new(FixedResolver(vec![two.network.local_address(), closed_port]));
         let mut one = one.node();

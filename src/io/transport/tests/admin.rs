@@ -14,7 +14,7 @@ use crate::transport::admin::client::{CallError, ToolCall};
 /// The Hello of a tool.
 fn tool() -> Hello {
     let blank = hello(0, 0, 0);
-    Hello { identity: 0, nonce: 0, role: Role::Admin, advertise: String::new(), formation: Vec::new(), ..blank }
+    Hello { identity: 0, nonce: 0, role: Role::Admin, advertise: String::new(), bootstrap: Vec::new(), ..blank }
 }
 
 fn request(number: u64) -> Vec<u8> {
@@ -105,7 +105,7 @@ fn a_tool_is_neither_a_peer_nor_a_route() {
         tool.write(&request(1)).await;
         let (connection, _) = one.next_tool_request().await;
         assert!(!one.network.is_connected(0));
-        assert!(!one.network.send(0, |batch| batch.formation(b"form")));
+        assert!(!one.network.send(0, |batch| batch.bootstrap(b"form")));
         one.network.answer(connection, &answer(1));
         tool.response().await;
         drop(tool);

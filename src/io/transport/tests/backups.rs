@@ -27,7 +27,7 @@ fn snapshot(group: GroupId) -> Arc<dyn SnapshotFile> {
             groups.create(id, group, 0, &[1, 2].into());
         }
     }
-    let membership = Membership::from_founders(&[1, 2], &std::collections::BTreeMap::new());
+    let membership = Membership::from_initial_members(&[1, 2], &std::collections::BTreeMap::new());
     let conf_state = raft::eraftpb::ConfState { voters: vec![1, 2], ..Default::default() };
     let meta = Meta { conf_state, membership, groups, ..Meta::default() }.encode();
     let head = Head { group, index: 50 + group, term: 2, form: SnapshotForm::Bytes, meta };
@@ -115,10 +115,10 @@ fn a_group_that_the_node_has_no_replica_of_comes_from_another_member() {
             _ => None,
         };
         let done = download(&file, Scope::All, lacks_south).await.unwrap();
-        assert_eq!((done.index, done.groups, done.groups_without_copy), (51, 2, vec![]));
+        assert_eq!((done.index, done.groups, done.groups_without_replica), (51, 2, vec![]));
         let opened = backup::open(&file).unwrap();
         assert_eq!(opened.groups().collect::<Vec<_>>(), [9, 8]);
-        assert_eq!(opened.missing, MissingGroups { removed: vec![7], without_copy: vec![] });
+        assert_eq!(opened.missing, MissingGroups { removed: vec![7], without_replica: vec![] });
     });
 }
 
@@ -138,8 +138,8 @@ fn only_a_stale_backup_omits_groups_that_no_node_can_save() {
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0, "a failed download leaves no file");
         let done = download(&file, Scope::Stale, is_old).await.unwrap();
         let names = ["north", "south", "west"].map(|name| ("shops".to_owned(), name.to_owned()));
-        assert_eq!((done.groups, done.groups_without_copy), (0, names.to_vec()));
-        assert_eq!(backup::open(&file).unwrap().missing.without_copy, [7, 8, 9]);
+        assert_eq!((done.groups, done.groups_without_replica), (0, names.to_vec()));
+        assert_eq!(backup::open(&file).unwrap().missing.without_replica, [7, 8, 9]);
     });
 }
 
@@ -170,7 +170,7 @@ fn a_single_group_is_downloaded_without_the_others() {
             _ => None,
         };
         let done = download(&file, group("south"), has_one).await.unwrap();
-        assert_eq!((done.groups, done.groups_without_copy), (1, vec![]));
+        assert_eq!((done.groups, done.groups_without_replica), (1, vec![]));
         assert_eq!(backup::open(&file).unwrap().groups().collect::<Vec<_>>(), [8]);
         let error = download(&file, group("east"), has_one).await.unwrap_err().to_string();
         assert!(error.contains("no group \"east\" of \"shops\""), "{error}");

@@ -1,6 +1,6 @@
 //! Networks on loopback, several in one runtime. No test sleeps: each waits for an event, with a deadline.
 //!
-//! A `Gate` decides which connections a node admits. A peer's *route* is the connection on which the node sends to it.
+//! A `PeerAdmission` decides which connections a node admits. A peer's *route* is the connection on which the node sends to it.
 //! The tests play the driver, the thread that takes a network's events.
 
 use std::cell::{Cell, RefCell};
@@ -25,7 +25,7 @@ use crate::engine::{NodeId, RetryAdvice};
 use crate::messages::handshake::{decode_offer, decode_refusal, encode_confirm, encode_offer, HandshakeOffer};
 use crate::messages::wire::{begin, end, FrameKind, Header, HANDSHAKE_FORMAT, HEADER_LEN, PROTOCOL_VERSION};
 use crate::messages::{
-    Addresses, DurableState, Gate, Hello, NetworkEvent, Refusal, RefusalCode, Rejected, Role, Source,
+    Addresses, DurableState, Hello, NetworkEvent, PeerAdmission, Refusal, RefusalCode, Rejected, Role, Source,
 };
 use crate::storage::snapshot::{SnapshotName, SnapshotStore};
 use crate::test_log::TestLog;
@@ -73,7 +73,7 @@ fn hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
         earlier_nonces: vec![8, 9],
         role: Role::Peer,
         advertise: format!("node-{from}:1"),
-        formation: vec![1, 2, 3],
+        bootstrap: vec![1, 2, 3],
         durable_state: DurableState { term: 4, vote: 5, last_index: 6 },
         levels: KnownLevels::from_words(&[from, boot, level::OWN]),
         known_version: 1,
@@ -88,7 +88,7 @@ fn expected_hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
     Hello { keepalive_interval_ms, ..hello(from, to, boot) }
 }
 
-struct TestGate {
+struct TestAdmission {
     me: NodeId,
     boot: u64,
     cluster: String,
@@ -100,7 +100,7 @@ struct TestGate {
     admit_calls: Cell<u32>,
 }
 
-impl Gate for TestGate {
+impl PeerAdmission for TestAdmission {
     fn hello(&self, to: NodeId) -> Hello {
         let keepalive_interval_ms = self.keepalive_interval.as_millis() as u32;
         Hello { cluster: self.cluster.clone(), keepalive_interval_ms, ..hello(self.me, to, self.boot) }
@@ -130,7 +130,7 @@ impl Gate for TestGate {
 struct Node {
     id: NodeId,
     network: Network,
-    gate: Rc<TestGate>,
+    peer_admission: Rc<TestAdmission>,
     store: TestStore,
     events: Events,
     notify: Arc<Notify>,
@@ -164,7 +164,7 @@ impl NodeConfig {
 
     fn node_with(self, snapshots: Arc<dyn SnapshotStore>) -> Node {
         let listener = TcpListener::bind(self.at).unwrap();
-        let gate = Rc::new(TestGate {
+        let peer_admission = Rc::new(TestAdmission {
             me: self.id,
             boot: self.boot,
             cluster: self.cluster.to_owned(),
@@ -175,10 +175,11 @@ impl NodeConfig {
         });
         let notify = Arc::new(Notify::new());
         let events = Events::new(Arc::clone(&notify));
-        let dyn_gate = Rc::clone(&gate) as Rc<dyn Gate>;
-        let network = Network::start(listener, self.id, dyn_gate, self.options, events.clone(), snapshots).unwrap();
+        let dyn_admission = Rc::clone(&peer_admission) as Rc<dyn PeerAdmission>;
+        let network =
+            Network::start(listener, self.id, dyn_admission, self.options, events.clone(), snapshots).unwrap();
         let store = TestStore::default();
-        Node { id: self.id, network, gate, store, events, notify, batch: Vec::new(), seen: VecDeque::new() }
+        Node { id: self.id, network, peer_admission, store, events, notify, batch: Vec::new(), seen: VecDeque::new() }
     }
 }
 
@@ -348,13 +349,13 @@ fn every_kind_of_frame_arrives_with_its_authenticated_sender() {
         let mut command = Command::new(b"payload");
         command.set_origin(1, 1, 9);
         assert!(one.network.send(2, |batch| batch.propose(4, &command)));
-        let (reason, advice) = ("no leader".into(), RetryAdvice::WhenRoom);
+        let (reason, advice) = ("no leader".into(), RetryAdvice::WhenCapacity);
         let refusal = Rejected { boot: 1, numbers: vec![3, 4], leader: 2, term: 6, reason, advice };
         assert!(one.network.send(2, |batch| batch.rejected(4, &refusal)));
-        assert!(one.network.send(2, |batch| batch.formation(b"form")));
+        assert!(one.network.send(2, |batch| batch.bootstrap(b"form")));
         assert!(one.network.send(2, |batch| batch.dropped(4, "it is\nodd")));
         assert!(one.network.send(2, |batch| batch.durable(4, 77)));
-        assert!(!one.network.send(3, |batch| batch.formation(b"form")), "there is no way to node 3");
+        assert!(!one.network.send(3, |batch| batch.bootstrap(b"form")), "there is no way to node 3");
         one.network.flush();
         assert_eq!(two.raft(1, 1).await, [message(1, 2, 5, 100)]);
         let got = two
@@ -373,7 +374,7 @@ fn every_kind_of_frame_arrives_with_its_authenticated_sender() {
         assert_eq!(got, refusal);
         let got = two
             .until("Formation", |event| match event {
-                NetworkEvent::Formation { from: 1, body } => Some(body),
+                NetworkEvent::Bootstrap { from: 1, body } => Some(body),
                 _ => None,
             })
             .await;
@@ -533,14 +534,14 @@ fn a_refusal_reaches_both_sides_with_its_reason() {
 fn a_dialer_can_refuse_a_welcome_with_a_reason() {
     run(async {
         let (mut one, mut two) = (NodeConfig::new(1).node(), NodeConfig::new(2).node());
-        one.gate.refused.borrow_mut().push(2);
+        one.peer_admission.refused.borrow_mut().push(2);
         one.network.set_peer(2, &two.address());
         let reason = "node 2 is not a member".to_owned();
         assert_eq!(one.refused().await, (2, true, RefusalCode::NotAMember, reason.clone()));
         assert_eq!(two.refused().await, (1, false, RefusalCode::NotAMember, reason.clone()));
         assert!(!two.seen.iter().any(|event| matches!(event, NetworkEvent::Up { .. })), "it was never let in");
         // Once node 1 admits node 2, they connect without a change on node 2.
-        one.gate.refused.borrow_mut().clear();
+        one.peer_admission.refused.borrow_mut().clear();
         one.up(2).await;
     });
 }
@@ -555,7 +556,7 @@ fn a_repeated_refusal_is_logged_once_on_each_side_with_peer_and_reason() {
         one.refused().await;
         // Node 1 continues to dial, and is refused each time.
         with_deadline("more refusals", async {
-            while two.gate.admit_calls.get() < 5 {
+            while two.peer_admission.admit_calls.get() < 5 {
                 tokio::task::yield_now().await;
             }
         })
@@ -1038,8 +1039,8 @@ fn frames_count_as_lost_when_an_earlier_route_ends() {
 fn a_removed_peer_is_down_and_not_dialled_again() {
     run(async {
         let (mut one, mut two) = pair(NodeConfig::new(1), NodeConfig::new(2)).await;
-        two.gate.refused.borrow_mut().push(1);
-        one.gate.refused.borrow_mut().push(2);
+        two.peer_admission.refused.borrow_mut().push(1);
+        one.peer_admission.refused.borrow_mut().push(2);
         one.network.remove_peer(2);
         assert!(one.down(2).await.contains("removed"));
         assert_eq!(one.network.address_of(2), None);
@@ -1095,14 +1096,15 @@ fn nothing_outlives_a_shutdown_and_what_was_sent_before_arrives() {
         one.send_now(2, 1);
         two.raft(1, 1).await;
         assert!(one.send(2, 2, 100));
-        let (at, events, gate) = (one.network.local_address(), one.events.clone(), Rc::downgrade(&one.gate));
+        let (at, events, peer_admission) =
+            (one.network.local_address(), one.events.clone(), Rc::downgrade(&one.peer_admission));
         one.network.shutdown();
         events.take(&mut Vec::new());
         one.stop().await;
         assert_eq!(two.raft(1, 1).await[0].index, 2);
         two.down(1).await;
         // The last task has ended, and with it the peer admission that all tasks share. The address is free.
-        assert!(gate.upgrade().is_none());
+        assert!(peer_admission.upgrade().is_none());
         assert!(events.is_empty());
         TcpListener::bind(at).unwrap();
     });

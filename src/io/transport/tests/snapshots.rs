@@ -390,11 +390,11 @@ fn a_receiver_that_cannot_accept_a_snapshot_refuses_it_with_the_reason() {
         let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
         let file = TestFile::of(70, 500);
         let unwanted = Refusal::new(RefusalCode::Formation, "node 2 is not formed");
-        two.gate.snapshot_refusal.borrow_mut().replace(unwanted);
+        two.peer_admission.snapshot_refusal.borrow_mut().replace(unwanted);
         one.send_file(2, &file);
         let (_, _, outcome) = one.sent().await;
         assert!(outcome.is_err_and(|reason| reason == "node 2 refused it: node 2 is not formed"));
-        two.gate.snapshot_refusal.borrow_mut().take();
+        two.peer_admission.snapshot_refusal.borrow_mut().take();
         two.store.fail("the disk is full");
         one.send_file(2, &file);
         let (_, _, outcome) = one.sent().await;
@@ -447,7 +447,7 @@ fn a_refused_peer_can_send_no_snapshot() {
             let (_, kind, body) = RawConnection::handshake_with(&one, theirs).await;
             assert_eq!((kind, decode_refusal(&body).unwrap().code), (FrameKind::Refuse, code));
         }
-        one.gate.refused.borrow_mut().push(2);
+        one.peer_admission.refused.borrow_mut().push(2);
         let (_, kind, body) = RawConnection::handshake_with(&one, snapshot(hello(2, 1, 1))).await;
         assert_eq!((kind, decode_refusal(&body).unwrap().code), (FrameKind::Refuse, RefusalCode::NotAMember));
     });
@@ -579,7 +579,7 @@ fn a_removed_peers_snapshot_is_not_accepted() {
         two.store.block_writes(true);
         one.send_file(2, &TestFile::of(70, 500));
         wait_for_blocked_writes(&two, 1).await;
-        two.gate.refused.borrow_mut().push(1);
+        two.peer_admission.refused.borrow_mut().push(1);
         two.network.remove_peer(1);
         two.store.block_writes(false);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("not a member")));
@@ -793,9 +793,9 @@ fn the_leader_of_the_later_term_sends_its_snapshot() {
         let mut leader = RawConnection::for_snapshot(&one, 2).await;
         leader.send_frame(&encode_begin(1, &snapshot_message(2, 1, 8, file.name())).unwrap()).await;
         assert_eq!(leader.offset().await, 0);
-        let mut former = RawConnection::for_snapshot(&one, 3).await;
-        former.send_frame(&encode_begin(1, &snapshot_message(3, 1, 7, file.name())).unwrap()).await;
-        let refusal = former.refused().await;
+        let mut previous = RawConnection::for_snapshot(&one, 3).await;
+        previous.send_frame(&encode_begin(1, &snapshot_message(3, 1, 7, file.name())).unwrap()).await;
+        let refusal = previous.refused().await;
         assert!(refusal.code == RefusalCode::Snapshot && refusal.reason.contains("node 2"), "{refusal:?}");
         let mut next = RawConnection::for_snapshot(&one, 3).await;
         next.send_frame(&encode_begin(1, &snapshot_message(3, 1, 9, file.name())).unwrap()).await;

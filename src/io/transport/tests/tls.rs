@@ -182,7 +182,7 @@ fn a_node_cannot_impersonate_another_with_its_own_certificate() {
         let (peer, by_us, code, reason) = third.refused().await;
         assert_eq!((peer, by_us, code), (1, false, RefusalCode::Certificate));
         assert!(reason.contains("the certificate of node 2 is for 127.0.0.3"), "{reason}");
-        assert_eq!(one.gate.admit_calls.get(), 0, "the node is refused before its membership is checked");
+        assert_eq!(one.peer_admission.admit_calls.get(), 0, "the node is refused before its membership is checked");
     });
 }
 

@@ -129,7 +129,7 @@ fn explain_alert(alert: AlertDescription) -> String {
 async fn refresh_configs(peers: &Peers, tls: &Tls) -> Configs {
     if let Some(check) = tls.begin_check() {
         if let Some(found) = peers.tasks.blocking(check).await {
-            match tls.finish_check(found, &peers.gate.hello(0).advertise) {
+            match tls.finish_check(found, &peers.peer_admission.hello(0).advertise) {
                 Ok(false) => {}
                 Ok(true) => tracing::info!(node = peers.me, "reloaded the TLS certificates"),
                 Err(error) => tracing::error!(

@@ -5,15 +5,15 @@ use std::sync::atomic::Ordering;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use super::Core;
+use super::DriverHandle;
 use crate::bridge::clock::now_ns;
 use crate::bridge::errors::{self, NodeClosedError, ReentrantCallError, WrongLoopError};
 use crate::bridge::lifecycle::Refusal;
 use crate::bridge::owner::ForeignThread;
 use crate::bridge::state::State;
-use crate::port::Port;
+use crate::port::AppChannel;
 
-impl Core {
+impl DriverHandle {
     /// Checks that this process has created the node, and has not inherited it through a fork.
     pub(super) fn check_process(&self) -> PyResult<()> {
         match self.owner.check() {
@@ -71,16 +71,16 @@ impl Core {
     }
 
     /// The port of a running node.
-    pub(in crate::bridge) fn running_port(&self, py: Python<'_>) -> PyResult<&Port> {
+    pub(in crate::bridge) fn running_channel(&self, py: Python<'_>) -> PyResult<&AppChannel> {
         let admitted = self.admit_call(&self.state.lock());
         admitted.map_err(|refusal| self.refusal_with_cause(py, refusal))
     }
 
-    /// As [`Self::running_port`], for a caller that holds the lock.
+    /// As [`Self::running_channel`], for a caller that holds the lock.
     #[inline]
-    pub(super) fn admit_call(&self, state: &State) -> Result<&Port, Refusal> {
+    pub(super) fn admit_call(&self, state: &State) -> Result<&AppChannel, Refusal> {
         state.lifecycle.check_running()?;
-        self.port.get().ok_or(Refusal::New)
+        self.app_channel.get().ok_or(Refusal::New)
     }
 
     /// The exception for a refused call. The state must not be locked.
@@ -98,26 +98,26 @@ impl Core {
     }
 
     /// The port of a running node, for a call that waits.
-    pub(in crate::bridge) fn port_for_call(&self, py: Python<'_>) -> PyResult<&Port> {
+    pub(in crate::bridge) fn channel_for_call(&self, py: Python<'_>) -> PyResult<&AppChannel> {
         self.check_call(py)?;
-        self.running_port(py)
+        self.running_channel(py)
     }
 
-    /// As [`Self::port_for_call`], with the current time and the call's deadline. If no time is left, raises
+    /// As [`Self::channel_for_call`], with the current time and the call's deadline. If no time is left, raises
     /// `timeout_error`, so that the call is not sent: the driver's timeout error would name a misleading reason.
-    pub(super) fn port_and_deadline(
+    pub(super) fn channel_and_deadline(
         &self,
         py: Python<'_>,
         timeout: Option<f64>,
         timeout_error: fn() -> PyErr,
-    ) -> PyResult<(&Port, u64, Option<u64>)> {
+    ) -> PyResult<(&AppChannel, u64, Option<u64>)> {
         self.check_call(py)?;
         let (now_ns, deadline_ns) = now_and_deadline(timeout)?;
-        let port = self.running_port(py)?;
+        let app_channel = self.running_channel(py)?;
         if is_expired(timeout) {
             return Err(timeout_error());
         }
-        Ok((port, now_ns, deadline_ns))
+        Ok((app_channel, now_ns, deadline_ns))
     }
 }
 

@@ -7,14 +7,14 @@ use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use super::{ActiveCallbacks, Core, CoreIdentity};
+use super::{ActiveCallbacks, DriverHandle, HandleIdentity};
 use crate::bridge::faults::Faults;
 use crate::bridge::futures::Futures;
-use crate::bridge::groups::{self, GroupCores};
+use crate::bridge::groups::{self, GroupHandles};
 use crate::bridge::listen_at::ListenAt;
 use crate::bridge::logging::{LogQueue, Logs, RaftDrain, Subscriber};
 use crate::bridge::loop_waker::LoopWaker;
-use crate::bridge::machine::Machine;
+use crate::bridge::machine::PyStateMachine;
 use crate::bridge::machines;
 use crate::bridge::owner::{self, Owner};
 use crate::bridge::settings::{duration, Settings};
@@ -30,7 +30,7 @@ use crate::logging::Loggers;
 use crate::messages::handshake::MachinePresence;
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     #[new]
     #[pyo3(signature = (
         *, r#loop, node_id: "int", members: "dict[int, str]", cluster: "str",
@@ -39,7 +39,7 @@ impl Core {
         durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None,
         joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None,
         metadata: "dict[str, str] | None" = None, own_socket: "bool" = false, durable: "bool" = false,
-        checks_replays: "bool" = false, bookmarks: "bool" = false, retention_memory_bytes: "int | None" = None,
+        checks_replays: "bool" = false, metadata_snapshots: "bool" = false, retention_memory_bytes: "int | None" = None,
         catch_up_entries: "int" = 0, machine_presence: "int" = 0
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
@@ -64,7 +64,7 @@ impl Core {
         own_socket: bool,
         durable: bool,
         checks_replays: bool,
-        bookmarks: bool,
+        metadata_snapshots: bool,
         retention_memory_bytes: Option<u64>,
         catch_up_entries: u64,
         machine_presence: i32,
@@ -77,7 +77,7 @@ impl Core {
         if let Some((limit, bytes)) = limit.zip(retention_memory_bytes) {
             *limit = bytes;
         }
-        let mut core =
+        let mut handle =
             Self::new_unstarted(&r#loop.0, settings.into(), node_id, state_machine, batch, snapshots, waker)?;
         let options = NodeOptions {
             id: node_id,
@@ -87,19 +87,19 @@ impl Core {
             listen: listen.resolve(own_socket)?,
             client_socket: client_socket.map(Into::into),
             advertise,
-            tuning: core.settings.tuning.clone(),
-            tls: core.settings.tls.clone(),
+            tuning: handle.settings.tuning.clone(),
+            tls: handle.settings.tls.clone(),
             takes_snapshots: snapshots,
             has_objects: objects,
             durable_applied: durable_applied.map(|(index, term)| (epoch::plain(index), term)),
             has_durable_state: durable,
-            takes_bookmarks: bookmarks,
-            known_version: core.machine.versions.known,
-            sql: core.machine.versions.sql.clone(),
+            takes_metadata_snapshots: metadata_snapshots,
+            known_version: handle.state_machine.versions.known,
+            sql: handle.state_machine.versions.sql.clone(),
             machine_presence: MachinePresence::from_i32(machine_presence).unwrap_or_default(),
             checks_replays,
-            logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
-            dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&core.logs.queue))),
+            logger: slog::Logger::root(RaftDrain(Arc::clone(&handle.logs.queue)), slog::o!()),
+            dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&handle.logs.queue))),
             metadata,
             joins: joins.map(|(name, identity)| JoinOptions { name, identity }),
             faults: faults.map(|faults| faults.0.clone()),
@@ -107,8 +107,8 @@ impl Core {
         if let Some(dir) = options.data_dir.as_ref().filter(|_| !machines::is_simulated()) {
             owner::close_in_children(dir);
         }
-        core.state.get_mut().lifecycle.options = Some(Start::Node(Box::new(options)));
-        Ok(core)
+        handle.state.get_mut().lifecycle.options = Some(Start::Node(Box::new(options)));
+        Ok(handle)
     }
 
     /// Create a client. It connects to one of the nodes at `addresses` ("host:port", or "unix:" and a path), and to
@@ -124,7 +124,7 @@ impl Core {
     #[staticmethod]
     #[pyo3(signature = (
         *, r#loop, addresses: "list[str]", cluster: "str", session_ttl: "float", config, state_machine,
-        group: "tuple[Core, int, str] | None" = None, keeps_host: "bool" = false
+        group: "tuple[DriverHandle, int, str] | None" = None, keeps_host: "bool" = false
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn connect(
@@ -142,7 +142,7 @@ impl Core {
             None => new_waker()?,
             Some((host, number)) => host.get().waker_of_group(*number),
         };
-        let mut core = Self::new_unstarted(
+        let mut handle = Self::new_unstarted(
             &r#loop.0,
             Settings::read(config)?.into(),
             0,
@@ -151,11 +151,11 @@ impl Core {
             false,
             Arc::new(waker),
         )?;
-        core.identity.is_client = true;
+        handle.identity.is_client = true;
         if let Some((host, _)) = &host {
-            core.logs.queue = Arc::clone(&host.get().logs.queue);
+            handle.logs.queue = Arc::clone(&host.get().logs.queue);
         }
-        core.host = host;
+        handle.host = host;
         let session_ttl = duration(session_ttl).ok_or_else(|| {
             PyValueError::new_err(format!("session_ttl = {session_ttl}: it must be a number of seconds, not negative"))
         })?;
@@ -163,29 +163,29 @@ impl Core {
             Some(path) => Address::Unix(path.into()),
             None => Address::Tcp(address),
         };
-        let tuning = &core.settings.tuning;
+        let tuning = &handle.settings.tuning;
         let options = client::ClientOptions {
             addresses: addresses.into_iter().map(address).collect(),
             dialling: ClientDialer {
                 sends_process_mark: tuning.release_locks_on_exit,
-                ..ClientDialer::new(cluster, core.settings.tls.clone())
+                ..ClientDialer::new(cluster, handle.settings.tls.clone())
             },
             session_ttl,
             keeps_host,
             max_unapplied_bytes: tuning.max_unapplied_bytes,
-            dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&core.logs.queue))),
+            dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&handle.logs.queue))),
             group: None,
         };
-        core.state.get_mut().lifecycle.options = Some(match group {
+        handle.state.get_mut().lifecycle.options = Some(match group {
             None => Start::Client(Box::new(options)),
             Some((host, group, name)) => {
-                core.identity.group_name = Some(name);
-                let port = host.get().running_port(r#loop.0.py())?;
-                let options = options.for_group(group, port.status.lock().host_address.clone());
-                Start::SharedThreadClient(Box::new(options), Box::new(port.clone()))
+                handle.identity.group_name = Some(name);
+                let app_channel = host.get().running_channel(r#loop.0.py())?;
+                let options = options.for_group(group, app_channel.status.lock().host_address.clone());
+                Start::SharedThreadClient(Box::new(options), Box::new(app_channel.clone()))
             }
         });
-        Ok(core)
+        Ok(handle)
     }
 
     /// Makes `start` run the echo driver instead of a node. It has no Raft, and is for tests and benchmarks.
@@ -199,8 +199,8 @@ impl Core {
     }
 }
 
-impl Core {
-    /// Creates a `Core` that is not started and has no options for a driver. `node_id` is 0 for a client.
+impl DriverHandle {
+    /// Creates a `DriverHandle` that is not started and has no options for a driver. `node_id` is 0 for a client.
     pub(in crate::bridge) fn new_unstarted(
         event_loop: &Bound<'_, PyAny>,
         settings: Arc<Settings>,
@@ -215,9 +215,9 @@ impl Core {
         let state = State::default();
         Ok(Self {
             owner: Owner::current(),
-            identity: CoreIdentity { node_id, takes_snapshots: snapshots, is_client: false, group_name: None },
+            identity: HandleIdentity { node_id, takes_snapshots: snapshots, is_client: false, group_name: None },
             host: None,
-            groups: GroupCores::default(),
+            groups: GroupHandles::default(),
             settings,
             logs: Logs {
                 queue: Arc::new(LogQueue::new(Arc::clone(&waker), node_id)),
@@ -225,8 +225,8 @@ impl Core {
             },
             waker,
             futures: Futures::new(event_loop)?,
-            machine: Machine::new(state_machine, batch)?,
-            port: OnceLock::new(),
+            state_machine: PyStateMachine::new(state_machine, batch)?,
+            app_channel: OnceLock::new(),
             context: OnceLock::new(),
             callbacks: ActiveCallbacks::default(),
             is_ending: state.lifecycle.ending_flag(),

@@ -2,7 +2,7 @@
 
 use pyo3::prelude::*;
 
-use super::Core;
+use super::DriverHandle;
 use crate::bridge::calls::Call;
 use crate::bridge::changes::{self, ChangeRow};
 use crate::bridge::errors;
@@ -11,7 +11,7 @@ use crate::hints::FutureOf;
 use crate::port::Request;
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     /// Transfer leadership from this node to `to`, or to the member with the most complete log. The future resolves
     /// with the id of the new leader, or fails with `TransferError` or `TransferTimeoutError`.
     #[pyo3(signature = (to: "int | None", timeout: "float | None"))]
@@ -21,8 +21,10 @@ impl Core {
         to: Option<u64>,
         timeout: Option<f64>,
     ) -> PyResult<FutureOf<'py, u64>> {
-        let (port, _, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_transfer)?;
-        self.call(py, Call::Transfer, |token| port.inbox.request(Request::TransferLeader { token, to, deadline_ns }))
+        let (app_channel, _, deadline_ns) = self.channel_and_deadline(py, timeout, errors::no_time_to_transfer)?;
+        self.call(py, Call::Transfer, |token| {
+            app_channel.inbox.request(Request::TransferLeader { token, to, deadline_ns })
+        })
     }
 
     /// Change the members, all of `changes` at once. Each is (action, id, address, metadata), with the action "add",
@@ -40,10 +42,10 @@ impl Core {
         timeout: Option<f64>,
         force: bool,
     ) -> PyResult<FutureOf<'py, (u64, Vec<u64>)>> {
-        let (port, _, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_change)?;
+        let (app_channel, _, deadline_ns) = self.channel_and_deadline(py, timeout, errors::no_time_to_change)?;
         let changes = changes::from_rows(changes)?;
         self.call(py, Call::Change, |token| {
-            port.inbox.request(Request::Change { token, changes, is_guarded: !force, deadline_ns });
+            app_channel.inbox.request(Request::Change { token, changes, is_guarded: !force, deadline_ns });
         })
     }
 
@@ -58,10 +60,16 @@ impl Core {
         lend: bool,
         timeout: f64,
     ) -> PyResult<FutureOf<'py, (u64, Vec<u64>)>> {
-        let (port, _, deadline_ns) = self.port_and_deadline(py, Some(timeout), errors::no_time_to_change)?;
+        let (app_channel, _, deadline_ns) = self.channel_and_deadline(py, Some(timeout), errors::no_time_to_change)?;
         let departure = if leave { Departure::Leaves } else { Departure::Closes };
         self.call(py, Call::Change, |token| {
-            port.inbox.request(Request::HandOver { token, departure, deadline_ns, goes_on: leave, lends_vote: lend })
+            app_channel.inbox.request(Request::HandOver {
+                token,
+                departure,
+                deadline_ns,
+                goes_on: leave,
+                lends_vote: lend,
+            })
         })
     }
 
@@ -69,8 +77,8 @@ impl Core {
     /// one. Its list is empty for none, or else says whether the node leaves.
     #[pyo3(signature = (recorded: "str | None"))]
     fn watch_drain<'py>(&self, py: Python<'py>, recorded: Option<String>) -> PyResult<FutureOf<'py, (u64, Vec<u64>)>> {
-        let (port, ..) = self.port_and_deadline(py, None, errors::no_time_to_change)?;
+        let (app_channel, ..) = self.channel_and_deadline(py, None, errors::no_time_to_change)?;
         let recorded = recorded.as_deref().and_then(Departure::parse);
-        self.call(py, Call::Change, |token| port.inbox.request(Request::WatchDrain { token, recorded }))
+        self.call(py, Call::Change, |token| app_channel.inbox.request(Request::WatchDrain { token, recorded }))
     }
 }

@@ -2,7 +2,7 @@
 
 use pyo3::prelude::*;
 
-use super::Core;
+use super::DriverHandle;
 use crate::bridge::calls::Call;
 use crate::bridge::clock::now_ns;
 use crate::bridge::locks::LockRow;
@@ -10,10 +10,10 @@ use crate::bridge::{metrics, status};
 use crate::driver::client::Address;
 use crate::engine::epoch;
 use crate::hints::{AnyDict, FutureOf};
-use crate::port::{Port, Request, Status};
+use crate::port::{AppChannel, Request, Status};
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     /// Return the fields of `aioraft.Status`, as of the last iteration of the driver's loop. Never waits. The role of a
     /// node is "stopped" after it has stopped by itself, and "closed" after it was closed; then it reports no leader
     /// and no connections.
@@ -25,9 +25,9 @@ impl Core {
         let last_status = self.last_status();
         let state = self.state.lock();
         let application = status::ApplicationStatus {
-            python_applied: self.port.get().map_or(0, |port| port.cursor.applied()),
-            version: self.machine.versions.current(),
-            known_version: self.machine.versions.known,
+            python_applied: self.app_channel.get().map_or(0, |app_channel| app_channel.cursor.applied()),
+            version: self.state_machine.versions.current(),
+            known_version: self.state_machine.versions.known,
             pending_proposals: state.calls.pending,
             longest_drain_ns: state.stats.longest_drain_ns,
         };
@@ -40,18 +40,19 @@ impl Core {
     fn metrics<'py>(&self, py: Python<'py>) -> PyResult<AnyDict<'py>> {
         self.check_process()?;
         let last_status = self.last_status();
-        let port = self.port.get();
+        let app_channel = self.app_channel.get();
         let state = self.state.lock();
         let application = metrics::ApplicationMetrics {
             calls: state.stats.with_proposals_of(&self.groups.stats.lock()),
             pending: state.calls.pending,
             pending_bytes: state.calls.pending_bytes,
-            waiting: state.room_waiters.len(),
+            waiting: state.capacity_waiters.len(),
             leader_changes: state.leadership.leader_changes(),
-            inbox: port.map_or(0, |port| port.inbox.queue_len()),
-            completions: port.map_or(0, |port| port.completions.queue_len()) + state.backlog.completions.len(),
-            applied: port.map_or(0, |port| port.cursor.applied()),
-            unapplied_bytes: port.map_or(0, |port| port.completions.unapplied_bytes()),
+            inbox: app_channel.map_or(0, |app_channel| app_channel.inbox.queue_len()),
+            completions: app_channel.map_or(0, |app_channel| app_channel.completions.queue_len())
+                + state.backlog.completions.len(),
+            applied: app_channel.map_or(0, |app_channel| app_channel.cursor.applied()),
+            unapplied_bytes: app_channel.map_or(0, |app_channel| app_channel.completions.unapplied_bytes()),
         };
         drop(state);
         metrics::to_dict(py, &last_status, &application).map(AnyDict)
@@ -73,9 +74,9 @@ impl Core {
     /// Return whether this node has the replicas of groups that were assigned to it through the entry at `index`, apart
     /// from groups that cannot send one. Never waits.
     #[pyo3(signature = (index: "int"))]
-    fn has_copies_through(&self, index: u64) -> PyResult<bool> {
+    fn has_replicas_through(&self, index: u64) -> PyResult<bool> {
         self.check_process()?;
-        Ok(self.last_status().copies_index >= epoch::plain(index))
+        Ok(self.last_status().replicas_index >= epoch::plain(index))
     }
 
     /// For clients: why no node serves this client now, as a short text; None while one does. Never waits.
@@ -89,21 +90,24 @@ impl Core {
     #[getter]
     fn lineage(&self) -> PyResult<u128> {
         self.check_process()?;
-        Ok(self.port.get().map_or(0, |port| port.status.lock().lineage))
+        Ok(self.app_channel.get().map_or(0, |app_channel| app_channel.status.lock().lineage))
     }
 
     /// For nodes: whether a peer refuses this node as a clone, or as a removed member.
     #[getter]
     fn is_refused(&self) -> PyResult<bool> {
         self.check_process()?;
-        Ok(self.port.get().is_some_and(|port| port.status.lock().is_refused))
+        Ok(self.app_channel.get().is_some_and(|app_channel| app_channel.status.lock().is_refused))
     }
 
     /// For how many seconds no leader has been known, and whether that is so since the start. None while one is known.
     #[getter]
     fn leader_absence(&self) -> PyResult<Option<(f64, bool)>> {
         self.check_process()?;
-        let Some(absence) = self.port.get().and_then(|port| port.status.lock().leader_absence) else { return Ok(None) };
+        let Some(absence) = self.app_channel.get().and_then(|app_channel| app_channel.status.lock().leader_absence)
+        else {
+            return Ok(None);
+        };
         Ok(Some((now_ns().saturating_sub(absence.since_ns) as f64 / 1e9, absence.is_first)))
     }
 
@@ -111,8 +115,9 @@ impl Core {
     #[getter]
     fn has_local_host(&self) -> PyResult<bool> {
         self.check_process()?;
-        let is_local = |port: &Port| !matches!(port.status.lock().host_address, None | Some(Address::Tcp(_)));
-        Ok(self.port.get().is_some_and(is_local))
+        let is_local =
+            |app_channel: &AppChannel| !matches!(app_channel.status.lock().host_address, None | Some(Address::Tcp(_)));
+        Ok(self.app_channel.get().is_some_and(is_local))
     }
 
     /// List the holders of locks, or of the lock `name`, as this node or a client's host knows them. The future
@@ -120,17 +125,17 @@ impl Core {
     /// fencing token, nanoseconds since the lock was granted or None, number of waiting claims, the holder's note).
     #[pyo3(signature = (most: "int", name: "str | None" = None))]
     fn locks<'py>(&self, py: Python<'py>, most: usize, name: Option<String>) -> PyResult<FutureOf<'py, Vec<LockRow>>> {
-        let port = self.port_for_call(py)?;
-        self.call(py, Call::Read, |token| port.inbox.request(Request::Locks { token, most, name }))
+        let app_channel = self.channel_for_call(py)?;
+        self.call(py, Call::Read, |token| app_channel.inbox.request(Request::Locks { token, most, name }))
     }
 }
 
-impl Core {
+impl DriverHandle {
     /// The driver's last status. Any thread may call this: no Python code runs while the state is locked, so no
     /// thread waits long for the lock.
     pub(super) fn last_status(&self) -> Status {
-        let mut last_status = match self.port.get() {
-            Some(port) => port.status.lock().clone(),
+        let mut last_status = match self.app_channel.get() {
+            Some(app_channel) => app_channel.status.lock().clone(),
             None => Status { id: self.identity.node_id, role: "forming", ..Default::default() },
         };
         if let Some(role) = self.state.lock().lifecycle.final_role() {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
 
-use super::Core;
+use super::DriverHandle;
 use crate::bridge::calls::Call;
 use crate::bridge::cursor_waiters::CursorWaiters;
 use crate::bridge::entry::Entry;
@@ -21,7 +21,7 @@ use crate::port::Request;
 type EntriesThrough = (Vec<Entry>, u64);
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     /// Read the applied entries after index `after` from the log, about `max_bytes` of them. The future resolves with
     /// (entries, the index up to which they are complete), or fails with `Compacted` if the log no longer has them.
     #[pyo3(signature = (after: "int", max_bytes: "int"))]
@@ -31,29 +31,29 @@ impl Core {
         after: u64,
         max_bytes: u64,
     ) -> PyResult<FutureOf<'py, EntriesThrough>> {
-        let port = self.port_for_call(py)?;
+        let app_channel = self.channel_for_call(py)?;
         let after = after.min(epoch::IS_QUALIFIED - 1);
         // Until the first recovery, a client's host may run a release that knows no epochs.
         let after = if self.qualify(1) > 1 { after | epoch::IS_QUALIFIED } else { after };
-        self.call(py, Call::Read, |token| port.inbox.request(Request::ReadApplied { token, after, max_bytes }))
+        self.call(py, Call::Read, |token| app_channel.inbox.request(Request::ReadApplied { token, after, max_bytes }))
     }
 
     /// The last index that the state machine on this node has applied.
     #[getter]
     pub(super) fn applied(&self) -> PyResult<u64> {
         self.check_owner()?;
-        Ok(self.port.get().map_or(0, |port| self.qualify(port.cursor.applied())))
+        Ok(self.app_channel.get().map_or(0, |app_channel| self.qualify(app_channel.cursor.applied())))
     }
 
     /// Wait until `applied` is greater than `beyond`, or until this node or client learns of a recovery of the cluster.
     #[pyo3(signature = (beyond: "int"))]
     fn wait_applied<'py>(&self, py: Python<'py>, beyond: u64) -> PyResult<FutureOf<'py, Nothing>> {
-        let port = self.port_for_call(py)?;
-        if self.qualify(port.cursor.applied()) > beyond {
+        let app_channel = self.channel_for_call(py)?;
+        if self.qualify(app_channel.cursor.applied()) > beyond {
             return Ok(self.futures.resolved(py, py.None())?.into());
         }
         if self.identity.is_client {
-            port.inbox.request(Request::Follow);
+            app_channel.inbox.request(Request::Follow);
         }
         // The cursor of a client is qualified, and that of a node is not.
         let beyond = match epoch::of_index(beyond).cmp(&epoch::of_index(self.qualify(1))) {
@@ -69,9 +69,9 @@ impl Core {
     /// log, as when they are large.
     #[pyo3(signature = (after: "int"))]
     fn wait_entries<'py>(&self, py: Python<'py>, after: u64) -> PyResult<FutureOf<'py, Option<EntriesThrough>>> {
-        let applied = self.port_for_call(py)?.cursor.applied();
+        let applied = self.channel_for_call(py)?.cursor.applied();
         // A slice has taken the fresh entries out of the state. Within it, only an eager task could call this.
-        let is_in_slice = self.callbacks.is_draining.load(Ordering::Relaxed);
+        let is_in_slice = self.callbacks.is_dispatching.load(Ordering::Relaxed);
         if self.identity.is_client || is_in_slice || self.qualify(applied) != after {
             return Ok(self.wait_applied(py, after)?.into_pyobject(py)?.into());
         }
@@ -95,8 +95,8 @@ impl Core {
             alarms_ns[usize::from(of_schedule)] = at.map(|at| (at.min(LATEST_S) * 1e9) as u64 + MARGIN_NS);
             alarms_ns.iter().flatten().copied().min().unwrap_or(u64::MAX)
         };
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::Alarm { at_ns });
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::Alarm { at_ns });
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl Core {
     /// Wait until the version of `leadership` differs from `version`.
     #[pyo3(signature = (version: "int"))]
     fn wait_leadership<'py>(&self, py: Python<'py>, version: u64) -> PyResult<FutureOf<'py, Nothing>> {
-        self.port_for_call(py)?;
+        self.channel_for_call(py)?;
         if self.state.lock().leadership.version() != version {
             return Ok(self.futures.resolved(py, py.None())?.into());
         }
@@ -137,7 +137,7 @@ impl Core {
     }
 }
 
-impl Core {
+impl DriverHandle {
     /// Creates a future, and adds it to `waiters` under `index`. Occasionally removes the cancelled futures from
     /// `waiters`. They would otherwise accumulate while no entry is applied or the leadership does not change.
     fn wait_until<'py, T>(

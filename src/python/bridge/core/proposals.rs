@@ -4,8 +4,8 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
 use super::checks::{is_expired, now_and_deadline};
-use super::Core;
-use crate::bridge::calls::{ProposalList, SentProposal, Waiter, COPY_TOKEN};
+use super::DriverHandle;
+use crate::bridge::calls::{ProposalList, SentProposal, Waiter, ENCODE_TOKEN};
 use crate::bridge::errors::{self, ProposalTooLargeError};
 use crate::bridge::owner::ForeignThread;
 use crate::bridge::payload;
@@ -24,14 +24,14 @@ struct ProposalOptions {
     /// The only term in which it may be appended.
     term: Option<u64>,
     /// Whether nothing is proposed while the node is full.
-    needs_room: bool,
+    needs_capacity: bool,
 }
 
-/// What `Core.first_call` returns: the index of the call, whether it was accepted, and its kept outcome.
+/// What `DriverHandle.first_call` returns: the index of the call, whether it was accepted, and its kept outcome.
 type FirstCallRow<'py> = (u64, bool, Option<Bound<'py, PyBytes>>);
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     /// Propose a copy of `data`. The future resolves with the result of `apply` on this node.
     ///
     /// Raises TypeError if `data` is not bytes, and `ProposalTooLargeError`. The future fails with
@@ -64,11 +64,11 @@ impl Core {
     /// it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
     ///
     /// With `term`, a node appends the command only while it leads in that term, and otherwise the call fails with
-    /// `LockLostError`. With `copy`, a node passes the result through `aioraft._binding._wire._outcomes.copy_result`
+    /// `LockLostError`. With `encode_result`, a node passes the result through `aioraft._binding._wire._outcomes.copy_result`
     /// before it applies another entry.
     #[pyo3(signature = (
         data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false,
-        fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, copy: "bool" = false
+        fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = false
     ))]
     #[allow(clippy::too_many_arguments)] // an object for the options would cost each proposal a call in Python
     fn propose_in_task<'py>(
@@ -80,12 +80,12 @@ impl Core {
         unchecked: bool,
         fence: Option<payload::Fence>,
         term: Option<u64>,
-        copy: bool,
+        encode_result: bool,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
         let (py, this) = (slf.py(), slf.get());
         this.check_call(py)?;
         let command = this.make_command(&data, kind, key, fence)?;
-        let mut options = ProposalOptions { flags: this.copy_flag(copy), term, needs_room: false };
+        let mut options = ProposalOptions { flags: this.encode_flag(encode_result), term, needs_capacity: false };
         if unchecked && this.identity.is_client {
             options.flags |= UNCHECKED_TOKEN;
         }
@@ -96,34 +96,39 @@ impl Core {
 
     /// Like `propose_in_task` for the state machine, but returns None while the node is `full`, and proposes nothing
     /// then.
-    #[pyo3(signature = (data, timeout: "float | None", copy: "bool", /))]
+    #[pyo3(signature = (data, timeout: "float | None", encode_result: "bool", /))]
     fn propose_unless_full<'py>(
         slf: &Bound<'py, Self>,
         data: Data<'_, 'py>,
         timeout: Option<f64>,
-        copy: bool,
+        encode_result: bool,
     ) -> PyResult<Option<AwaitableOf<'py, Py<PyAny>>>> {
         let (py, this) = (slf.py(), slf.get());
         this.check_call(py)?;
         // On a full node this copy is wasted. Checking first would cost every other proposal a second lock.
         let command = this.copy_command(py, &data.0, Prefix::Kind(CommandKind::Application))?;
-        let options = ProposalOptions { flags: this.copy_flag(copy), term: None, needs_room: true };
+        let options = ProposalOptions { flags: this.encode_flag(encode_result), term: None, needs_capacity: true };
         let future = this.futures.create_for_task(py)?;
         let is_sent = Self::send_proposal(slf, &future, command, timeout, options)?;
         Ok(is_sent.then(|| future.into()))
     }
 
-    /// For nodes: what became of the first command with the key of this `digest`, of which the entry at index `repeat`
-    /// is a repeat. Returns that command's index, whether `apply` has accepted it, and what
+    /// For nodes: what became of the first command with the key of this `digest`, of which the entry at index `duplicate`
+    /// is a duplicate. Returns that command's index, whether `apply` has accepted it, and what
     /// `aioraft._binding._wire._first_calls.keep` has made of its outcome. Returns None if this node does not know.
-    #[pyo3(signature = (digest: "bytes", repeat: "int"))]
-    fn first_call<'py>(&self, py: Python<'py>, digest: [u8; 16], repeat: u64) -> PyResult<Option<FirstCallRow<'py>>> {
+    #[pyo3(signature = (digest: "bytes", duplicate: "int"))]
+    fn first_call<'py>(
+        &self,
+        py: Python<'py>,
+        digest: [u8; 16],
+        duplicate: u64,
+    ) -> PyResult<Option<FirstCallRow<'py>>> {
         // Entries that are not applied yet may use the key again.
-        if self.applied()? < repeat {
+        if self.applied()? < duplicate {
             return Ok(None);
         }
         let state = self.state.lock();
-        let found = state.first_calls.lock().find(state.stretch, digest, repeat).cloned();
+        let found = state.idempotency_cache.lock().find(state.stretch, digest, duplicate).cloned();
         drop(state);
         let Some(call) = found else { return Ok(None) };
         let kept = call.kept.map(|kept| payload::to_bytes(py, &kept)).transpose()?;
@@ -147,7 +152,7 @@ impl Core {
         }
         let command = self.copy_command(py, &data.0, Prefix::Kind(CommandKind::Application))?;
         let times = now_and_deadline(timeout)?;
-        let port = self.running_port(py)?;
+        let app_channel = self.running_channel(py)?;
         let mut state = self.state.lock();
         check_time_left(&mut state, timeout, 1)?;
         // The loop's thread may have failed all calls since the check above, and would never end this one.
@@ -158,7 +163,7 @@ impl Core {
         let unbatched = state.outbox.add_to_batch(proposal);
         drop(state);
         if let Some(proposal) = unbatched {
-            port.inbox.propose(proposal);
+            app_channel.inbox.propose(proposal);
         }
         Ok(true)
     }
@@ -168,7 +173,7 @@ impl Core {
     /// `propose_in_task`.
     #[pyo3(signature = (
         items, timeout: "float | None", kind: "int" = 1, fence: "tuple[int, int, int] | None" = None,
-        term: "int | None" = None, copy: "bool" = false
+        term: "int | None" = None, encode_result: "bool" = false
     ))]
     fn propose_many<'py>(
         &self,
@@ -177,7 +182,7 @@ impl Core {
         kind: u8,
         fence: Option<payload::Fence>,
         term: Option<u64>,
-        copy: bool,
+        encode_result: bool,
     ) -> PyResult<FutureOf<'py, Vec<Py<PyAny>>>> {
         let py = items.0.py();
         self.check_call(py)?;
@@ -190,7 +195,7 @@ impl Core {
             }
         }
         let (begun_ns, deadline_ns) = now_and_deadline(timeout)?;
-        let port = self.running_port(py)?;
+        let app_channel = self.running_channel(py)?;
         if commands.is_empty() {
             return Ok(self.futures.resolved(py, Vec::<Py<PyAny>>::new())?.into());
         }
@@ -206,15 +211,15 @@ impl Core {
         let proposals = commands.into_iter().enumerate().map(|(position, command)| {
             let sent = SentProposal { bytes: command.payload().len(), begun_ns };
             let token = state.calls.add_proposal(Waiter::Item { list, position, sent }, sent.bytes);
-            Proposal { token: token | self.copy_flag(copy), command, deadline_ns }
+            Proposal { token: token | self.encode_flag(encode_result), command, deadline_ns }
         });
         let proposals: Vec<_> = proposals.collect();
         drop(state);
         match term {
-            None => port.inbox.propose_many(proposals),
-            Some(term) => {
-                port.inbox.request_many(proposals.into_iter().map(|proposal| Request::ProposeInTerm { proposal, term }))
-            }
+            None => app_channel.inbox.propose_many(proposals),
+            Some(term) => app_channel
+                .inbox
+                .request_many(proposals.into_iter().map(|proposal| Request::ProposeInTerm { proposal, term })),
         }
         Ok(future.into())
     }
@@ -229,41 +234,41 @@ impl Core {
 
     /// Wait until the node is not `full`. The futures resolve in the order of the calls, a limited number at a time.
     /// Check `full` again afterwards.
-    fn wait_room<'py>(&self, py: Python<'py>) -> PyResult<FutureOf<'py, Nothing>> {
+    fn wait_capacity<'py>(&self, py: Python<'py>) -> PyResult<FutureOf<'py, Nothing>> {
         self.check_call(py)?;
-        self.running_port(py)?;
+        self.running_channel(py)?;
         let future = self.futures.create(py)?;
         let mut state = self.state.lock();
-        if state.room_waiters.is_empty() && !self.is_full(&state) {
+        if state.capacity_waiters.is_empty() && !self.is_full(&state) {
             drop(state);
             self.futures.resolve(py, &future, py.None());
         } else {
             let is_count_limit = state.calls.pending >= self.settings.max_pending_proposals;
             state.stats.record_limit(if is_count_limit { Limit::MaxPendingProposals } else { Limit::MaxPendingBytes });
-            state.room_waiters.push_back(future.clone().unbind());
+            state.capacity_waiters.push_back(future.clone().unbind());
         }
         Ok(future.into())
     }
 }
 
-impl Core {
-    /// Registers `future` for a command and passes the command on, under one lock. Returns false if it lacks room.
+impl DriverHandle {
+    /// Registers `future` for a command and passes the command on, under one lock. Returns false if the node is full.
     #[inline]
     fn send_proposal(
         slf: &Bound<'_, Self>,
         future: &Bound<'_, PyAny>,
         command: Command,
         timeout: Option<f64>,
-        ProposalOptions { flags, term, needs_room }: ProposalOptions,
+        ProposalOptions { flags, term, needs_capacity }: ProposalOptions,
     ) -> PyResult<bool> {
         let (py, this) = (slf.py(), slf.get());
         let times = now_and_deadline(timeout)?;
         let mut state = this.state.lock();
-        if needs_room && this.is_full(&state) {
+        if needs_capacity && this.is_full(&state) {
             return Ok(false);
         }
-        let port = match this.admit_call(&state) {
-            Ok(port) => port,
+        let app_channel = match this.admit_call(&state) {
+            Ok(app_channel) => app_channel,
             Err(refusal) => {
                 drop(state);
                 return Err(this.refusal_with_cause(py, refusal));
@@ -274,11 +279,11 @@ impl Core {
         proposal.token |= flags;
         if let Some(term) = term {
             drop(state);
-            port.inbox.request(Request::ProposeInTerm { proposal, term });
+            app_channel.inbox.request(Request::ProposeInTerm { proposal, term });
         } else {
             let action = state.outbox.put(proposal);
             drop(state);
-            Self::run_outbox_action(slf, port, action);
+            Self::run_outbox_action(slf, app_channel, action);
         }
         Ok(true)
     }
@@ -301,10 +306,10 @@ impl Core {
         }
     }
 
-    /// The flag for the token of a proposal with the argument `copy`. A client's results are copies already.
-    fn copy_flag(&self, copy: bool) -> Token {
-        if copy && !self.identity.is_client {
-            COPY_TOKEN
+    /// The flag for the token of a proposal with the argument `encode_result`. A client's results are encoded already.
+    fn encode_flag(&self, encode_result: bool) -> Token {
+        if encode_result && !self.identity.is_client {
+            ENCODE_TOKEN
         } else {
             0
         }

@@ -5,33 +5,35 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 
-use super::Core;
+use super::DriverHandle;
 use crate::bridge::calls::Call;
 use crate::bridge::errors;
 use crate::bridge::payload;
 use crate::bridge::task_future::{CancellableQuery, TaskFuture};
 use crate::engine::epoch;
 use crate::hints::{AwaitableOf, FutureOf};
-use crate::port::{ApplicationAnswer, Request, Roaming, Token, Work};
+use crate::port::{ApplicationAnswer, FailoverTargets, Request, Token, Work};
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     /// Wait until the state machine on this node has applied everything that was committed before this call. The future
     /// resolves with the read index, or fails with `ReadTimeoutError`.
     #[pyo3(signature = (timeout: "float | None"))]
     fn read_barrier<'py>(&self, py: Python<'py>, timeout: Option<f64>) -> PyResult<FutureOf<'py, u64>> {
-        let (port, begun_ns, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_read)?;
+        let (app_channel, begun_ns, deadline_ns) = self.channel_and_deadline(py, timeout, errors::no_time_to_read)?;
         self.call(py, Call::Barrier(deadline_ns, begun_ns), |token| {
-            port.inbox.request(Request::ReadBarrier { token, deadline_ns });
+            app_channel.inbox.request(Request::ReadBarrier { token, deadline_ns });
         })
     }
 
     /// Like `read_barrier`, for a calling task that awaits the result at once: see `propose_in_task`.
     #[pyo3(signature = (timeout: "float | None"))]
     fn read_barrier_in_task<'py>(slf: &Bound<'py, Self>, timeout: Option<f64>) -> PyResult<AwaitableOf<'py, u64>> {
-        let (port, begun_ns, deadline_ns) = slf.get().port_and_deadline(slf.py(), timeout, errors::no_time_to_read)?;
+        let (app_channel, begun_ns, deadline_ns) =
+            slf.get().channel_and_deadline(slf.py(), timeout, errors::no_time_to_read)?;
         let request = |token| Request::ReadBarrier { token, deadline_ns };
-        Self::send_read(slf, port, Call::Barrier(deadline_ns, begun_ns), request).map(|(future, _)| future.into())
+        Self::send_read(slf, app_channel, Call::Barrier(deadline_ns, begun_ns), request)
+            .map(|(future, _)| future.into())
     }
 
     /// For clients: query the application on the host, the node that serves this client. `kind` selects its state
@@ -48,9 +50,9 @@ impl Core {
         timeout: Option<f64>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
         let kind = payload::parse_kind(kind)?;
-        let (port, begun_ns, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_read)?;
+        let (app_channel, begun_ns, deadline_ns) = self.channel_and_deadline(py, timeout, errors::no_time_to_read)?;
         self.call(py, Call::Query(begun_ns), |token| {
-            port.inbox.request(Request::Query { token, kind, is_stale: stale, payload: question, deadline_ns });
+            app_channel.inbox.request(Request::Query { token, kind, is_stale: stale, payload: question, deadline_ns });
         })
     }
 
@@ -65,9 +67,10 @@ impl Core {
         timeout: Option<f64>,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
         let kind = payload::parse_kind(kind)?;
-        let (port, begun_ns, deadline_ns) = slf.get().port_and_deadline(slf.py(), timeout, errors::no_time_to_read)?;
+        let (app_channel, begun_ns, deadline_ns) =
+            slf.get().channel_and_deadline(slf.py(), timeout, errors::no_time_to_read)?;
         let request = |token| Request::Query { token, kind, is_stale: stale, payload: question.to_vec(), deadline_ns };
-        let (future, token) = Self::send_read(slf, port, Call::Query(begun_ns), request)?;
+        let (future, token) = Self::send_read(slf, app_channel, Call::Query(begun_ns), request)?;
         let query = CancellableQuery { client: slf.clone().into_any().unbind(), token, cancel: Self::cancel_query };
         future.cast_exact::<TaskFuture>()?.get().set_query(query);
         Ok(future.into())
@@ -82,19 +85,24 @@ impl Core {
         stale: bool,
         timeout: Option<f64>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        let (port, begun_ns, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_read)?;
+        let (app_channel, begun_ns, deadline_ns) = self.channel_and_deadline(py, timeout, errors::no_time_to_read)?;
         self.call(py, Call::Query(begun_ns), |token| {
-            port.inbox.request(Request::LocalQuery { token, is_stale: stale, payload: question, deadline_ns });
+            app_channel.inbox.request(Request::LocalQuery { token, is_stale: stale, payload: question, deadline_ns });
         })
     }
 
     /// For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
     /// this `lineage`, knows `member`, and answers `question` with True. With a `lineage` of 0, use none any more.
     #[pyo3(signature = (lineage: "int", peers: "list[str]", member: "int", question: "bytes"))]
-    fn roam(&self, lineage: u128, peers: Vec<String>, member: u64, question: Vec<u8>) -> PyResult<()> {
+    fn enable_failover(&self, lineage: u128, peers: Vec<String>, member: u64, question: Vec<u8>) -> PyResult<()> {
         self.check_owner()?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::Roam(Arc::new(Roaming { lineage, member, peers, question })));
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::EnableFailover(Arc::new(FailoverTargets {
+                lineage,
+                member,
+                peers,
+                question,
+            })));
         }
         Ok(())
     }
@@ -102,8 +110,8 @@ impl Core {
     /// For clients: no later query is answered from a state before `index`, which this process has read directly.
     fn note_seen(&self, index: u64) -> PyResult<()> {
         self.check_process()?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::Seen(index));
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::Seen(index));
         }
         Ok(())
     }
@@ -117,10 +125,14 @@ impl Core {
         question: Vec<u8>,
         watched: Option<&[u8]>,
     ) -> PyResult<(Token, FutureOf<'py, Py<PyAny>>)> {
-        let (port, mut number) = (self.port_for_call(py)?, 0);
+        let (app_channel, mut number) = (self.channel_for_call(py)?, 0);
         let future = self.call(py, Call::Read, |token| {
             number = token;
-            port.inbox.request(Request::Wait { token, payload: question, watched: watched.map(crc32fast::hash) });
+            app_channel.inbox.request(Request::Wait {
+                token,
+                payload: question,
+                watched: watched.map(crc32fast::hash),
+            });
         })?;
         Ok((number, future))
     }
@@ -130,8 +142,8 @@ impl Core {
     fn cancel_wait(&self, number: Token) -> PyResult<()> {
         self.check_owner()?;
         let waiter = self.state.lock().calls.take(number);
-        if let (Some(_), Some(port)) = (waiter, self.port.get()) {
-            port.inbox.request(Request::CancelWait { token: number });
+        if let (Some(_), Some(app_channel)) = (waiter, self.app_channel.get()) {
+            app_channel.inbox.request(Request::CancelWait { token: number });
         }
         Ok(())
     }
@@ -153,10 +165,10 @@ impl Core {
     #[pyo3(signature = (token: "int", answer: "bytes", index: "int | None" = None))]
     fn answer_wait(&self, token: Token, answer: &Bound<'_, PyAny>, index: Option<u64>) -> PyResult<()> {
         self.check_owner()?;
-        if let Some(port) = self.port.get() {
-            let index = index.map_or_else(|| port.cursor.applied(), epoch::plain);
-            let answer = Some(self.machine.limit_length(answer)?);
-            port.inbox.request(Request::ApplicationAnswers(vec![ApplicationAnswer { token, index, answer }]));
+        if let Some(app_channel) = self.app_channel.get() {
+            let index = index.map_or_else(|| app_channel.cursor.applied(), epoch::plain);
+            let answer = Some(self.state_machine.limit_length(answer)?);
+            app_channel.inbox.request(Request::ApplicationAnswers(vec![ApplicationAnswer { token, index, answer }]));
         }
         Ok(())
     }
@@ -165,19 +177,19 @@ impl Core {
     #[pyo3(signature = (token: "int", reason: "str"))]
     fn time_out_query(&self, token: Token, reason: String) -> PyResult<()> {
         self.check_owner()?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::TimeOutQuery { token, reason });
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::TimeOutQuery { token, reason });
         }
         Ok(())
     }
 }
 
-impl Core {
+impl DriverHandle {
     /// Ends a client's query whose task was cancelled, so that the client no longer stays at its host for it (rule H5).
     fn cancel_query(client: &Bound<'_, PyAny>, token: Token) {
         let Ok(client) = client.cast::<Self>() else { return };
         let this = client.get();
-        let Some(port) = this.port.get() else { return };
+        let Some(app_channel) = this.app_channel.get() else { return };
         if this.owner.check().is_err() {
             return;
         }
@@ -185,14 +197,16 @@ impl Core {
         this.flush();
         let waiter = this.state.lock().calls.take(token);
         if waiter.is_some() {
-            port.inbox.request(Request::CancelQuery { token });
+            app_channel.inbox.request(Request::CancelQuery { token });
         }
     }
 
     /// Records what a task is running, unless that task runs eagerly inside `apply`.
     fn set_work(&self, work: Work) {
-        if let Some(port) = self.port.get().filter(|_| !self.callbacks.is_applying.load(Ordering::Relaxed)) {
-            port.activity.begin(work);
+        if let Some(app_channel) =
+            self.app_channel.get().filter(|_| !self.callbacks.is_applying.load(Ordering::Relaxed))
+        {
+            app_channel.activity.begin(work);
         }
     }
 }

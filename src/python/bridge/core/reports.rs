@@ -2,18 +2,18 @@
 
 use pyo3::prelude::*;
 
-use super::Core;
+use super::DriverHandle;
 use crate::bridge::dicts;
 use crate::port::Request;
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     /// Report in this node's status how the state of the node `peer` differs from its own. None: it does not differ.
     #[pyo3(signature = (peer: "int", difference: "str | None"))]
     fn set_difference(&self, py: Python<'_>, peer: u64, difference: Option<String>) -> PyResult<()> {
         self.check_loop(py)?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::ReportDifference { peer, difference });
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportDifference { peer, difference });
         }
         Ok(())
     }
@@ -22,8 +22,8 @@ impl Core {
     #[pyo3(signature = (logs: "int"))]
     fn set_unswitched(&self, py: Python<'_>, logs: u64) -> PyResult<()> {
         self.check_loop(py)?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::ReportUnswitched { logs });
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportUnswitched { logs });
         }
         Ok(())
     }
@@ -31,8 +31,8 @@ impl Core {
     /// Report that this node's application has passed all checks of its start. Only then do the members count the node.
     fn set_accepted(&self, py: Python<'_>) -> PyResult<()> {
         self.check_loop(py)?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::ReportAccepted);
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportAccepted);
         }
         Ok(())
     }
@@ -41,8 +41,8 @@ impl Core {
     #[pyo3(signature = (is_refused: "bool"))]
     fn set_refused(&self, py: Python<'_>, is_refused: bool) -> PyResult<()> {
         self.check_loop(py)?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::ReportRefusal { is_refused });
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportRefusal { is_refused });
         }
         Ok(())
     }
@@ -51,8 +51,8 @@ impl Core {
     #[pyo3(signature = (in_common_logs: "int", in_led_groups: "int"))]
     fn set_failed_jobs(&self, in_common_logs: u64, in_led_groups: u64) -> PyResult<()> {
         self.check_process()?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::ReportFailedJobs { in_common_logs, in_led_groups });
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportFailedJobs { in_common_logs, in_led_groups });
         }
         Ok(())
     }
@@ -62,8 +62,8 @@ impl Core {
     #[pyo3(signature = (memory, trouble: "str | None"))]
     fn set_memory(&self, memory: &Bound<'_, PyAny>, trouble: Option<String>) -> PyResult<()> {
         self.check_process()?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::ReportMemory { memory: Box::new(dicts::read_memory(memory)?), trouble });
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportMemory { memory: Box::new(dicts::read_memory(memory)?), trouble });
         }
         Ok(())
     }
@@ -71,8 +71,10 @@ impl Core {
     /// Report this node's state machines, an `aioraft.MachineStatus`, in its status.
     fn set_machine_status(&self, machine: &Bound<'_, PyAny>) -> PyResult<()> {
         self.check_process()?;
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::ReportMachine(Box::new(dicts::read_machine(machine)?)));
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel
+                .inbox
+                .request(Request::ReportStateMachine(Box::new(dicts::read_state_machine_report(machine)?)));
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use pyo3::exceptions::{PyBaseException, PyValueError};
 use pyo3::prelude::*;
 
 use super::checks::refusal_error;
-use super::Core;
+use super::DriverHandle;
 use crate::bridge::clock::{instant, now_ns};
 use crate::bridge::drain;
 use crate::bridge::entry::Entry;
@@ -25,7 +25,7 @@ use crate::hints::{FutureOf, Nothing};
 use crate::port::{Fatal, Request, Wake};
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     /// Start the driver, the thread that runs the node. The future resolves with the bound "host:port" once the node
     /// listens. It fails with `FatalError`, for example if the log cannot be opened, or `ConfigError`, for example if
     /// the directory belongs to another node. Raises RaftError if the node was started before. Cancelling does not stop
@@ -53,9 +53,9 @@ impl Core {
             }
         };
         // The driver watches the application from its first progress on (rule H4).
-        spawned.port.activity.advance();
+        spawned.app_channel.activity.advance();
         // `options` can be taken only once, so the application channel was not set before.
-        let _ = this.port.set(spawned.port);
+        let _ = this.app_channel.set(spawned.app_channel);
         let mut state = this.state.lock();
         state.lifecycle.thread = spawned.thread;
         state.lifecycle.set_phase(Phase::Running);
@@ -66,8 +66,8 @@ impl Core {
 
     /// For clients: the application no longer waits for `start`, so a refusal by all nodes must not stop the client.
     fn keep_dialling(&self) {
-        if let Some(port) = self.port.get() {
-            port.inbox.request(Request::KeepDialling);
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::KeepDialling);
         }
     }
 
@@ -75,8 +75,8 @@ impl Core {
     /// other nodes have closed. Does nothing if the node does not run.
     fn prepare_to_close(&self, py: Python<'_>) -> PyResult<()> {
         self.check_loop(py)?;
-        if let Ok(port) = self.running_port(py) {
-            port.inbox.request(Request::PrepareToClose);
+        if let Ok(app_channel) = self.running_channel(py) {
+            app_channel.inbox.request(Request::PrepareToClose);
         }
         Ok(())
     }
@@ -113,7 +113,8 @@ impl Core {
             state.lifecycle.set_phase(Phase::Closing);
             state.lifecycle.drain_until = until;
         }
-        let has_leadership_changed = state.leadership.resign(this.port.get().map_or(0, |port| port.cursor.applied()));
+        let has_leadership_changed =
+            state.leadership.resign(this.app_channel.get().map_or(0, |app_channel| app_channel.cursor.applied()));
         drop(state);
         if has_leadership_changed {
             this.resolve_leadership_waiters(py);
@@ -139,23 +140,23 @@ impl Core {
     }
 
     /// Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
-    fn _drain(slf: &Bound<'_, Self>) -> PyResult<()> {
+    fn _dispatch(slf: &Bound<'_, Self>) -> PyResult<()> {
         let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };
-        let core = slf.get();
-        core.check_owner()?;
-        let length = core.state.lock().share.begin(now_ns());
-        let (first_group, other_groups) = (drain::run(slf, length), groups::drain(slf, length));
-        core.end_slice();
-        // Join the driver's thread even after an error, because this may be the event loop's last call of `_drain`.
-        first_group.and(other_groups).and(Self::reap_if_stopped(slf))
+        let handle = slf.get();
+        handle.check_owner()?;
+        let length = handle.state.lock().share.begin(now_ns());
+        let (main_log, other_groups) = (drain::run(slf, length), groups::dispatch(slf, length));
+        handle.end_slice();
+        // Join the driver's thread even after an error, because this may be the event loop's last call of `_dispatch`.
+        main_log.and(other_groups).and(Self::reap_if_stopped(slf))
     }
 
     /// For nodes: entries wait from now on (rule C10), because a thread applies `slow_write`. Without one, the database
     /// runs a checkpoint, or lacks file descriptors.
     #[pyo3(signature = (slow_write: "Entry | None" = None))]
     fn pause_entries(&self, slow_write: Option<&Entry>) {
-        if let Some(port) = self.port.get() {
-            port.activity.begin_pause(slow_write.map(Entry::plain_index));
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.activity.begin_pause(slow_write.map(Entry::plain_index));
             self.waker.wake();
         }
     }
@@ -168,8 +169,8 @@ impl Core {
     /// For nodes: end `pause_entries` and `pause_queries`.
     fn resume_entries(&self) {
         self.state.lock().is_committing_slow_write = false;
-        if let Some(port) = self.port.get() {
-            port.activity.end_pause();
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.activity.end_pause();
             self.waker.wake();
         }
     }
@@ -180,7 +181,7 @@ impl Core {
         !self.has_stopped_applying()
     }
 
-    /// Have the event loop call `_drain` again. Called when the thread of a restore has ended.
+    /// Have the event loop call `_dispatch` again. Called when the thread of a restore has ended.
     #[pyo3(signature = (_ended: "object"))]
     fn _resume(&self, _ended: &Bound<'_, PyAny>) {
         self.waker.wake();
@@ -194,17 +195,22 @@ impl Core {
     }
 }
 
-impl Core {
-    /// Records what a call of `_drain` has left, which determines the length of the next one.
+impl DriverHandle {
+    /// Records what a call of `_dispatch` has left, which determines the length of the next one.
     fn end_slice(&self) {
-        let Some(port) = self.port.get() else { return };
+        let Some(app_channel) = self.app_channel.get() else { return };
         let groups_have_work = self.groups.has_work();
-        let backlog_bytes = port.completions.unapplied_bytes() + port.completions.unapplied_bytes_of_groups();
+        let backlog_bytes =
+            app_channel.completions.unapplied_bytes() + app_channel.completions.unapplied_bytes_of_groups();
         let mut state = self.state.lock();
-        let end = if !groups_have_work && port.activity.pause().is_some() {
+        let end = if !groups_have_work && app_channel.activity.pause().is_some() {
             SliceEnd::Paused
         } else if groups_have_work || !state.backlog.is_empty() {
-            SliceEnd::WorkLeft { at_ns: now_ns(), backlog_bytes, is_backlog_full: port.completions.has_withheld() }
+            SliceEnd::WorkLeft {
+                at_ns: now_ns(),
+                backlog_bytes,
+                is_backlog_full: app_channel.completions.has_withheld(),
+            }
         } else {
             SliceEnd::Finished
         };
@@ -215,8 +221,9 @@ impl Core {
 /// Starts the driver's thread. `application` wakes the event loop when the driver has completions.
 fn start_driver(start: Start, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
     if machines::is_simulated() {
-        let port = machines::start(start, application).ok_or_else(|| std::io::Error::other("its world has ended"))?;
-        return Ok(Spawned { port, thread: None });
+        let app_channel =
+            machines::start(start, application).ok_or_else(|| std::io::Error::other("its world has ended"))?;
+        return Ok(Spawned { app_channel, thread: None });
     }
     match start {
         Start::Node(options) => crate::driver::spawn(*options, application),
@@ -224,9 +231,9 @@ fn start_driver(start: Start, application: Box<dyn Wake>) -> Result<Spawned, Spa
         Start::Echo(options) => crate::bridge::echo::spawn(*options, application),
         Start::Client(options) => client::spawn(*options, application),
         Start::SharedThreadClient(options, home) => {
-            let (port, client) = client::create_unstarted(*options, home.status, application);
+            let (app_channel, client) = client::create_unstarted(*options, home.status, application);
             home.inbox.request(Request::Client(client));
-            Ok(Spawned { port, thread: None })
+            Ok(Spawned { app_channel, thread: None })
         }
     }
 }

@@ -2,15 +2,15 @@
 
 use pyo3::prelude::*;
 
-use super::Core;
+use super::DriverHandle;
 use crate::bridge::calls::{Call, Waiter};
 use crate::bridge::outbox::OutboxAction;
 use crate::exit::PythonCall;
 use crate::hints::FutureOf;
-use crate::port::{Port, Proposal, Request, Token};
+use crate::port::{AppChannel, Proposal, Request, Token};
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     /// Send the batched proposals to the driver. Called by the event loop after the tasks that may add to the batch.
     fn _flush(&self) -> PyResult<()> {
         self.check_owner()?;
@@ -25,7 +25,7 @@ impl Core {
     }
 }
 
-impl Core {
+impl DriverHandle {
     /// Creates the future of a call, and passes the call's token to `send`.
     pub(in crate::bridge) fn call<'py, T>(
         &self,
@@ -40,26 +40,26 @@ impl Core {
     }
 
     /// Sends a proposal together with those of other tasks.
-    pub(in crate::bridge) fn send_in_batch(slf: &Bound<'_, Self>, port: &Port, proposal: Proposal) {
+    pub(in crate::bridge) fn send_in_batch(slf: &Bound<'_, Self>, app_channel: &AppChannel, proposal: Proposal) {
         let action = slf.get().state.lock().outbox.put(proposal);
-        Self::run_outbox_action(slf, port, action);
+        Self::run_outbox_action(slf, app_channel, action);
     }
 
     /// Does what the outbox of proposals has asked for. The state must not be locked.
     #[inline]
-    pub(super) fn run_outbox_action(slf: &Bound<'_, Self>, port: &Port, action: OutboxAction<Proposal>) {
+    pub(super) fn run_outbox_action(slf: &Bound<'_, Self>, app_channel: &AppChannel, action: OutboxAction<Proposal>) {
         match action {
             OutboxAction::Wait => (),
             OutboxAction::Schedule => slf.get().schedule_flush(slf),
-            OutboxAction::Send(proposal) => port.inbox.propose(proposal),
-            OutboxAction::SendAll(proposals) => port.inbox.propose_many(proposals),
+            OutboxAction::Send(proposal) => app_channel.inbox.propose(proposal),
+            OutboxAction::SendAll(proposals) => app_channel.inbox.propose_many(proposals),
         }
     }
 
     /// Sends a read together with those of other tasks, and returns its `TaskFuture` and its token.
     pub(super) fn send_read<'py>(
         slf: &Bound<'py, Self>,
-        port: &Port,
+        app_channel: &AppChannel,
         call: Call,
         request: impl FnOnce(Token) -> Request,
     ) -> PyResult<(Bound<'py, PyAny>, Token)> {
@@ -73,8 +73,8 @@ impl Core {
         match next {
             OutboxAction::Wait => (),
             OutboxAction::Schedule => this.schedule_flush(slf),
-            OutboxAction::Send(read) => port.inbox.request(read),
-            OutboxAction::SendAll(reads) => port.inbox.request_many(reads),
+            OutboxAction::Send(read) => app_channel.inbox.request(read),
+            OutboxAction::SendAll(reads) => app_channel.inbox.request_many(reads),
         }
         Ok((future, token))
     }
@@ -91,12 +91,12 @@ impl Core {
 
     pub(in crate::bridge) fn flush(&self) {
         let proposals = self.state.lock().outbox.flush();
-        if let (false, Some(port)) = (proposals.is_empty(), self.port.get()) {
-            port.inbox.propose_many(proposals);
+        if let (false, Some(app_channel)) = (proposals.is_empty(), self.app_channel.get()) {
+            app_channel.inbox.propose_many(proposals);
         }
         let reads = self.state.lock().read_outbox.flush();
-        if let (false, Some(port)) = (reads.is_empty(), self.port.get()) {
-            port.inbox.request_many(reads);
+        if let (false, Some(app_channel)) = (reads.is_empty(), self.app_channel.get()) {
+            app_channel.inbox.request_many(reads);
         }
     }
 }

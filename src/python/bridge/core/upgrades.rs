@@ -2,18 +2,18 @@
 
 use pyo3::prelude::*;
 
-use super::Core;
+use super::DriverHandle;
 use crate::engine::versions;
 use crate::ids::NodeId;
 use crate::port::PeerStatus;
 
 #[pymethods]
-impl Core {
+impl DriverHandle {
     /// For nodes: the version of the state machine, as of `applied`.
     #[getter]
     fn version(&self) -> PyResult<u64> {
         self.check_owner()?;
-        Ok(self.machine.versions.current())
+        Ok(self.state_machine.versions.current())
     }
 
     /// For each peer: its id, whether it votes, and the newest version that it knows of the node's own state machine,
@@ -32,8 +32,8 @@ impl Core {
     /// waits.
     fn stated_machines(&self) -> PyResult<Vec<(NodeId, u64)>> {
         self.check_process()?;
-        let Some(port) = self.port.get() else { return Ok(Vec::new()) };
-        let status = port.status.lock();
+        let Some(app_channel) = self.app_channel.get() else { return Ok(Vec::new()) };
+        let status = app_channel.status.lock();
         Ok(status.stated_machines.iter().map(|(peer, presence)| (*peer, *presence as u64)).collect())
     }
 
@@ -53,7 +53,7 @@ impl Core {
     /// Whether `upgrade` has changed the state, and the cluster has yet to confirm that. It must not be shown meanwhile.
     #[getter]
     fn has_unconfirmed_upgrade(&self) -> bool {
-        self.machine.versions.unconfirmed() != 0
+        self.state_machine.versions.unconfirmed() != 0
     }
 
     /// Whether a connected peer has stated that it is ready with other `types` for the groups of this kind. A release
@@ -72,7 +72,7 @@ impl Core {
     #[getter]
     fn has_failed_upgrade(&self) -> PyResult<bool> {
         self.check_owner()?;
-        Ok(self.machine.versions.has_failed())
+        Ok(self.state_machine.versions.has_failed())
     }
 
     /// The peers that are not known to run a release of this level or a higher one.

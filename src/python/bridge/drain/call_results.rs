@@ -4,11 +4,11 @@ use pyo3::prelude::*;
 use pyo3::types::PyList;
 use pyo3::IntoPyObjectExt;
 
-use super::Drain;
+use super::Dispatcher;
 use crate::bridge::call_stats::CallOutcome;
 use crate::bridge::calls::{Call, Waiter};
 use crate::bridge::claims;
-use crate::bridge::core::Core;
+use crate::bridge::core::DriverHandle;
 use crate::bridge::entry::Entry;
 use crate::bridge::errors::{self, Compacted};
 use crate::bridge::state::{CursorResult, CursorWaiter};
@@ -17,29 +17,29 @@ use crate::engine::versions::VersionHistory;
 use crate::messages::client::answers::CommandRange;
 use crate::port::{CallEnd, ClaimAnswer, Completion, Failure, Token, URGENT_TOKEN};
 
-impl Drain<'_> {
+impl Dispatcher<'_> {
     /// Resolves the call of `token`.
     pub(super) fn end_call<'py>(&self, py: Python<'py>, token: Token, result: impl IntoPyObject<'py>) {
-        let waiter = self.core.state.lock().calls.take(token);
+        let waiter = self.handle.state.lock().calls.take(token);
         if let Some(waiter) = waiter {
-            self.core.resolve(py, waiter, result.into_bound_py_any(py));
+            self.handle.resolve(py, waiter, result.into_bound_py_any(py));
         }
     }
 
     /// Fails the call of `token` with the exception for its kind.
     pub(super) fn fail(&self, py: Python<'_>, token: Token, failure: Failure) {
-        if matches!(failure, Failure::Snapshot { .. }) && self.core.has_stopped_applying() {
-            return; // `Core::fail_all` fails this call with the real reason: the node has ended
+        if matches!(failure, Failure::Snapshot { .. }) && self.handle.has_stopped_applying() {
+            return; // `DriverHandle::fail_all` fails this call with the real reason: the node has ended
         }
         let waiter = match failure {
             // The call continues in another form, and is counted then.
-            Failure::Declined => self.core.state.lock().calls.take(token),
-            _ => self.core.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns),
+            Failure::Declined => self.handle.state.lock().calls.take(token),
+            _ => self.handle.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns),
         };
         let Some(waiter) = waiter else { return };
         let failure = match failure {
             Failure::AppliedWithoutResult { index } => {
-                Failure::AppliedWithoutResult { index: self.core.qualify(index) }
+                Failure::AppliedWithoutResult { index: self.handle.qualify(index) }
             }
             failure => failure,
         };
@@ -52,23 +52,23 @@ impl Drain<'_> {
             Waiter::Call(_, Call::Transfer) => errors::of_transfer(failure),
             Waiter::Call(_, Call::Change) => errors::of_change(failure),
         };
-        self.core.resolve(py, waiter, Err(error));
+        self.handle.resolve(py, waiter, Err(error));
     }
 
     /// Resolves a read barrier with its read `index`, or lets it wait until the application has applied that index.
     pub(super) fn handle_read_index(&mut self, py: Python<'_>, token: Token, index: u64) {
-        let index = index.max(self.core.machine.versions.unconfirmed());
-        let is_reached = self.port.cursor.applied() >= index;
-        let waiter = self.core.state.lock().calls.take(token);
+        let index = index.max(self.handle.state_machine.versions.unconfirmed());
+        let is_reached = self.app_channel.cursor.applied() >= index;
+        let waiter = self.handle.state.lock().calls.take(token);
         let Some(Waiter::Call(future, Call::Barrier(deadline_ns, begun_ns))) = waiter else { return };
-        let mut state = self.core.state.lock();
+        let mut state = self.handle.state.lock();
         if !is_reached {
             let waiter = CursorWaiter { future, result: CursorResult::Barrier(index, begun_ns) };
             return state.cursor_waiters.insert(index, deadline_ns, waiter);
         }
         state.stats.record_read(begun_ns, CallOutcome::Done, self.slice.now_ns);
         drop(state);
-        self.end_in_order(future.into_bound(py), self.core.qualify(index).into_bound_py_any(py));
+        self.end_in_order(future.into_bound(py), self.handle.qualify(index).into_bound_py_any(py));
     }
 
     /// Ends a call, whose task resumes after those of the calls that have ended before.
@@ -80,7 +80,7 @@ impl Drain<'_> {
             }
             Err(error) => {
                 self.resolver = Resolver::default();
-                self.core.futures.fail(future.py(), &future, error);
+                self.handle.futures.fail(future.py(), &future, error);
             }
         }
     }
@@ -91,17 +91,17 @@ impl Drain<'_> {
         let py = future.py();
         let Ok(task_future) = future.cast_exact::<TaskFuture>() else {
             self.resolver = Resolver::default();
-            self.core.futures.resolve(py, &future, result);
+            self.handle.futures.resolve(py, &future, result);
             return false;
         };
-        let resolved = self.resolver.resolve(&self.core.futures, task_future, result);
+        let resolved = self.resolver.resolve(&self.handle.futures, task_future, result);
         self.reported(py, resolved);
         true
     }
 
     /// Handles the completions of calls whose token has `URGENT_TOKEN`, before other completions can delay them.
     pub(super) fn handle_urgent(&self, py: Python<'_>) {
-        while let Some(completion) = self.port.completions.pop_urgent() {
+        while let Some(completion) = self.app_channel.completions.pop_urgent() {
             match completion {
                 Completion::Ended(token, CallEnd::Answered { index, answer }) => {
                     self.handle_claim_answer(py, token, index, answer)
@@ -115,8 +115,8 @@ impl Drain<'_> {
     /// Resolves a call about locks, timers or groups. Unless the call is urgent, it first waits until the application
     /// has applied `index`.
     pub(super) fn handle_claim_answer(&self, py: Python<'_>, token: Token, index: u64, answer: ClaimAnswer) {
-        let is_reached = token & URGENT_TOKEN != 0 || self.port.cursor.applied() >= index;
-        let mut state = self.core.state.lock();
+        let is_reached = token & URGENT_TOKEN != 0 || self.app_channel.cursor.applied() >= index;
+        let mut state = self.handle.state.lock();
         let Some(waiter) = state.calls.take(token) else { return };
         match waiter {
             Waiter::Call(future, Call::ClaimAnswer) if !is_reached => {
@@ -125,14 +125,14 @@ impl Drain<'_> {
             }
             waiter => {
                 drop(state);
-                self.core.resolve(py, waiter, claims::to_python(py, answer));
+                self.handle.resolve(py, waiter, claims::to_python(py, answer));
             }
         }
     }
 
-    /// Resolves a call of `Core.read_applied`. An `Err` has the index after which the compacted log begins.
+    /// Resolves a call of `DriverHandle.read_applied`. An `Err` has the index after which the compacted log begins.
     pub(super) fn handle_range(&self, py: Python<'_>, token: Token, result: CommandRange, versions: &VersionHistory) {
-        let waiter = self.core.state.lock().calls.take(token);
+        let waiter = self.handle.state.lock().calls.take(token);
         let Some(waiter) = waiter else { return };
         let answer = match result {
             Ok((entries, through)) => {
@@ -146,11 +146,11 @@ impl Drain<'_> {
                 Err(Compacted::new_err((format!("the log now begins after {begin}, or has lost that position"), begin)))
             }
         };
-        self.core.resolve(py, waiter, answer);
+        self.handle.resolve(py, waiter, answer);
     }
 }
 
-impl Core {
+impl DriverHandle {
     /// Resolves the call of `waiter`.
     pub(in crate::bridge) fn resolve<'py>(
         &self,

@@ -4,15 +4,15 @@
 use pyo3::prelude::*;
 
 use super::backlog::Backlog;
-use super::Drain;
+use super::Dispatcher;
 use crate::bridge::clock::instant;
 use crate::bridge::lifecycle::Phase;
 use crate::port::{CallEnd, Completion, Failure, Pause};
 
-impl Drain<'_> {
+impl Dispatcher<'_> {
     #[inline]
     pub(super) fn is_paused(&self) -> bool {
-        self.port.activity.pause().is_some()
+        self.app_channel.activity.pause().is_some()
     }
 
     /// The position of the first completion that need not wait for a [`Pause`] (rule C10). The state is readable
@@ -52,10 +52,10 @@ impl Drain<'_> {
     pub(super) fn handle_beside_thread(&mut self, py: Python<'_>, backlog: &mut Backlog) {
         self.receive(backlog);
         if matches!(backlog.completions.back(), Some(Completion::Stopped { fatal: None })) {
-            self.core.state.lock().lifecycle.drain_until = Some(instant()); // no call needs the state any more
+            self.handle.state.lock().lifecycle.drain_until = Some(instant()); // no call needs the state any more
         }
         if let Some(restoring) = &mut backlog.restoring {
-            if self.core.has_stopped_applying() {
+            if self.handle.has_stopped_applying() {
                 restoring.close(); // the thread ends at its next chunk
             }
         }
@@ -65,7 +65,7 @@ impl Drain<'_> {
                     token,
                     CallEnd::Failed(late @ (Failure::TimedOut | Failure::TimedOutUnsent { .. })),
                 ) => self.fail(py, token, late),
-                Completion::Ended(token, CallEnd::Barrier(index)) if index > self.port.cursor.applied() => {
+                Completion::Ended(token, CallEnd::Barrier(index)) if index > self.app_channel.cursor.applied() => {
                     self.handle_read_index(py, token, index)
                 }
                 waiting => backlog.completions.push_back(waiting),
@@ -74,11 +74,11 @@ impl Drain<'_> {
     }
 
     /// Once the driver has ended, a slow write continues only while a graceful shutdown has proposals to answer. Python
-    /// interrupts it when [`Core::has_stopped_applying`], and it runs again at the next start (rule C12).
+    /// interrupts it when [`DriverHandle::has_stopped_applying`], and it runs again at the next start (rule C12).
     pub(super) fn abandon_slow_write_if_stopped(&self, backlog: &Backlog) {
-        let Some(Pause::SlowWrite(_)) = self.port.activity.pause() else { return };
+        let Some(Pause::SlowWrite(_)) = self.app_channel.activity.pause() else { return };
         let Some(Completion::Stopped { fatal }) = backlog.completions.back() else { return };
-        let mut state = self.core.state.lock();
+        let mut state = self.handle.state.lock();
         let is_graceful = fatal.is_none() && state.lifecycle.phase() == Phase::Closing;
         if !is_graceful || state.calls.pending == 0 {
             state.lifecycle.abandon_entries();
@@ -88,8 +88,8 @@ impl Drain<'_> {
     /// Whether clients' reads must wait: for the check of a replay, the decision about an upgrade, or the commit of a
     /// slow write.
     pub(super) fn is_state_hidden(&self) -> bool {
-        self.core.machine.replay.is_pending()
-            || self.core.machine.versions.unconfirmed() != 0
-            || self.is_paused() && self.core.state.lock().is_committing_slow_write
+        self.handle.state_machine.replay.is_pending()
+            || self.handle.state_machine.versions.unconfirmed() != 0
+            || self.is_paused() && self.handle.state.lock().is_committing_slow_write
     }
 }

@@ -4,10 +4,10 @@
 
 use pyo3::prelude::*;
 
-use super::Drain;
+use super::Dispatcher;
 use crate::bridge::call_stats::CallOutcome;
 use crate::bridge::calls::{self, ProposalList, Waiter};
-use crate::bridge::core::Core;
+use crate::bridge::core::DriverHandle;
 use crate::bridge::futures::Futures;
 use crate::bridge::machine::{self, ApplyOutcome};
 use crate::bridge::state::State;
@@ -33,30 +33,31 @@ enum Caller {
     Finished(ProposalList),
 }
 
-impl Drain<'_> {
+impl Dispatcher<'_> {
     /// Keeps the `outcome` of an entry for its caller: in `proposals` if that is in this process. Logs an exception that
-    /// has no caller. `copy` is the encoded result, if the state machine has encoded it.
+    /// has no caller. `encoded_result` is the encoded result, if the state machine has encoded it.
     #[inline(always)]
     pub(super) fn keep_for_caller<'py>(
         &mut self,
         py: Python<'py>,
         applied: AppliedCommand,
         outcome: ApplyOutcome<'py>,
-        copy: Option<Bound<'py, PyAny>>,
+        encoded_result: Option<Bound<'py, PyAny>>,
         proposals: &mut Vec<AppliedProposal<'py>>,
     ) {
         if let (Err(error), None) = (&outcome, applied.token) {
-            self.core.log_apply_error(py, &applied, error);
+            self.handle.log_apply_error(py, &applied, error);
         }
         if let Some(client) = applied.command.client_header() {
-            return self.keep_for_client(py, client, &applied, &outcome, copy);
+            return self.keep_for_client(py, client, &applied, &outcome, encoded_result);
         }
         let Some(token) = applied.token else { return };
         let outcome = match outcome {
             // The next entry may change the result. If it is not encoded here, the caller encodes it.
-            Ok(result) if calls::wants_copy(token) => {
-                let copy = copy.or_else(|| self.reported(py, self.core.machine.copy_result(&result)));
-                Ok(copy.unwrap_or(result))
+            Ok(result) if calls::wants_encoded_result(token) => {
+                let encoded_result =
+                    encoded_result.or_else(|| self.reported(py, self.handle.state_machine.encode_result(&result)));
+                Ok(encoded_result.unwrap_or(result))
             }
             outcome => outcome,
         };
@@ -70,18 +71,22 @@ impl Drain<'_> {
         client: ClientHeader,
         applied: &AppliedCommand,
         outcome: &ApplyOutcome<'py>,
-        copy: Option<Bound<'py, PyAny>>,
+        encoded_result: Option<Bound<'py, PyAny>>,
     ) {
         // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client gets an
         // empty answer, which means that its result is lost.
-        let machine = &self.core.machine;
-        let encode = || copy.as_ref().map_or_else(|| machine.encode(py, outcome), |it| machine.limit_length(it));
+        let state_machine = &self.handle.state_machine;
+        let encode = || {
+            encoded_result
+                .as_ref()
+                .map_or_else(|| state_machine.encode(py, outcome), |it| state_machine.limit_length(it))
+        };
         let encoded = encode().or_else(|error| {
             self.report_error(py, error);
             encode()
         });
         let index = applied.index;
-        self.port.results.insert(client, index, encoded.unwrap_or_default());
+        self.app_channel.results.insert(client, index, encoded.unwrap_or_default());
         self.client_answers.extend(applied.token.map(|token| ApplicationAnswer { token, index, answer: None }));
     }
 
@@ -90,7 +95,7 @@ impl Drain<'_> {
         if proposals.is_empty() {
             return;
         }
-        let mut state = self.core.state.lock();
+        let mut state = self.handle.state.lock();
         let callers = proposals.iter().map(|proposal| take_caller(&mut state, proposal, self.slice.now_ns));
         let callers = callers.collect::<Vec<_>>();
         drop(state);
@@ -99,10 +104,10 @@ impl Drain<'_> {
         for (AppliedProposal { applied, outcome, .. }, caller) in proposals.into_iter().zip(callers) {
             match (caller, outcome) {
                 (Caller::Absent, Ok(_)) => {}
-                (Caller::Absent, Err(error)) => self.core.log_apply_error(py, &applied, &error),
+                (Caller::Absent, Err(error)) => self.handle.log_apply_error(py, &applied, &error),
                 (Caller::Finished(list), _) => {
                     self.resolver = Resolver::default();
-                    self.core.futures.resolve(py, list.future.bind(py), list.results);
+                    self.handle.futures.resolve(py, list.future.bind(py), list.results);
                 }
                 (Caller::Waiting(Waiter::Call(future, _)), Ok(result)) => {
                     self.resolve_in_order(future.into_bound(py), result);
@@ -121,13 +126,13 @@ impl Drain<'_> {
         outcome: ApplyOutcome<'py>,
     ) {
         let outcome = outcome.map_err(|error| {
-            if self.core.is_cancelled(py, &waiter) {
-                self.core.log_apply_error(py, applied, &error);
+            if self.handle.is_cancelled(py, &waiter) {
+                self.handle.log_apply_error(py, applied, &error);
             }
             machine::apply_error(py, epoch::qualify(applied.index, applied.term), error)
         });
         self.resolver = Resolver::default();
-        self.core.resolve(py, waiter, outcome);
+        self.handle.resolve(py, waiter, outcome);
     }
 }
 
@@ -144,11 +149,11 @@ fn take_caller(state: &mut State, proposal: &AppliedProposal<'_>, now_ns: u64) -
     }
 }
 
-impl Core {
+impl DriverHandle {
     /// Logs that `apply` raised for an entry whose result no caller on this node receives, unless that is a declared
     /// refusal.
     fn log_apply_error(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
-        if self.machine.is_refusal(py, applied, error) {
+        if self.state_machine.is_refusal(py, applied, error) {
             return;
         }
         let index = applied.index;

@@ -4,24 +4,28 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 
-use super::Drain;
+use super::Dispatcher;
 use crate::bridge::chunks::Restoring;
-use crate::bridge::core::Core;
+use crate::bridge::core::DriverHandle;
 use crate::bridge::machine::ApplyFailed;
 use crate::port::capture::Capture;
 use crate::port::{ReplayRequest, Request, Work};
 
-impl Drain<'_> {
+impl Dispatcher<'_> {
     /// Takes a snapshot before the state machine applies another entry (rules C2, C3).
-    pub(super) fn capture(&mut self, this: &Bound<'_, Core>, capture: Arc<dyn Capture>) -> Result<(), ApplyFailed> {
-        if self.core.has_stopped_applying() {
+    pub(super) fn capture(
+        &mut self,
+        this: &Bound<'_, DriverHandle>,
+        capture: Arc<dyn Capture>,
+    ) -> Result<(), ApplyFailed> {
+        if self.handle.has_stopped_applying() {
             return Ok(());
         }
-        self.core.machine.replay.on_capture(this.py(), capture.index())?;
-        capture.set_extra_meta(self.port.results.encode_for_snapshot());
-        capture.set_extra_meta(self.core.machine.versions.encode_for_snapshot(capture.index()));
+        self.handle.state_machine.replay.on_capture(this.py(), capture.index())?;
+        capture.set_extra_meta(self.app_channel.results.encode_for_snapshot());
+        capture.set_extra_meta(self.handle.state_machine.versions.encode_for_snapshot(capture.index()));
         let apply_guard = self.enter_apply(Work::Snapshot);
-        let taken = self.core.machine.capture(this.as_any(), capture);
+        let taken = self.handle.state_machine.capture(this.as_any(), capture);
         drop(apply_guard);
         if let Err(error) = taken {
             self.loop_error = Some(error);
@@ -35,15 +39,15 @@ impl Drain<'_> {
     /// step.
     pub(super) fn restore(
         &mut self,
-        this: &Bound<'_, Core>,
+        this: &Bound<'_, DriverHandle>,
         mut rest: Box<Restoring>,
     ) -> Result<Option<Box<Restoring>>, ApplyFailed> {
         let py = this.py();
-        if self.core.has_stopped_applying() {
+        if self.handle.has_stopped_applying() {
             return Ok(None);
         }
         let apply_guard = self.enter_apply(Work::Restore);
-        let is_restored = self.core.machine.restore(py, &mut rest)?;
+        let is_restored = self.handle.state_machine.restore(py, &mut rest)?;
         drop(apply_guard);
         self.slice.read_clock();
         if let Some(thread) = rest.awaited(py) {
@@ -56,32 +60,32 @@ impl Drain<'_> {
             return Ok(Some(rest));
         }
         let head = rest.file.head();
-        self.port.results.restore(&head.meta);
-        self.core.state.lock().begin_stretch();
+        self.app_channel.results.restore(&head.meta);
+        self.handle.state.lock().begin_stretch();
         self.fresh_entries = None;
-        self.port.cursor.set_applied(head.index);
+        self.app_channel.cursor.set_applied(head.index);
         if rest.tail.is_some() {
             let reports =
-                self.core.machine.versions.report_after_tail().into_iter().chain([ReplayRequest::TailApplied]);
-            reports.for_each(|report| self.port.inbox.request(Request::Replay(report)));
+                self.handle.state_machine.versions.report_after_tail().into_iter().chain([ReplayRequest::TailApplied]);
+            reports.for_each(|report| self.app_channel.inbox.request(Request::Replay(report)));
         }
-        self.core.machine.replay.on_restore(py, head.index, rest.source)?;
-        self.port.inbox.request(Request::Replay(ReplayRequest::Restored(*rest.file.name())));
+        self.handle.state_machine.replay.on_restore(py, head.index, rest.source)?;
+        self.app_channel.inbox.request(Request::Replay(ReplayRequest::Restored(*rest.file.name())));
         Ok(None)
     }
 }
 
-impl Core {
-    /// Resolves the calls of `Core.wait_capture_room` whose snapshot has buffer space again.
+impl DriverHandle {
+    /// Resolves the calls of `DriverHandle.wait_capture_space` whose snapshot has buffer space again.
     pub(in crate::bridge) fn resume_captures(&self, py: Python<'_>) {
         let mut state = self.state.lock();
-        if state.capture_room_waiters.is_empty() {
+        if state.capture_space_waiters.is_empty() {
             return;
         }
-        let waiting = std::mem::take(&mut state.capture_room_waiters);
+        let waiting = std::mem::take(&mut state.capture_space_waiters);
         let (ready, rest): (Vec<_>, Vec<_>) =
-            waiting.into_iter().partition(|(capture, _)| capture.get().inner.has_room());
-        state.capture_room_waiters = rest;
+            waiting.into_iter().partition(|(capture, _)| capture.get().inner.has_capacity());
+        state.capture_space_waiters = rest;
         drop(state);
         self.futures.resolve_all(py, ready.into_iter().map(|(_, future)| future));
     }

@@ -5,12 +5,12 @@ use pyo3::prelude::*;
 
 use super::backlog::{Backlog, UnappliedEntries};
 use super::proposal_results::AppliedProposal;
-use super::Drain;
+use super::Dispatcher;
 use crate::bridge::machine::ApplyFailed;
 use crate::engine::UpgradeStep;
 use crate::port::{Completion, Request, Work};
 
-impl Drain<'_> {
+impl Dispatcher<'_> {
     /// Applies an upgrade entry, which is the only entry of its batch.
     pub(super) fn apply_upgrade<'py>(
         &mut self,
@@ -20,7 +20,7 @@ impl Drain<'_> {
     ) -> Result<(), ApplyFailed> {
         let Some(applied) = batch.entries.as_slice().first() else { return Ok(()) };
         let apply_guard = self.enter_apply(Work::Upgrade(applied.index));
-        let outcome = self.core.machine.apply_upgrade(py, applied);
+        let outcome = self.handle.state_machine.apply_upgrade(py, applied);
         drop(apply_guard);
         if self.is_postponed(py, &outcome) {
             self.slice.is_over = true;
@@ -30,7 +30,7 @@ impl Drain<'_> {
         let Some(applied) = batch.entries.next() else { return Ok(()) };
         let slow = self.slice.time_entries(applied.index, applied.index);
         self.warn_of_slow_commands(slow);
-        self.port.cursor.set_applied(applied.index);
+        self.app_channel.cursor.set_applied(applied.index);
         // The caller reads the outcome from the version.
         self.keep_for_caller(py, applied, Ok(py.None().into_bound(py)), None, proposals);
         Ok(())
@@ -43,11 +43,11 @@ impl Drain<'_> {
         step: Box<UpgradeStep>,
         backlog: &mut Backlog,
     ) -> Result<(), ApplyFailed> {
-        if self.core.has_stopped_applying() {
+        if self.handle.has_stopped_applying() {
             return Ok(());
         }
         let UpgradeStep::Attempt { ref entry, decides_alone } = *step else {
-            return self.core.machine.take_upgrade_step(py, *step).map(drop);
+            return self.handle.state_machine.take_upgrade_step(py, *step).map(drop);
         };
         if !std::mem::take(&mut backlog.has_yielded) {
             // Tasks whose read barriers have ended must run first, or they would see a state that may be undone.
@@ -58,8 +58,10 @@ impl Drain<'_> {
         }
         let index = entry.index;
         let apply_guard = self.enter_apply(Work::Upgrade(index));
-        let outcome =
-            self.core.machine.take_upgrade_step(py, UpgradeStep::Attempt { entry: entry.clone(), decides_alone });
+        let outcome = self
+            .handle
+            .state_machine
+            .take_upgrade_step(py, UpgradeStep::Attempt { entry: entry.clone(), decides_alone });
         drop(apply_guard);
         if self.is_postponed(py, &outcome) {
             backlog.completions.push_front(Completion::Upgrade(step));
@@ -68,7 +70,7 @@ impl Drain<'_> {
         let answer = outcome?;
         let slow = self.slice.time_entries(index, index);
         self.warn_of_slow_commands(slow);
-        answer.into_iter().for_each(|answer| self.port.inbox.request(Request::Replay(answer)));
+        answer.into_iter().for_each(|answer| self.app_channel.inbox.request(Request::Replay(answer)));
         Ok(())
     }
 

@@ -3,20 +3,20 @@
 use pyo3::prelude::*;
 use pyo3::IntoPyObjectExt;
 
-use super::Drain;
+use super::Dispatcher;
 use crate::bridge::call_stats::CallOutcome;
 use crate::bridge::claims;
 use crate::bridge::clock::now_ns;
-use crate::bridge::core::Core;
+use crate::bridge::core::DriverHandle;
 use crate::bridge::errors;
 use crate::bridge::lifecycle::Phase;
 use crate::bridge::state::{CursorResult, CursorWaiter};
 use crate::bridge::task_future::Resolver;
 use crate::port::{Failure, Leadership};
 
-/// The maximum number of calls of `Core.wait_room` that one slice resolves. They wait until more proposals may be
+/// The maximum number of calls of `DriverHandle.wait_capacity` that one slice resolves. They wait until more proposals may be
 /// pending.
-const ROOM_WAITERS_PER_SLICE: usize = 256;
+const CAPACITY_WAITERS_PER_SLICE: usize = 256;
 
 /// The maximum number of calls that one slice resolves because their index is applied. Thousands can wait for the same
 /// entry.
@@ -25,21 +25,21 @@ const CURSOR_WAITERS_PER_SLICE: usize = 128;
 /// The maximum number of log records that one slice passes to Python's `logging`.
 const RECORDS_PER_SLICE: usize = 64;
 
-impl Drain<'_> {
+impl Dispatcher<'_> {
     /// Resolves the calls that this slice has made ready. Returns whether some are left for the next slice.
     pub(super) fn finish(&mut self, py: Python<'_>) -> bool {
-        let applied = self.port.cursor.applied();
-        let has_changed = self.core.state.lock().leadership.refresh(applied);
+        let applied = self.app_channel.cursor.applied();
+        let has_changed = self.handle.state.lock().leadership.refresh(applied);
         if has_changed {
             self.resolver = Resolver::default();
-            self.core.resolve_leadership_waiters(py);
+            self.handle.resolve_leadership_waiters(py);
         }
         let has_more = self.resolve_cursor_waiters(py, applied);
-        self.core.resume_captures(py);
-        let has_more = self.resolve_room_waiters(py) || has_more;
-        self.core.logs.refresh_levels(py);
-        self.core.logs.emit(py, RECORDS_PER_SLICE);
-        has_more || !self.core.logs.queue.is_empty()
+        self.handle.resume_captures(py);
+        let has_more = self.resolve_capacity_waiters(py) || has_more;
+        self.handle.logs.refresh_levels(py);
+        self.handle.logs.emit(py, RECORDS_PER_SLICE);
+        has_more || !self.handle.logs.queue.is_empty()
     }
 
     /// Resolves calls that wait for the applied index. Returns whether some are left for the next slice.
@@ -49,7 +49,7 @@ impl Drain<'_> {
                 return true;
             }
             let reached = {
-                let mut state = self.core.state.lock();
+                let mut state = self.handle.state.lock();
                 let reached = state.cursor_waiters.pop_reached(applied);
                 if let Some(CursorWaiter { result: CursorResult::Barrier(_, begun_ns), .. }) = reached {
                     state.stats.record_read(begun_ns, CallOutcome::Done, self.slice.now_ns);
@@ -58,11 +58,11 @@ impl Drain<'_> {
             };
             let Some(CursorWaiter { future, result }) = reached else { break };
             let result = match result {
-                CursorResult::Barrier(index, _) => self.core.qualify(index).into_bound_py_any(py),
+                CursorResult::Barrier(index, _) => self.handle.qualify(index).into_bound_py_any(py),
                 CursorResult::Nothing => Ok(py.None().into_bound(py)),
                 CursorResult::EntriesAfter(index) => {
                     let entries = self.fresh_entries.as_ref().and_then(|fresh| fresh.after(py, index));
-                    entries.map(|entries| (entries, self.core.qualify(applied))).into_bound_py_any(py)
+                    entries.map(|entries| (entries, self.handle.qualify(applied))).into_bound_py_any(py)
                 }
                 CursorResult::ClaimAnswer(answer) => claims::to_python(py, answer),
             };
@@ -70,7 +70,7 @@ impl Drain<'_> {
         }
         self.fresh_entries = self.fresh_entries.take().and_then(|fresh| fresh.restart(applied));
         let expired = {
-            let mut state = self.core.state.lock();
+            let mut state = self.handle.state.lock();
             let expired = state.cursor_waiters.take_expired(now_ns);
             state.stats.unanswered += expired.len() as u64; // only barriers have a deadline
             expired
@@ -78,65 +78,65 @@ impl Drain<'_> {
         for waiter in expired {
             let reason = "this node has not applied everything up to the read index";
             let error = errors::of_read(Failure::TimedOutUnsent { reason: reason.into() });
-            self.core.futures.fail(py, waiter.future.bind(py), error);
+            self.handle.futures.fail(py, waiter.future.bind(py), error);
         }
         false
     }
 
-    /// Resolves as many calls of `Core.wait_room` as there is capacity for proposals, in order. If the node is closing,
+    /// Resolves as many calls of `DriverHandle.wait_capacity` as there is capacity for proposals, in order. If the node is closing,
     /// fails them all. Returns whether another slice is needed.
-    fn resolve_room_waiters(&mut self, py: Python<'_>) -> bool {
-        let mut state = self.core.state.lock();
-        if state.room_waiters.is_empty() {
+    fn resolve_capacity_waiters(&mut self, py: Python<'_>) -> bool {
+        let mut state = self.handle.state.lock();
+        if state.capacity_waiters.is_empty() {
             return false;
         }
         if state.lifecycle.phase() != Phase::Running {
-            let refused = std::mem::take(&mut state.room_waiters);
+            let refused = std::mem::take(&mut state.capacity_waiters);
             drop(state);
             self.resolved_count += refused.len();
             for future in refused {
-                self.core.futures.fail(py, future.bind(py), errors::closed_error(Some(false)));
+                self.handle.futures.fail(py, future.bind(py), errors::closed_error(Some(false)));
             }
             return false;
         }
-        let settings = &self.core.settings;
-        let room = state.calls.room_left(settings.max_pending_proposals, settings.max_pending_bytes);
+        let settings = &self.handle.settings;
+        let capacity = state.calls.capacity_left(settings.max_pending_proposals, settings.max_pending_bytes);
         let admitted: Vec<_> =
-            (0..room.min(ROOM_WAITERS_PER_SLICE)).map_while(|_| state.room_waiters.pop_front()).collect();
+            (0..capacity.min(CAPACITY_WAITERS_PER_SLICE)).map_while(|_| state.capacity_waiters.pop_front()).collect();
         // A task whose call is resolved here might not propose, and then its capacity stays free. The next slice runs
         // after these tasks, and gives that capacity to other calls.
-        let has_more = !state.room_waiters.is_empty() && room > 0;
+        let has_more = !state.capacity_waiters.is_empty() && capacity > 0;
         drop(state);
         self.resolved_count += admitted.len();
-        self.core.futures.resolve_all(py, admitted);
+        self.handle.futures.resolve_all(py, admitted);
         has_more
     }
 
     /// Records a new term or leader, and wakes the calls that wait for it.
     pub(super) fn handle_leadership(&mut self, py: Python<'_>, newest: Leadership) {
-        let applied = self.port.cursor.applied();
-        let qualified_before = self.core.qualify(1);
-        let has_changed = self.core.state.lock().leadership.set(newest, applied);
-        if self.core.qualify(1) != qualified_before {
+        let applied = self.app_channel.cursor.applied();
+        let qualified_before = self.handle.qualify(1);
+        let has_changed = self.handle.state.lock().leadership.set(newest, applied);
+        if self.handle.qualify(1) != qualified_before {
             self.wake_index_waiters(py);
         }
         if has_changed {
-            self.core.resolve_leadership_waiters(py);
+            self.handle.resolve_leadership_waiters(py);
         }
     }
 
-    /// The epoch has changed, and with it the meaning of the indexes that `Core.wait_applied` waits for.
+    /// The epoch has changed, and with it the meaning of the indexes that `DriverHandle.wait_applied` waits for.
     fn wake_index_waiters(&mut self, py: Python<'_>) {
         let is_index_waiter = |index, waiter: &CursorWaiter| {
             index < u64::MAX && matches!(waiter.result, CursorResult::Nothing | CursorResult::EntriesAfter(_))
         };
-        let waiting = self.core.state.lock().cursor_waiters.take_where(is_index_waiter);
+        let waiting = self.handle.state.lock().cursor_waiters.take_where(is_index_waiter);
         self.fresh_entries = None;
-        self.core.futures.resolve_all(py, waiting.into_iter().map(|waiter| waiter.future));
+        self.handle.futures.resolve_all(py, waiting.into_iter().map(|waiter| waiter.future));
     }
 }
 
-impl Core {
+impl DriverHandle {
     /// Resolves calls that wait for a change of the leadership.
     pub(in crate::bridge) fn resolve_leadership_waiters(&self, py: Python<'_>) {
         let waiting = self.state.lock().leadership_waiters.take_all();

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use super::{describe, ApplyFailed, Machine};
+use super::{describe, ApplyFailed, PyStateMachine};
 use crate::bridge::entry::Entry;
 use crate::engine::replay::Stop;
 use crate::engine::upgrade_ballot::{AttemptFailure, Decision, Stage};
@@ -82,7 +82,7 @@ impl Versions {
     }
 }
 
-impl Machine {
+impl PyStateMachine {
     /// Fails if this build is too old for this version.
     pub fn check_version(&self, version: Version) -> Result<(), ApplyFailed> {
         let checked = OlderBuild::check(self.versions.known, version);

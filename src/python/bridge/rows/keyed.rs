@@ -129,9 +129,9 @@ impl Summary {
         self.rows = self.rows + usize::from(after.is_some()) - usize::from(before.is_some());
         if let Some(times) = &mut self.times {
             // A renewed row keeps its first copy of a long key.
-            let former =
+            let previous =
                 before.and_then(time_in).and_then(|time| times.remove(&(time, key.clone()), |row| row.to_key()));
-            add_time(times, former.as_ref().unwrap_or(key), after.unwrap_or_default());
+            add_time(times, previous.as_ref().unwrap_or(key), after.unwrap_or_default());
         }
     }
 }

@@ -14,11 +14,11 @@ const PROBE_INTERVAL_BYTES: usize = 256 << 10;
 const FREED_IN_PLACE_BYTES_MAX: usize = 4 << 20;
 
 /// glibc aborts the process if a new thread gets no memory from the kernel. A smaller probe might come from the heap.
-const THREAD_ROOM_BYTES: usize = 33 << 20;
+const THREAD_HEADROOM_BYTES: usize = 33 << 20;
 
 /// Raises MemoryError if the process is about to run out of memory. Call it before storing a row with `content_bytes`:
 /// Rust's collections abort the process when an allocation fails, whereas a MemoryError stops only the node.
-pub fn check_room(content_bytes: usize) -> PyResult<()> {
+pub fn check_memory(content_bytes: usize) -> PyResult<()> {
     // Without a GIL, two threads can lose an addition. That only delays a probe, whose margin is eight intervals.
     static UNPROBED_BYTES: AtomicUsize = AtomicUsize::new(0);
     let mut unprobed_bytes = UNPROBED_BYTES.load(Ordering::Relaxed) + content_bytes + ROW_BYTES;
@@ -41,7 +41,7 @@ fn can_allocate(bytes: usize) -> bool {
 
 /// Frees `garbage`, on a thread of its own if it is large.
 pub fn discard(garbage: impl Send + 'static, rows: usize, content_bytes: usize) {
-    if rows * ROW_BYTES + content_bytes > FREED_IN_PLACE_BYTES_MAX && can_allocate(THREAD_ROOM_BYTES) {
+    if rows * ROW_BYTES + content_bytes > FREED_IN_PLACE_BYTES_MAX && can_allocate(THREAD_HEADROOM_BYTES) {
         // If no thread can be started, the closure is dropped here, and the garbage with it.
         let _ = std::thread::Builder::new().name("aioraft-free".into()).stack_size(128 << 10).spawn(|| drop(garbage));
     }

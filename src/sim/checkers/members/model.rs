@@ -78,7 +78,7 @@ pub struct ModelMembers {
 }
 
 impl ModelMembers {
-    pub fn founded(membership: &Membership) -> Self {
+    pub fn bootstrapped(membership: &Membership) -> Self {
         let Membership { members, incarnation, version, .. } = membership.clone();
         Self { voters: members.keys().copied().collect(), members, incarnation, version, ..Default::default() }
     }
@@ -86,7 +86,7 @@ impl ModelMembers {
     /// The members after a recovery, in which an operator restarts the cluster from one surviving node.
     pub fn recovered(membership: &Membership) -> Self {
         let retired = membership.retired.intervals().iter().flat_map(|(first, last)| *first..=*last).collect();
-        Self { retired, ..Self::founded(membership) }
+        Self { retired, ..Self::bootstrapped(membership) }
     }
 
     /// Fails if a node's members differ from these.
@@ -307,8 +307,8 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn founded(membership: &Membership) -> Self {
-        Self { state: ModelMembers::founded(membership), sessions: BTreeMap::new() }
+    pub fn bootstrapped(membership: &Membership) -> Self {
+        Self { state: ModelMembers::bootstrapped(membership), sessions: BTreeMap::new() }
     }
 
     /// The model after a recovery: the other nodes are no longer members, and the one that remains begins a new

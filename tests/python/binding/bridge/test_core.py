@@ -1,4 +1,4 @@
-"""aioraft._core.Core on the echo driver: arguments, results, backpressure, contexts, logging and garbage collection.
+"""aioraft._core.DriverHandle on the echo driver: arguments, results, backpressure, contexts, logging and garbage collection.
 
 The echo driver has no Raft. With one member, it commits every proposal at once. With several, it never has a majority.
 """
@@ -22,7 +22,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._wire._status import from_core
-from aioraft._core import Core
+from aioraft._core import DriverHandle
 from core_help import (
     DEADLINE,
     LOOPS,
@@ -248,7 +248,7 @@ async def test_other_tasks_run_while_a_backlog_is_applied() -> None:
 # Which threads and loops may use a core, and when
 
 
-def every_use(core: Core) -> dict[str, Callable[[], Any]]:
+def every_use(core: DriverHandle) -> dict[str, Callable[[], Any]]:
     """Return every use of the core except `status` and `metrics`, which any thread may call."""
     return {
         **waiting_calls(core),
@@ -371,11 +371,11 @@ async def test_an_address_that_is_taken_fails_the_start() -> None:
 async def test_wait_room_wakes_its_callers_in_order() -> None:
     core = await started(config=aioraft.Config(max_pending_proposals=2))
     assert not core.full
-    assert core.wait_room().done()
+    assert core.wait_capacity().done()
     pending = [core.propose(b"x", None), core.propose(b"x", None)]
     assert core.full
     order: list[int] = []
-    waits = [core.wait_room() for _ in range(7)]
+    waits = [core.wait_capacity() for _ in range(7)]
     for number, wait in enumerate(waits):
         wait.add_done_callback(lambda done, number=number: done.cancelled() or order.append(number))
     waits[0].cancel()
@@ -406,7 +406,7 @@ async def test_room_is_counted_in_bytes_too() -> None:
     assert not core.full
     last = core.propose(bytes(1024), None)
     assert core.full
-    await core.wait_room()
+    await core.wait_capacity()
     await asyncio.gather(many, last)
     assert not core.full
     await core.close(0)
@@ -421,7 +421,7 @@ async def test_callers_of_wait_room_never_exceed_max_pending_proposals() -> None
         nonlocal most
         for _ in range(5):
             while core.full:
-                await core.wait_room()
+                await core.wait_capacity()
             call = core.propose(b"x", None)
             most = max(most, core.status()["pending_proposals"])
             await call
@@ -584,7 +584,7 @@ async def test_a_handler_may_call_back() -> None:
                 seen.append(holder[0].status()["id"])
                 late.append(holder[0].propose(b"from the handler", None))
 
-    holder: list[Core] = []
+    holder: list[DriverHandle] = []
     late: list[asyncio.Future[Any]] = []
     with Calls(logging.INFO):
         core = make_core()
@@ -667,9 +667,9 @@ async def test_the_collector_may_run_at_any_time() -> None:
 @pytest.mark.parametrize("kind", LOOPS)
 def test_a_core_with_calls_in_flight_is_collected_with_its_loop(kind: str) -> None:
     class Machine(Scripted):
-        core: Core
+        core: DriverHandle
 
-    async def main() -> weakref.ref[Core]:
+    async def main() -> weakref.ref[DriverHandle]:
         machine = Machine()
         core = await started(machine, members=3)
         machine.core = core  # a cycle

@@ -1,4 +1,4 @@
-"""aioraft._core.Core: what `apply` and `apply_batch` may do, and how that affects the node.
+"""aioraft._core.DriverHandle: what `apply` and `apply_batch` may do, and how that affects the node.
 
 The core runs on the echo driver, a stand-in for a node that answers proposals without Raft.
 """
@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._core import Core
+from aioraft._core import DriverHandle
 from core_help import (
     DEADLINE,
     LOOPS,
@@ -188,7 +188,7 @@ async def test_an_exception_group_is_inspected_at_any_depth() -> None:
 @pytest.mark.parametrize("kind", LOOPS)
 @pytest.mark.parametrize("error", [KeyboardInterrupt("Ctrl-C"), SystemExit(7)], ids=name)
 def test_keyboard_interrupt_and_system_exit_propagate(error: BaseException, kind: str) -> None:
-    cores: list[Core] = []
+    cores: list[DriverHandle] = []
     calls: list[asyncio.Future[Any]] = []
 
     async def main() -> None:
@@ -446,14 +446,14 @@ def test_no_entry_is_skipped_if_ctrl_c_comes_between_two_slices() -> None:
 
         def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:
             handle = super().call_soon(callback, *args, context=context)
-            if self.interrupts and getattr(callback, "__name__", "") == "_drain":
+            if self.interrupts and getattr(callback, "__name__", "") == "_dispatch":
                 self.interrupts = False
                 raise KeyboardInterrupt
             return handle
 
     def slowly(_: aioraft.Entry) -> None:
         loop.interrupts = len(machine.seen) == 1
-        time.sleep(0.001)  # longer than a slice, the time for which one call of `_drain` may apply entries
+        time.sleep(0.001)  # longer than a slice, the time for which one call of `_dispatch` may apply entries
 
     async def propose() -> None:
         proposed.append(core.propose_many([b""] * 20, None))

@@ -1,4 +1,4 @@
-"""aioraft._core.Core on the echo driver: every call can be cancelled, time out, or be ended by `close`.
+"""aioraft._core.DriverHandle on the echo driver: every call can be cancelled, time out, or be ended by `close`.
 
 The echo driver has no Raft. With one member, it commits every proposal at once. With several, it never has a majority.
 """
@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 import pytest
 
 import aioraft
-from aioraft._core import Core
+from aioraft._core import DriverHandle
 from core_help import DEADLINE, Scripted, make_core, on_every_loop, outcome, refusal, started, waiting_calls
 
 pytestmark = pytest.mark.unit
@@ -77,7 +77,7 @@ CALLS = [
     "read_applied",
     "wait_applied",
     "wait_leadership",
-    "wait_room",
+    "wait_capacity",
     "close",
 ]
 
@@ -86,11 +86,11 @@ CALLS = [
 @pytest.mark.parametrize("interrupt", INTERRUPTIONS, ids=lambda interrupt: interrupt.__name__)
 @on_every_loop
 async def test_an_interrupted_await_raises_asyncios_usual_exception(interrupt: Interruption, name: str) -> None:
-    # There is no majority, so no call ends by itself. One proposal fills the queue, so `wait_room` blocks.
+    # There is no majority, so no call ends by itself. One proposal fills the queue, so `wait_capacity` blocks.
     core = make_core(members=3, config=aioraft.Config(max_pending_proposals=1))
     if name != "start":
         await core.start()
-    if name == "wait_room":
+    if name == "wait_capacity":
         occupant = core.propose(b"x", None)
         assert core.full
     calls: dict[str, Call] = {"start": core.start, "close": lambda: core.close(DEADLINE), **waiting_calls(core)}
@@ -102,7 +102,7 @@ async def test_an_interrupted_await_raises_asyncios_usual_exception(interrupt: I
     assert task.cancelling() == 0
     await core.close(0)
     assert isinstance(core.stopped, aioraft.NodeClosedError)
-    if name == "wait_room":
+    if name == "wait_capacity":
         assert isinstance(await outcome(occupant), aioraft.NodeClosedError)
 
 
@@ -264,7 +264,7 @@ async def test_the_nearer_of_two_deadlines_counts() -> None:
 # Closing with calls in flight
 
 
-def calls_in_flight(core: Core) -> dict[str, asyncio.Future[Any]]:
+def calls_in_flight(core: DriverHandle) -> dict[str, asyncio.Future[Any]]:
     return {name: call() for name, call in waiting_calls(core).items()}
 
 

@@ -1,6 +1,6 @@
-"""Processes that exit without cleaning up a `Core` do not hang, crash or print errors.
+"""Processes that exit without cleaning up a `DriverHandle` do not hang, crash or print errors.
 
-`Core` is the Rust side of a node. Here it runs the echo driver, which answers proposals without Raft.
+`DriverHandle` is the Rust side of a node. Here it runs the echo driver, which answers proposals without Raft.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""aioraft._core.Core on the echo driver: what `snapshot` may return and raise, and what `restore` gets and may do.
+"""aioraft._core.DriverHandle on the echo driver: what `snapshot` may return and raise, and what `restore` gets and may do.
 
 The echo driver has no Raft: it commits every proposal at once. Tests rule C3 of docs/internals.md.
 """
@@ -22,7 +22,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._log._commits import Commits
-from aioraft._core import Core
+from aioraft._core import DriverHandle
 from core_help import (
     DEADLINE,
     LOOPS,
@@ -243,7 +243,7 @@ async def test_a_wrong_return_type_is_reported_clearly(kind: str, wrapped: bool)
 @pytest.mark.parametrize("place", ["at once", "at the first chunk", "later"])
 @pytest.mark.parametrize("error", [KeyboardInterrupt("Ctrl-C"), SystemExit(7)], ids=lambda error: type(error).__name__)
 def test_keyboard_interrupt_and_system_exit_propagate(error: BaseException, place: str, kind: str) -> None:
-    cores: list[Core] = []
+    cores: list[DriverHandle] = []
 
     async def main() -> None:
         cores.append(await started(Snapshotting(lambda: PLACES[place](error))))

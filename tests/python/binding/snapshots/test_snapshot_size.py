@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 import aioraft
-from aioraft._core import Core
+from aioraft._core import DriverHandle
 from core_help import DEADLINE, Scripted, started, wait_without_threads
 from stalls import forget_peak, longest_stall_s, longest_wait_s, resident_bytes
 
@@ -83,7 +83,7 @@ def test_a_large_state_stalls_nothing_and_takes_little_memory(in_thread: bool, t
     async def restore() -> int:
         machine = Large(in_thread=in_thread)
         before = forget_peak()
-        core: Core = await started(machine, data_dir=tmp_path / str(len(figures) - 1))
+        core: DriverHandle = await started(machine, data_dir=tmp_path / str(len(figures) - 1))
         growth = resident_bytes("VmHWM") - before
         assert (machine.next, core.applied) == (STATE_BYTES // CHUNK_BYTES, 1)
         await core.close(0)

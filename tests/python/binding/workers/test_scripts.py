@@ -81,12 +81,12 @@ def play(size, script, **options):
 @pytest.fixture(params=["0.5.0", "0.4.0"])
 def peers_release(request):
     """With 0.4.0, no node says in its handshake whether it has a state machine."""
-    core = aioraft._binding._cluster._node.Core
+    core = aioraft._binding._cluster._node.DriverHandle
 
     def silent_core(**arguments):
         return core(**arguments | {"machine_presence": MachinePresence.UNSTATED})
 
-    with mock.patch("aioraft._binding._cluster._node.Core", silent_core if request.param == "0.4.0" else core):
+    with mock.patch("aioraft._binding._cluster._node.DriverHandle", silent_core if request.param == "0.4.0" else core):
         yield request.param
 
 

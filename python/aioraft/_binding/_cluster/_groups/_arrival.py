@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from ...._core import Core
+from ...._core import DriverHandle
 from ..._errors import ReadTimeoutError
 from ..._runtime._deadline import Deadline
 from ..._session._session import Session
@@ -31,11 +31,11 @@ class Arrival:
         self._index: int | None = None
         self._is_complete = False
 
-    def is_complete(self, core: Core, may_refuse_build: Callable[[], bool]) -> bool:
+    def is_complete(self, core: DriverHandle, may_refuse_build: Callable[[], bool]) -> bool:
         """Return whether they have arrived. Call this after a read barrier."""
         if not self._is_complete:
             index = self._index = self._index or core.status()["applied"]
-            self._is_complete = core.has_copies_through(index) and not may_refuse_build()
+            self._is_complete = core.has_replicas_through(index) and not may_refuse_build()
         return self._is_complete
 
 

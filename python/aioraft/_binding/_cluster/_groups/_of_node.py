@@ -311,7 +311,7 @@ class NodeGroups:
         self.before_start: Callable[[object], None] | None = None
         """Gets the state machine of each copy. Set by `aioraft.testing`."""
 
-    def offer_kinds(self, core: _core.Core) -> None:
+    def offer_kinds(self, core: _core.DriverHandle) -> None:
         """Pass the declared kinds to a starting driver. If the loop is busy, it serves clients before `attach` runs."""
         for of_kind in self.kinds.values():
             if of_kind.can_have_groups:
@@ -426,7 +426,7 @@ class NodeGroups:
         return [group_info_from_core(row, self.first.node.id) for row in rows], total
 
     def leftovers_of(self, group_id: int) -> Leftovers:
-        numbers_for_copy = functools.partial(self.routes.claims_for_copy, group_id)
+        numbers_for_copy = functools.partial(self.routes.claims_for_replica, group_id)
         return self.leftovers.setdefault(group_id, Leftovers(numbers_for_copy))
 
     def why_stopped(self, group_id: int) -> str | None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, Never, TypeVar
 from weakref import WeakValueDictionary
 
-from ...._core import Core
+from ...._core import DriverHandle
 from ... import _objects_layer
 from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, RaftError
 from ..._former.errors import says_copy_stopped
@@ -79,11 +79,11 @@ class RemoteGroup(Group[S]):
         """A client never gets a copy, so the iteration would wait for ever. A node waits for one, in its `Handle`."""
         raise ConfigError(f"lead() and leading(): this process has no replica of {self._display_name}; use an election")
 
-    def _make_core(self, addresses: list[str]) -> Core:
+    def _make_core(self, addresses: list[str]) -> DriverHandle:
         self._address = ", ".join(addresses)
         return self.session.make_core(addresses, self._cluster, self._home._core)
 
-    async def _start(self, core: Core) -> None:
+    async def _start(self, core: DriverHandle) -> None:
         """Wait for the session. Meanwhile find out whether it waits for copies that have stopped."""
         asking = start_task(self._find_obstacle(core))
         try:
@@ -91,7 +91,7 @@ class RemoteGroup(Group[S]):
         finally:
             asking.cancel()
 
-    async def _find_obstacle(self, core: Core) -> None:
+    async def _find_obstacle(self, core: DriverHandle) -> None:
         while True:
             await asyncio.sleep(_OBSTACLE_POLL_S)
             if says_copy_stopped(core.obstacle):

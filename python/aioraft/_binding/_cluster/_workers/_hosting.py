@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
-from ...._core import Core
+from ...._core import DriverHandle
 from ..._config import parse_address, parse_ip
 from ..._errors import NodeClosedError, RemovedError, SupersededError
 from ..._runtime import runtime
@@ -56,7 +56,7 @@ class Hosting:
             return question.code.items() <= self._seat.card.code.items()
         return self._operations.answer(question)
 
-    def on_core(self, core: Core, *, has_joined: bool) -> None:
+    def on_core(self, core: DriverHandle, *, has_joined: bool) -> None:
         self._run.on_core(self.standing, core, has_joined=has_joined)
 
     def offer_kinds(self) -> None:

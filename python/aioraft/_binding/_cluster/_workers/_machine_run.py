@@ -12,7 +12,7 @@ import pathlib
 from collections.abc import Callable
 from typing import Final
 
-from ...._core import Core
+from ...._core import DriverHandle
 from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._runtime._tasks import start_task
@@ -76,13 +76,13 @@ class MachineRun:
             self._closing.close()
         self._forget_if_over()
 
-    def on_core(self, node: Standing, core: Core, *, has_joined: bool) -> None:
+    def on_core(self, node: Standing, core: DriverHandle, *, has_joined: bool) -> None:
         if has_joined and not node.hands_over:
             with contextlib.suppress(OSError):
                 self._path(_JOINED).touch()
         self._watch = start_task(self._record_drains(node, core))
 
-    async def _record_drains(self, node: Standing, core: Core) -> None:
+    async def _record_drains(self, node: Standing, core: DriverHandle) -> None:
         recorded = node.drain
         with contextlib.suppress(RaftError):  # the core has ended
             while True:

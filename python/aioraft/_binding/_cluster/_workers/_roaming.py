@@ -52,7 +52,7 @@ class Roaming:
             terms = *self._members_to_use(notice), notice.id, encode_question(HasCode(self._build.code))
             if (terms, notice.secret) != (self._terms, self._node_run):
                 self._terms, self._node_run = terms, notice.secret
-                self._session.started_core().roam(*terms)
+                self._session.started_core().enable_failover(*terms)
 
     def _members_to_use(self, notice: Notice) -> tuple[int, list[str]]:
         """Return their lineage and addresses. A lineage of 0 makes the worker leave those that it uses already."""

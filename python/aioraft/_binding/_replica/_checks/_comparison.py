@@ -18,7 +18,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
-from ...._core import Core, Entry
+from ...._core import DriverHandle, Entry
 from ..._errors import FatalError, NodeClosedError, WrongLoopError
 from ..._runtime._chores import Chores
 from ..._runtime._futures import has_succeeded, ignore_failure
@@ -112,7 +112,7 @@ class StateComparison:
         self._quiet: Quiet | None = None
         self._encode_note = encode_note
         self._find_key = find_key
-        self._core: Core | None = None
+        self._core: DriverHandle | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._digests_by_index: OrderedDict[int, Digests] = OrderedDict()
         self._pending_report: asyncio.Future[Any] | None = None
@@ -125,7 +125,7 @@ class StateComparison:
         self._group_differences: dict[int, dict[str, str]] = {}
         """The differences in this node's groups, by the other node and the group."""
 
-    def attach(self, core: Core) -> None:
+    def attach(self, core: DriverHandle) -> None:
         """Called by the node once it runs."""
         self._core, self._loop = core, asyncio.get_running_loop()
         for node in self.differing_peers():
@@ -232,7 +232,7 @@ class StateComparison:
                 return self._propose(self._core, index, parts)
         return None
 
-    def _propose_request(self, core: Core) -> asyncio.Future[Any] | None:
+    def _propose_request(self, core: DriverHandle) -> asyncio.Future[Any] | None:
         with contextlib.suppress(NodeClosedError, FatalError):
             version, _, leader, _ = core.leadership
             self._is_requested = leader is None or bool(core.status()["peers"])
@@ -325,7 +325,7 @@ class StateComparison:
         if max(self._digests_by_index) > index:
             self._report()
 
-    def _propose(self, core: Core, index: int, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any]:
+    def _propose(self, core: DriverHandle, index: int, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any]:
         if self.on_report is not None and index != 0:
             parts = {**parts, DIFFERING_PART: self.differing_peers()}
         report = json.dumps(DigestReport(index, parts), separators=(",", ":")).encode()

@@ -17,7 +17,7 @@ import zlib
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
-from ...._core import Core
+from ...._core import DriverHandle
 from ..._errors import WrongLoopError
 from ..._runtime._timeouts import call_later_weakly
 from ..._wire._entries import plain_index
@@ -205,7 +205,7 @@ class RaisedEntries:
         """The last comparison that has shown further entries for which only one side has raised."""
         self._durable_index = durable_index
         self._comparison = comparison
-        self._core: Core | None = None
+        self._core: DriverHandle | None = None
         self._verdicts: dict[int, Verdict] = {}
         self._start: int | None = None
         """The index after which this run applies entries. None before `begin`, and without a data directory."""
@@ -215,7 +215,7 @@ class RaisedEntries:
         """A comparison has covered the entries through this one, or was asked for."""
         self._timer: asyncio.TimerHandle | None = None
 
-    def attach(self, core: Core) -> None:
+    def attach(self, core: DriverHandle) -> None:
         self._core = core
 
     def begin(self, memos: Mapping[str, bytes], snapshot: int, source: int) -> None:

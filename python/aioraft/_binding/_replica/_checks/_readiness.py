@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from ...._core import Core
+from ...._core import DriverHandle
 from ..._errors import FatalError, NodeClosedError
 from ..._runtime import runtime
 from ..._runtime._futures import ignore_failure
@@ -144,7 +144,7 @@ class Readiness:
 
     # The decision
 
-    def review(self, core: Core) -> str | None:
+    def review(self, core: DriverHandle) -> str | None:
         """Do what is due, and return why the node is not ready. Called about once a second, and after each probe."""
         now_s, (_, _, leader, _) = runtime.monotonic(), core.leadership
         if self._needs_comparison and leader is not None and now_s >= self._requested_s + _REQUEST_INTERVAL_S:
@@ -163,7 +163,7 @@ class Readiness:
         self._logged_reason = reason
         return reason
 
-    def answer_probe(self, core: Core) -> tuple[str | None, bool]:
+    def answer_probe(self, core: DriverHandle) -> tuple[str | None, bool]:
         """Return why the node is not ready, and whether the probe should ask again before it reports success."""
         if self._first_probe_s is None:
             self._first_probe_s, self._requested_s = runtime.monotonic(), -math.inf
@@ -177,7 +177,7 @@ class Readiness:
     def _must_announce(self) -> bool:
         return self._comparison.differing_peers() != self._announced.get(self._comparison.node, [])
 
-    def _why_unready(self, core: Core) -> str | None:
+    def _why_unready(self, core: DriverHandle) -> str | None:
         if not self._witnesses:
             return None
         status = from_core(core.status())
@@ -190,7 +190,7 @@ class Readiness:
             f"`aioraft repair --from {majority[0]}`"
         )
 
-    def _transfer_leadership(self, core: Core) -> None:
+    def _transfer_leadership(self, core: DriverHandle) -> None:
         """A leader sends its state to each member that needs a snapshot, such as a witness that is down now."""
         status = from_core(core.status())
         if successors := _working_peers(status).intersection(self._agreeing_majority(status, self._witnesses)):

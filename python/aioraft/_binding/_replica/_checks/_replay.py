@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
-from ...._core import Core
+from ...._core import DriverHandle
 from ..._errors import WrongLoopError
 from ..._former.checks import parts_for_check, parts_in_check
 from ..._runtime import runtime
@@ -109,7 +109,7 @@ class ReplayCheck:
         self._machine = machine
         self._group = group
         self._snapshot_check = snapshot_check
-        self._core: Core | None = None
+        self._core: DriverHandle | None = None
         self._expected: tuple[int, bytes] | None = None
         """The index and the content of the check that the replay has yet to reach."""
         self._starts = {0: 0}
@@ -128,7 +128,7 @@ class ReplayCheck:
         self._changed_at_s = 0.0
         """When a command or a restore has last changed the state; 0 before the first one."""
 
-    def attach(self, core: Core) -> None:
+    def attach(self, core: DriverHandle) -> None:
         self._core = core
         self._machine.copies.on_doubt = self._schedule_check
 
@@ -165,7 +165,7 @@ class ReplayCheck:
     ) -> None:
         """The replay begins with the snapshot at the index `snapshot`, and must reach `check` at `index`; each is 0 if
         there is none. With `source`, it takes that node's state. `is_in_doubt` is `StateComparison.is_in_doubt` of the
-        last run, and `memos` are what that run gave to `Core.store_memo`.
+        last run, and `memos` are what that run gave to `DriverHandle.store_memo`.
         """
         self._machine.copies.begins_after = snapshot
         if self._snapshot_check is not None and not source:

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ...._core import Core
+from ...._core import DriverHandle
 from ..._codec._hints import msgspec
 from ..._database import Position, RangeDigests, RowScanner
 from ..._errors import WrongLoopError
@@ -60,7 +60,7 @@ class RowChecks:
         self._part_bytes_max = max_entry_bytes // 2
         self._differences = TableDifferences()
         self._shown: dict[int, tuple[str, int]] = {}
-        self._core: Core | None = None
+        self._core: DriverHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._rounds: dict[int, _Round] = {}
         self._last_request_at = 0
@@ -76,7 +76,7 @@ class RowChecks:
             self._differences.handle_own_snapshot(self._raised.history)  # a run without checks may have been repaired
             self._publish()
 
-    def attach(self, core: Core) -> None:
+    def attach(self, core: DriverHandle) -> None:
         self._core = core
         # The reports on these entries may be from before a repair, or from before the last difference was found.
         self._replays_through = plain_index(core.status()["last_index"])

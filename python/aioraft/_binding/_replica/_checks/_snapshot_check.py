@@ -12,7 +12,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ...._core import Core
+from ...._core import DriverHandle
 from ..._runtime._code_digest import digest_of
 from ..._state_machine import StateMachine
 from ._digests import value_digest
@@ -49,11 +49,11 @@ class SnapshotCheck:
         if memo.get("code") == self._code:
             self._expected = memo["index"], memo["digest"]
 
-    def on_capture(self, core: Core, index: int) -> None:
+    def on_capture(self, core: DriverHandle, index: int) -> None:
         if (digest := state_digest_of(self._machine)) is not None:
             core.store_memo(_MEMO, json.dumps({"index": index, "code": self._code, "digest": digest}).encode())
 
-    def on_restore(self, core: Core, index: int) -> str | None:
+    def on_restore(self, core: DriverHandle, index: int) -> str | None:
         """Return what is wrong with the restored state, or None."""
         expected, self._expected = self._expected, None
         if expected is None or expected[0] != index:

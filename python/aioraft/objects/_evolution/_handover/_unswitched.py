@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ...._core import Core
+from ...._core import DriverHandle
 
 
 class UnswitchedLogs:
@@ -21,7 +21,7 @@ class UnswitchedLogs:
         """For each log that has objects outside of the registry: the function that asks it, and its last answer."""
         self._count = 0
 
-    def report(self, node_core: Core, needs_switch: Callable[[], bool], *, has_objects_outside: bool) -> None:
+    def report(self, node_core: DriverHandle, needs_switch: Callable[[], bool], *, has_objects_outside: bool) -> None:
         """Count one log anew. It is identified by its function `needs_switch`."""
         count_before = self._count
         self._count -= self._needs.pop(needs_switch, False)

@@ -10,7 +10,7 @@ const SENT_MAX: usize = BUDGET_BYTES_MIN / REQUEST_BYTES + 1;
 
 fn propose_burst(app: &App, deadline_ns: Option<u64>) {
     let proposal = |token| Proposal { token, command: Command::new(&[0; REQUEST_BYTES]), deadline_ns };
-    app.spawned.port.inbox.propose_many((1..=BURST).map(proposal));
+    app.spawned.app_channel.inbox.propose_many((1..=BURST).map(proposal));
 }
 
 fn count(host: &Host, prefix: &str) -> usize {
@@ -32,7 +32,7 @@ fn a_renewal_overtakes_the_commands_and_queries_that_wait() {
         let stale = "Query { kind: Object, is_stale: true";
         with_deadline("a stale query", host.until(|host| count(host, stale) > 0)).await;
         let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
-        app.spawned.port.inbox.propose(Proposal { token: 0, command, deadline_ns: None });
+        app.spawned.app_channel.inbox.propose(Proposal { token: 0, command, deadline_ns: None });
         with_deadline("the renewal", host.until(|host| host.proposed.borrow().contains(&(BURST + 1)))).await;
         assert!(host.proposed.borrow().len() <= SENT_MAX + 1, "{:?}", host.proposed);
         assert!(count(&host, "Query") <= 2 * SENT_MAX, "{} queries", count(&host, "Query"));

@@ -6,10 +6,11 @@ use crate::messages::client::Reply;
 /// Starts the client of a group on the thread of `home`.
 async fn open_group(home: &App, options: ClientOptions) -> App {
     let notify = Arc::new(Notify::new());
-    let (status, waker) = (home.spawned.port.status.clone(), Box::new(TestWaker(notify.clone())));
-    let (port, client) = create_unstarted(options.for_group(7, None), status, waker);
+    let (status, waker) = (home.spawned.app_channel.status.clone(), Box::new(TestWaker(notify.clone())));
+    let (app_channel, client) = create_unstarted(options.for_group(7, None), status, waker);
     home.request(Request::Client(client));
-    let mut app = App { spawned: Spawned { port, thread: None }, notify, seen: VecDeque::new(), results: Vec::new() };
+    let mut app =
+        App { spawned: Spawned { app_channel, thread: None }, notify, seen: VecDeque::new(), results: Vec::new() };
     app.until("the start", |completion| matches!(completion, Completion::Listening { .. }).then_some(())).await;
     app
 }

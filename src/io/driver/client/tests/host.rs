@@ -17,7 +17,7 @@ use crate::engine::NodeId;
 use crate::messages::admin::{ListedPeer, Status};
 use crate::messages::client::answers::{encode_claims, encode_range};
 use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Reply, Requests};
-use crate::messages::{DurableState, Gate, Hello, NetworkEvent, Refusal, RefusalCode, Role};
+use crate::messages::{DurableState, Hello, NetworkEvent, PeerAdmission, Refusal, RefusalCode, Role};
 use crate::storage::snapshot::SnapshotName;
 use crate::transport::client::socket::ClientSocket;
 use crate::transport::{Events, Network, NetworkOptions};
@@ -64,9 +64,9 @@ impl Cluster {
 }
 
 /// A host's id, its cluster, and its keepalive interval.
-struct ClientsOnlyGate(NodeId, Rc<Cluster>, std::time::Duration);
+struct ClientsOnlyAdmission(NodeId, Rc<Cluster>, std::time::Duration);
 
-impl Gate for ClientsOnlyGate {
+impl PeerAdmission for ClientsOnlyAdmission {
     fn hello(&self, to: NodeId) -> Hello {
         Hello {
             cluster: CLUSTER.into(),
@@ -80,7 +80,7 @@ impl Gate for ClientsOnlyGate {
             earlier_nonces: Vec::new(),
             role: Role::Peer,
             advertise: String::new(),
-            formation: Vec::new(),
+            bootstrap: Vec::new(),
             durable_state: DurableState { term: self.1.term.get(), ..DurableState::default() },
             keepalive_interval_ms: self.2.as_millis() as u32,
             max_entry_bytes: 0,
@@ -154,7 +154,7 @@ impl Host {
         let network = Network::start(
             listener,
             id,
-            Rc::new(ClientsOnlyGate(id, cluster.clone(), options.keepalive_interval)),
+            Rc::new(ClientsOnlyAdmission(id, cluster.clone(), options.keepalive_interval)),
             options,
             events.clone(),
             snapshots,

@@ -33,7 +33,7 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
         earlier_nonces: Vec::new(),
         role: Role::Client,
         advertise: String::new(),
-        formation: Vec::new(),
+        bootstrap: Vec::new(),
         durable_state: DurableState::default(),
         keepalive_interval_ms: 0,
         max_entry_bytes: 0,

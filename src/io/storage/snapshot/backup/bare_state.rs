@@ -14,8 +14,14 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Returns a backup without groups, whose chunks are the content of `file`. It can be restored, but not sent to a node.
 pub fn of_bare_state(file: &Path, head: Head) -> Backup {
     let name = SnapshotName { group: head.group, index: head.index, term: head.term, ..Default::default() };
-    let first = Arc::new(BareState { path: file.to_path_buf(), name, head });
-    Backup { first, missing: MissingGroups::default(), has_tail: false, groups: Vec::new(), path: file.to_path_buf() }
+    let main_log = Arc::new(BareState { path: file.to_path_buf(), name, head });
+    Backup {
+        main_log,
+        missing: MissingGroups::default(),
+        has_tail: false,
+        groups: Vec::new(),
+        path: file.to_path_buf(),
+    }
 }
 
 #[derive(Debug)]

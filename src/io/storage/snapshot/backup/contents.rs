@@ -22,13 +22,13 @@ pub struct MissingGroups {
     /// Groups that were removed while the backup was made.
     pub removed: Vec<GroupId>,
     /// Groups of which no node could send a snapshot. In a backup of only the main log: all other groups.
-    pub without_copy: Vec<GroupId>,
+    pub without_replica: Vec<GroupId>,
 }
 
 impl MissingGroups {
     /// Whether no group is missing.
     pub fn is_empty(&self) -> bool {
-        self.removed.is_empty() && self.without_copy.is_empty()
+        self.removed.is_empty() && self.without_replica.is_empty()
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) struct BackupContents {
     #[prost(fixed64, repeated, tag = "3")]
     pub removed: Vec<GroupId>,
     #[prost(fixed64, repeated, tag = "4")]
-    pub without_copy: Vec<GroupId>,
+    pub without_replica: Vec<GroupId>,
     /// The name of the cluster. Empty in backups of releases that did not store it; they skip this field.
     #[prost(string, tag = "5")]
     pub cluster: String,

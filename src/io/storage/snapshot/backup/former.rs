@@ -11,7 +11,7 @@ use crate::storage::snapshot::SnapshotForm;
 
 /// Opens a snapshot file of the main log as a backup, and checks all of it.
 pub(super) fn open_plain(path: &Path, file: Arc<dyn Blob>) -> Result<Backup, BackupError> {
-    let first = open_section(path, Section { file, start: 0, bytes: u64::MAX, original_head: Vec::new() })?;
-    let has_tail = first.head().form == SnapshotForm::WithTail;
-    Ok(Backup { first, missing: MissingGroups::default(), has_tail, groups: Vec::new(), path: path.to_path_buf() })
+    let main_log = open_section(path, Section { file, start: 0, bytes: u64::MAX, original_head: Vec::new() })?;
+    let has_tail = main_log.head().form == SnapshotForm::WithTail;
+    Ok(Backup { main_log, missing: MissingGroups::default(), has_tail, groups: Vec::new(), path: path.to_path_buf() })
 }

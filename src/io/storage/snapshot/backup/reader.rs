@@ -20,7 +20,7 @@ use crate::storage::StorageError;
 #[derive(Debug)]
 pub struct Backup {
     /// The snapshot of the main log.
-    pub first: Arc<dyn SnapshotFile>,
+    pub main_log: Arc<dyn SnapshotFile>,
     /// The groups that the backup lists as missing. Empty if the backup is just the main log's snapshot file.
     pub missing: MissingGroups,
     /// Whether any of its snapshots has a [tail](crate::storage::tail).
@@ -62,10 +62,10 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
     let contents = BackupContents::read_end(blob.as_ref()).map_err(read_error)?;
     let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));
     let contents = contents.ok_or_else(|| damaged("its end is missing or damaged"))?;
-    let BackupContents { format, files, removed, without_copy, .. } = contents;
-    let (mut first, mut groups, mut start, mut has_tail) = (None, Vec::new(), 0_u64, false);
+    let BackupContents { format, files, removed, without_replica, .. } = contents;
+    let (mut main_log, mut groups, mut start, mut has_tail) = (None, Vec::new(), 0_u64, false);
     for name in files {
-        let original_head = if first.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
+        let original_head = if main_log.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
         let section = Section { file: blob.clone(), start, bytes: name.bytes, original_head };
         let file = open_section(path, section.clone())?;
         if *file.name() != name {
@@ -73,13 +73,19 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
         }
         start = start.saturating_add(name.bytes);
         has_tail |= file.head().form == SnapshotForm::WithTail;
-        match first {
-            None => first = Some(file),
+        match main_log {
+            None => main_log = Some(file),
             Some(_) => groups.push((name, section)),
         }
     }
-    let first = first.ok_or_else(|| damaged("it is empty"))?;
-    Ok(Backup { first, missing: MissingGroups { removed, without_copy }, has_tail, groups, path: path.to_path_buf() })
+    let main_log = main_log.ok_or_else(|| damaged("it is empty"))?;
+    Ok(Backup {
+        main_log,
+        missing: MissingGroups { removed, without_replica },
+        has_tail,
+        groups,
+        path: path.to_path_buf(),
+    })
 }
 
 /// Returns the name of a backup's cluster, without reading the rest. `None` if the file has none, or cannot be read.

@@ -56,26 +56,26 @@ fn a_backup_without_groups_is_the_nodes_file_under_another_name() {
         assert_eq!(names(dir.path()), ["monday"]);
     }
     let opened = open(&file).unwrap();
-    assert_eq!((opened.first.name(), opened.first.head().index, opened.groups().count()), (&name, 7, 0));
-    assert_eq!(chunks(opened.first), [b"one".to_vec(), vec![], b"three".to_vec()]);
+    assert_eq!((opened.main_log.name(), opened.main_log.head().index, opened.groups().count()), (&name, 7, 0));
+    assert_eq!(chunks(opened.main_log), [b"one".to_vec(), vec![], b"three".to_vec()]);
 }
 
 #[test]
 fn a_backup_with_groups_has_each_groups_file_and_its_own_format_version() {
-    let (dir, first) = (tempfile::tempdir().unwrap(), snapshot());
+    let (dir, main_log) = (tempfile::tempdir().unwrap(), snapshot());
     let file = dir.path().join("monday");
     let groups = [snapshot_of(5, &[b"five"]), snapshot_of(3, &[])];
-    let missing = MissingGroups { removed: vec![4], without_copy: vec![6, 8] };
-    let written = write(&file, &[first.clone(), groups[0].clone(), groups[1].clone()], missing.clone());
+    let missing = MissingGroups { removed: vec![4], without_replica: vec![6, 8] };
+    let written = write(&file, &[main_log.clone(), groups[0].clone(), groups[1].clone()], missing.clone());
     let bytes = fs::read(&file).unwrap();
     assert_eq!(written, BackupSummary { bytes: bytes.len() as u64, checksum: crc32fast::hash(&bytes) });
     let opened = open(&file).unwrap();
-    assert_eq!((opened.first.name(), opened.groups().collect::<Vec<_>>()), (&first.0, vec![5, 3]));
+    assert_eq!((opened.main_log.name(), opened.groups().collect::<Vec<_>>()), (&main_log.0, vec![5, 3]));
     assert_eq!(opened.missing, missing);
     assert_eq!(chunks(opened.open_group(0).unwrap().unwrap()), [b"five".to_vec()]);
     assert_eq!(opened.open_group(1).unwrap().unwrap().name(), &groups[1].0);
     assert!(opened.open_group(2).is_none());
-    assert_eq!(chunks(opened.first), [b"one".to_vec(), vec![], b"three".to_vec()]);
+    assert_eq!(chunks(opened.main_log), [b"one".to_vec(), vec![], b"three".to_vec()]);
     // A reader of plain snapshot files stops at the head. Releases without such backups take its version for a newer one.
     assert_eq!(bytes[8..12], 2_u32.to_le_bytes());
     let mut parser = crate::storage::snapshot::format::Parser::default();
@@ -88,8 +88,8 @@ fn a_backup_with_groups_has_each_groups_file_and_its_own_format_version() {
 fn damage_anywhere_in_a_backup_with_groups_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("monday");
-    let (first, five, six) = (snapshot(), snapshot_of(5, &[b"five"]), snapshot_of(6, &[b"six!"]));
-    write(&file, &[first.clone(), five.clone(), six.clone()], MissingGroups::default());
+    let (main_log, five, six) = (snapshot(), snapshot_of(5, &[b"five"]), snapshot_of(6, &[b"six!"]));
+    write(&file, &[main_log.clone(), five.clone(), six.clone()], MissingGroups::default());
     let bytes = fs::read(&file).unwrap();
     let refused = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
@@ -103,7 +103,7 @@ fn damage_anywhere_in_a_backup_with_groups_is_noticed() {
         assert!(refused(&bytes[..at]).contains("not a complete backup"), "cut at {at}");
     }
     // The files of two groups have changed places.
-    let (begin, end) = (first.1.len(), bytes.len() - first.1.len() - five.1.len() - six.1.len());
+    let (begin, end) = (main_log.1.len(), bytes.len() - main_log.1.len() - five.1.len() - six.1.len());
     assert_eq!(five.1.len(), six.1.len());
     let swapped = [&bytes[..begin], &six.1, &five.1, &bytes[bytes.len() - end..]].concat();
     assert!(refused(&swapped).contains("the snapshot of group 5 in it is not the listed one"));
@@ -115,9 +115,9 @@ fn damage_anywhere_in_a_backup_with_groups_is_noticed() {
 fn an_interrupted_snapshot_file_is_overwritten_by_the_next() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("monday");
-    let (first, long, short) = (snapshot(), snapshot_of(5, &[&[7; 5000]]), snapshot_of(5, &[b"five"]));
+    let (main_log, long, short) = (snapshot(), snapshot_of(5, &[&[7; 5000]]), snapshot_of(5, &[b"five"]));
     let mut writer = BackupWriter::begin(&file).unwrap();
-    add(&mut writer, &first);
+    add(&mut writer, &main_log);
     let mut broken = writer.add(&long.0).unwrap();
     broken.write(&long.1[..4000]).unwrap();
     drop(broken);
@@ -149,12 +149,12 @@ fn an_interrupted_or_damaged_backup_leaves_the_previous_one_intact() {
 
 #[test]
 fn a_second_concurrent_backup_to_one_path_is_refused() {
-    let (dir, first) = (tempfile::tempdir().unwrap(), snapshot());
+    let (dir, main_log) = (tempfile::tempdir().unwrap(), snapshot());
     let file = dir.path().join("monday");
     let mut writer = BackupWriter::begin(&file).unwrap();
     let Err(error) = BackupWriter::begin(&file) else { panic!("the second backup was not refused") };
     assert!(error.to_string().contains("another backup is being written"), "{error}");
-    add(&mut writer, &first);
+    add(&mut writer, &main_log);
     writer.finish(MissingGroups::default()).unwrap();
     assert!(open(&file).is_ok());
 }

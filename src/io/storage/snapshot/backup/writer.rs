@@ -118,7 +118,7 @@ impl BackupWriter {
     }
 
     /// Writes the parts that a plain snapshot file lacks: the list of its files, and its format version in the head.
-    fn write_contents(&self, MissingGroups { removed, without_copy }: MissingGroups) -> io::Result<BackupSummary> {
+    fn write_contents(&self, MissingGroups { removed, without_replica }: MissingGroups) -> io::Result<BackupSummary> {
         let mut original_head = [0; HEAD_LEN];
         read_exact(self.part.as_ref(), &mut original_head, 0)?;
         let head = format::with_version(&original_head, format::BACKUP_VERSION);
@@ -126,7 +126,7 @@ impl BackupWriter {
             format: format::version_of(&original_head),
             files: self.files.clone(),
             removed,
-            without_copy,
+            without_replica,
             cluster: self.cluster.clone(),
         };
         let end = contents.encode_end();
