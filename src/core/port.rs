@@ -182,10 +182,13 @@ impl Completions {
         }
         let mut queue = self.queue.lock();
         if has_urgent {
-            batch.drain(..).for_each(|completion| match completion.is_urgent() {
-                true => queue.push_front(completion),
-                false => queue.push_back(completion),
-            });
+            for completion in batch.drain(..) {
+                if completion.is_urgent() {
+                    queue.push_front(completion);
+                } else {
+                    queue.push_back(completion);
+                }
+            }
         } else {
             queue.extend(batch.drain(..));
         }
@@ -208,9 +211,10 @@ impl Completions {
     /// Called by the application: takes the first completion if it is urgent ([`URGENT_TOKEN`]).
     pub fn pop_urgent(&self) -> Option<Completion> {
         let mut queue = self.queue.lock();
-        match queue.front()?.is_urgent() {
-            true => queue.pop_front(),
-            false => None,
+        if queue.front()?.is_urgent() {
+            queue.pop_front()
+        } else {
+            None
         }
     }
 

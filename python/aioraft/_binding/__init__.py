@@ -3,8 +3,9 @@
 It does not know what a replicated object, a transaction or a stored type is. Those are in `aioraft.objects`, which is
 built on two interfaces of this package: `_replica._applier` and `_log._backend`. Only `_objects_layer` imports it.
 
-Start reading at `_cluster/_node` and `_log/_log`. `Node` passes most of its work to the core: the class `DriverHandle` of the
-extension module `aioraft._core`. A folder imports only those below it, and its `__init__.py` lists its modules.
+Start reading at `_cluster/_node` and `_log/_log`. `Node` passes most of its work to the core: the class
+`DriverHandle` of the extension module `aioraft._core`. A folder imports only those below it, and its `__init__.py`
+lists its modules.
 
 | folder or module | what |
 |---|---|

@@ -35,13 +35,15 @@ impl<C: Connection> Client<C> {
     /// The reason to close the connection.
     pub(super) fn handle_answers(&mut self, link: &mut Link<C>) -> Result<(), String> {
         let Link { connection, host } = link;
-        let (was_open, was_on_trial) = (host.is_open, host.is_on_trial);
+        let was_open = host.is_open;
+        let was_on_trial = host.is_on_trial;
         while let Some(body) = connection.next_answers()? {
             for answer in read_answers(body) {
                 let answer = answer.map_err(|error| error.to_string())?;
-                match was_on_trial {
-                    true => judge_trial(answer, host, self.failover.member())?,
-                    false => self.handle_answer(answer, host)?,
+                if was_on_trial {
+                    judge_trial(answer, host, self.failover.member())?
+                } else {
+                    self.handle_answer(answer, host)?
                 }
             }
         }
@@ -70,9 +72,13 @@ impl<C: Connection> Client<C> {
                     return Err("it opened a session that this client has not requested".to_owned());
                 }
                 host.is_resumed = self.session.id != 0;
-                (self.session.id, host.session, host.is_heartbeat_pending) = (session, session, false);
+                self.session.id = session;
+                host.session = session;
+                host.is_heartbeat_pending = false;
                 host.is_nudged = false;
-                (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
+                host.is_open = true;
+                host.payload_bytes_max = payload_bytes_max;
+                host.floor = 0;
                 if host.address.is_local() {
                     self.on_return();
                 }
@@ -110,9 +116,10 @@ impl<C: Connection> Client<C> {
                 if let Some(proposal) = self.proposals.take(number, self.now_ns) {
                     self.deliveries.advance(index);
                     // Rule S4: a host that has not admitted the command may have used its number up.
-                    let failure = match proposal.is_unchecked && proposal.attempts > 1 {
-                        true => Failure::Unknown { reason: "its result was lost with the connection to a node".into() },
-                        false => Failure::AppliedWithoutResult { index },
+                    let failure = if proposal.is_unchecked && proposal.attempts > 1 {
+                        Failure::Unknown { reason: "its result was lost with the connection to a node".into() }
+                    } else {
+                        Failure::AppliedWithoutResult { index }
                     };
                     self.fail(proposal.token, failure);
                 }
@@ -178,7 +185,8 @@ impl<C: Connection> Client<C> {
             return;
         }
         status.id = self.session.id;
-        let (id, address) = (host.id, &host.address);
+        let id = host.id;
+        let address = &host.address;
         tracing::info!(host = id, %address, "connected to node {id} at {address}, which forwards this client's calls");
         if !std::mem::replace(&mut self.session.has_started, true) {
             self.complete(Completion::Listening { address: host.endpoint });
@@ -199,7 +207,8 @@ impl<C: Connection> Client<C> {
     pub(super) fn check_recoveries(&mut self, recoveries: u64, lineage: u128) {
         let known = self.session.recoveries;
         if recoveries >= known {
-            (self.session.recoveries, self.session.lineage) = (recoveries, lineage);
+            self.session.recoveries = recoveries;
+            self.session.lineage = lineage;
         } else if recoveries > 0 && lineage != self.session.lineage {
             // A new member reports no recoveries until it has a snapshot. This host's indexes have really gone back.
             let message =
@@ -247,7 +256,8 @@ impl<C: Connection> Client<C> {
     fn handle_outcome(&mut self, number: u64, index: u64, outcome: &[u8]) {
         let Some(proposal) = self.proposals.take(number, self.now_ns) else { return };
         self.deliveries.advance(index);
-        let (token, command) = (proposal.token, proposal.command.as_bytes());
+        let token = proposal.token;
+        let command = proposal.command.as_bytes();
         if ![CommandKind::Coordination, CommandKind::Group].iter().any(|kind| kind.is_kind_of(command)) {
             let kind = CommandKind::of(command).map_or(CommandKind::Application, CommandKind::bare);
             return self.deliver_result(token, index, kind, outcome);
@@ -306,7 +316,8 @@ impl<C: Connection> Client<C> {
         }
         if self.hibernation.is_hibernating {
             let status = self.status.edit();
-            (status.term, status.leader) = (term, leader);
+            status.term = term;
+            status.leader = leader;
         }
         if newest != self.leadership {
             self.leadership = newest;
@@ -316,8 +327,11 @@ impl<C: Connection> Client<C> {
         let is_other_node = leader.is_some_and(|leader| leader != host.id) && !address.is_empty();
         // A client that is connected through a local socket keeps its host.
         let is_tcp = matches!(host.address, Address::Tcp(_));
-        let target = leader.filter(|_| is_other_node && is_tcp && !self.settings.keeps_host);
-        let target = target.map(|leader| (leader, Address::Tcp(printable(address))));
+        let may_move = is_other_node && is_tcp && !self.settings.keeps_host;
+        let target = match leader {
+            Some(leader) if may_move => Some((leader, Address::Tcp(printable(address)))),
+            _ => None,
+        };
         self.hosts.set_leader(target, self.now);
     }
 
@@ -345,14 +359,16 @@ impl<C: Connection> Client<C> {
     /// and answers no query. Heartbeats do not time out then, because the host's driver still answers them. The host
     /// may even be the leader. A host that is running this client's own query does not count as hung (rule H5).
     fn check_application(&mut self, host: &mut Host, status: &Status) {
-        let (now, applied_index) = (self.now, status.application_applied);
+        let now = self.now;
+        let applied_index = status.application_applied;
         let has_work = std::mem::take(&mut host.health.is_checking)
             || applied_index < status.commit
             || self.calls.awaits_query(status.leader != 0)
             || status.stall.is_some() && self.calls.has_deferred();
         let stuck_at = host.health.stuck_at.filter(|(before, _)| *before == applied_index && has_work);
         let Some((_, since)) = stuck_at else {
-            (host.health.stuck_at, host.health.is_hung) = (has_work.then_some((applied_index, now)), false);
+            host.health.stuck_at = has_work.then_some((applied_index, now));
+            host.health.is_hung = false;
             return;
         };
         if self.is_running_query_at(host) {
@@ -377,7 +393,8 @@ impl<C: Connection> Client<C> {
     /// Looks for another host if this one has had no leader for a while: it may be partitioned from the majority. If
     /// the client stayed, its session would expire, and its locks with it.
     fn check_leader(&self, host: &mut Host, status: &Status) {
-        let (now, timeout) = (self.now, self.settings.silence_timeout);
+        let now = self.now;
+        let timeout = self.settings.silence_timeout;
         if host.health.note_leader(status.leader != 0, now, timeout) && !self.is_idle() {
             let id = host.id;
             tracing::warn!(host = id, "node {id} has had no leader for {timeout:?}, looking for another node");
@@ -417,18 +434,22 @@ impl<C: Connection> Client<C> {
         status.machine = from.machine.map(Box::new);
         status.failed_jobs = from.failed_jobs;
         status.group_health = from.group_health;
-        (status.memory, status.memory_trouble) = (from.memory, from.memory_trouble);
+        status.memory = from.memory;
+        status.memory_trouble = from.memory_trouble;
         status.commit = from.commit;
         status.writes = from.writes;
         status.applied = from.application_applied;
         status.first_index = from.first_index;
         status.retained_since_ns = from.retained_since_ns;
-        (status.retention_ns, status.history_since_ns) = (from.retention_ns, from.history_since_ns);
+        status.retention_ns = from.retention_ns;
+        status.history_since_ns = from.history_since_ns;
         status.last_index = from.last_index;
-        (status.snapshot_index, status.snapshot_bytes) = (from.snapshot_index, from.snapshot_bytes);
+        status.snapshot_index = from.snapshot_index;
+        status.snapshot_bytes = from.snapshot_bytes;
         status.log_counters = log_counters;
         status.timestamp_ns = from.timestamp_ns;
-        (status.version, status.known_version) = (from.machine_version, known_version);
+        status.version = from.machine_version;
+        status.known_version = known_version;
         status.peers = peers;
     }
 }

@@ -189,7 +189,10 @@ impl Calls {
     ) -> Vec<(usize, PendingCall)> {
         let mut too_long = Vec::new();
         for Queue { unsent, in_flight } in &mut self.queues {
-            while let Some(number) = unsent.front().copied().filter(|_| in_flight.has_capacity(now_ns)) {
+            while let Some(&number) = unsent.front() {
+                if !in_flight.has_capacity(now_ns) {
+                    break;
+                }
                 unsent.pop_front();
                 let Some(call) = self.pending.get_mut(&number) else { continue };
                 if !self.has_local_host && matches!(call.read, ReadRequest::LocalQuery { .. }) {
@@ -211,7 +214,8 @@ impl Calls {
                     unsent.push_front(number);
                     return too_long;
                 }
-                (call.is_sent, call.times.sent_ns) = (true, now_ns);
+                call.is_sent = true;
+                call.times.sent_ns = now_ns;
                 call.counted_bytes = call.read.counted_bytes(bytes);
                 in_flight.record_sent(call.counted_bytes);
             }
@@ -252,7 +256,9 @@ impl Calls {
         self.queues = Default::default();
         self.deferred_count = 0;
         for (number, call) in &mut self.pending {
-            (call.is_sent, call.is_deferred, call.counted_bytes) = (false, false, 0);
+            call.is_sent = false;
+            call.is_deferred = false;
+            call.counted_bytes = 0;
             self.queues[call.read.lane() as usize].unsent.push_back(*number);
         }
     }

@@ -59,7 +59,8 @@ impl Deliveries {
             return;
         }
         self.delivered_through = self.through;
-        let (entries, bytes) = (std::mem::take(&mut self.results), std::mem::take(&mut self.result_bytes));
+        let entries = std::mem::take(&mut self.results);
+        let bytes = std::mem::take(&mut self.result_bytes);
         self.completions.push(Completion::Apply { entries, through: self.through, bytes });
     }
 }

@@ -34,11 +34,13 @@ pub struct PendingProposal {
 impl PendingProposal {
     /// The request that proposes it, after the host's check if it is unchecked.
     pub fn request(&self, number: u64) -> ClientRequest<'_> {
-        let (payload, kind) = (self.command.body(), CommandKind::of(self.command.as_bytes()));
+        let payload = self.command.body();
+        let kind = CommandKind::of(self.command.as_bytes());
         let kind = kind.unwrap_or(CommandKind::Application);
-        match self.is_unchecked {
-            true => ClientRequest::ProposeUnchecked { number, kind, is_retry: self.attempts > 1, payload },
-            false => ClientRequest::Propose { number, kind, payload },
+        if self.is_unchecked {
+            ClientRequest::ProposeUnchecked { number, kind, is_retry: self.attempts > 1, payload }
+        } else {
+            ClientRequest::Propose { number, kind, payload }
         }
     }
 }
@@ -81,7 +83,8 @@ impl Proposals {
             self.urgent.push(self.first + self.pending.len() as u64);
         }
         let times = RequestTimes { made_ns: now_ns, sent_ns: now_ns };
-        let (token, is_unchecked) = (token & !UNCHECKED_TOKEN, token & UNCHECKED_TOKEN != 0);
+        let is_unchecked = token & UNCHECKED_TOKEN != 0;
+        let token = token & !UNCHECKED_TOKEN;
         let proposal = PendingProposal {
             token,
             command,
@@ -122,7 +125,8 @@ impl Proposals {
             self.first += 1;
         }
         self.first_unsent = self.first_unsent.max(self.first);
-        let (first, pending) = (self.first, &self.pending);
+        let first = self.first;
+        let pending = &self.pending;
         let slot = |number: u64| pending.get(usize::try_from(number.checked_sub(first)?).ok()?);
         self.urgent.retain(|number| matches!(slot(*number), Some(Some(_))));
     }
@@ -144,7 +148,8 @@ impl Proposals {
             None => return None,
         };
         let proposal = self.pending.get_mut((number - self.first) as usize)?.as_mut()?;
-        (proposal.is_sent, proposal.times.sent_ns) = (true, now_ns);
+        proposal.is_sent = true;
+        proposal.times.sent_ns = now_ns;
         proposal.attempts += 1;
         if urgent.is_none() {
             proposal.counted_bytes = proposal.command.as_bytes().len().max(REQUEST_BYTES_MIN);

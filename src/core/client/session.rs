@@ -182,7 +182,8 @@ impl<C: Connection> Client<C> {
                 return;
             }
             LinkEvent::Received => {
-                (host.unanswered_since, host.quiet_since) = (None, None);
+                host.unanswered_since = None;
+                host.quiet_since = None;
                 Ok(())
             }
             LinkEvent::Ended(reason) => Err(reason),
@@ -194,7 +195,8 @@ impl<C: Connection> Client<C> {
     }
 
     fn set_time(&mut self, now: ClockReading) {
-        (self.now, self.now_ns) = (now.uptime, now.clock.boottime_ns);
+        self.now = now.uptime;
+        self.now_ns = now.clock.boottime_ns;
     }
 
     /// Whether to read from the host: not while the application has too many results to process. The application wakes
@@ -314,9 +316,10 @@ impl<C: Connection> Client<C> {
                 link.put(&ClientRequest::GiveUp { number });
             }
             let is_forgotten = self.links.host.is_none() && mutants::on(Mutant::ClientForgetsLostHost);
-            let failure = match attempts == 0 || is_forgotten {
-                true => Failure::TimedOutUnsent { reason: self.obstacle() },
-                false => Failure::TimedOut,
+            let failure = if attempts == 0 || is_forgotten {
+                Failure::TimedOutUnsent { reason: self.obstacle() }
+            } else {
+                Failure::TimedOut
             };
             self.fail(token, failure);
         }
@@ -397,9 +400,10 @@ impl<C: Connection> Client<C> {
             }
             Some(link) if is_silent(link) => {
                 let address = link.host.address.clone();
-                match self.keep_own_node() {
-                    true => self.handle_dial_failure(&address, &no_session(), now),
-                    false => self.handle_host(Err(no_session())),
+                if self.keep_own_node() {
+                    self.handle_dial_failure(&address, &no_session(), now)
+                } else {
+                    self.handle_host(Err(no_session()))
                 }
             }
             _ => {}
@@ -434,13 +438,22 @@ impl<C: Connection> Client<C> {
         }
         match &self.links.host {
             Some(link) if !link.host.needs_replacement() && self.failover.can_fail_over() => {
-                self.return_at(&link.host).filter(|_| link.host.is_open && self.close_deadline_ns.is_none())
+                let may_fail_back = link.host.is_open && self.close_deadline_ns.is_none();
+                if may_fail_back {
+                    self.return_at(&link.host)
+                } else {
+                    None
+                }
             }
             Some(link) if !link.host.needs_replacement() => {
                 // Reads gain little from the leader, and thousands of watches would rush to a node that has returned.
                 let seeks_leader =
                     link.host.is_open && !self.hibernation.is_hibernating && self.close_deadline_ns.is_none();
-                self.hosts.next_leader_dial_at().filter(|_| seeks_leader)
+                if seeks_leader {
+                    self.hosts.next_leader_dial_at()
+                } else {
+                    None
+                }
             }
             _ if self.is_unused() => Some(self.hosts.next_unused_dial_at()),
             _ => Some(self.hosts.next_dial_at()),
@@ -513,7 +526,8 @@ impl<C: Connection> Client<C> {
     /// Handles the end of the attempt to connect that a [`round`](Self::round) has begun.
     pub fn handle_dialled(&mut self, now: ClockReading, dialled: Result<(ReachedNode, C), DialError>) {
         self.set_time(now);
-        let (now, Some(address)) = (self.now, self.links.dialling.take()) else { return };
+        let Some(address) = self.links.dialling.take() else { return };
+        let now = self.now;
         if let Some(reason) = dialled.as_ref().ok().and_then(|(reached, _)| self.why_unfit(&address, reached)) {
             return self.handle_dial_failure(&address, reason, now);
         }
@@ -566,11 +580,15 @@ impl<C: Connection> Client<C> {
 
     /// Requests the client's session, or a new one if it has none and does not hibernate.
     pub(super) fn request_session(&mut self, link: &mut Link<C>) {
-        (link.host.session, link.host.since) = (self.session.id, self.now);
-        link.put(&match self.settings.group.filter(|_| self.hibernation.is_hibernating) {
-            Some(group) => ClientRequest::Attach { group, seen: self.deliveries.through() },
-            None => self.open_request(),
-        });
+        link.host.session = self.session.id;
+        link.host.since = self.now;
+        let request = match self.settings.group {
+            Some(group) if self.hibernation.is_hibernating => {
+                ClientRequest::Attach { group, seen: self.deliveries.through() }
+            }
+            _ => self.open_request(),
+        };
+        link.put(&request);
     }
 
     pub(super) fn open_request(&self) -> ClientRequest<'static> {
@@ -596,13 +614,10 @@ impl<C: Connection> Client<C> {
         } else if self.is_idle() || self.is_close_announced || self.failover.can_fail_over() && !needs_host {
             tracing::debug!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}");
         } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
-            match needs_host {
-                true => {
-                    tracing::warn!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}")
-                }
-                false => {
-                    tracing::info!(%address, "cannot reach the leader at {address}, so another node proposes: {reason}")
-                }
+            if needs_host {
+                tracing::warn!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}")
+            } else {
+                tracing::info!(%address, "cannot reach the leader at {address}, so another node proposes: {reason}")
             }
         }
     }
@@ -636,7 +651,9 @@ impl<C: Connection> Client<C> {
     }
 
     fn handle_host_lost(&mut self, link: &Link<C>, reason: &str) {
-        let (now, id, address) = (self.now, link.host.id, &link.host.address);
+        let now = self.now;
+        let id = link.host.id;
+        let address = &link.host.address;
         if !link.host.is_open {
             self.handle_dial_failure(address, reason, now);
             // A worker's own node answers stale queries meanwhile.
@@ -666,12 +683,15 @@ impl<C: Connection> Client<C> {
         let is_moving = self.is_move_postponed();
         let Some(link) = self.links.host.as_mut() else { return };
         let is_free = |link: &Link<C>| link.connection.unsent_bytes() < UNSENT_BYTES_MAX;
-        let (mut refused, mut too_long) = (Vec::new(), Vec::new());
-        let (id, limit) = (link.host.id, link.host.payload_bytes_max);
+        let mut refused = Vec::new();
+        let mut too_long = Vec::new();
+        let id = link.host.id;
+        let limit = link.host.payload_bytes_max;
         let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
         self.calls.has_local_host = link.host.address.is_local();
         if link.host.is_open {
-            let (floor, now_ns) = (self.proposals.floor(), self.now_ns);
+            let floor = self.proposals.floor();
+            let now_ns = self.now_ns;
             // To save a frame, the floor is sent only together with other requests.
             if link.connection.unsent_bytes() > 0 {
                 link.put_floor(floor);
@@ -706,7 +726,8 @@ impl<C: Connection> Client<C> {
             let is_awaited = self.proposals.len() > 0 || self.calls.in_flight().any(|it| it.is_awaited());
             link.host.quiet_since = is_awaited.then(|| link.host.quiet_since.unwrap_or(self.now));
         }
-        let (is_cut_short, flushed) = (!is_free(link), link.connection.flush());
+        let is_cut_short = !is_free(link);
+        let flushed = link.connection.flush();
         // A refused proposal has used the budget until now.
         self.has_more = is_cut_short && matches!(flushed, Ok(true)) || !refused.is_empty();
         if let Some(link) = self.links.next_host.as_mut() {
@@ -775,7 +796,8 @@ impl<C: Connection> Client<C> {
 
     /// When the next round is due without an event, as a [`ClockReading::uptime`].
     pub fn next_timer(&self) -> Duration {
-        let (now, now_ns) = (self.now, self.now_ns);
+        let now = self.now;
+        let now_ns = self.now_ns;
         let timeout = self.settings.silence_timeout;
         let deadline_ns = self.proposals.next_deadline_ns().min(self.calls.next_deadline_ns());
         let deadline_ns = deadline_ns.min(self.close_deadline_ns.unwrap_or(u64::MAX));

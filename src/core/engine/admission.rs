@@ -80,8 +80,10 @@ pub fn admit_snapshot<S: Storage>(
     if message.from != from || message.to != raft.id || from == raft.id {
         return Err(DropReason::Address);
     }
-    let snapshot = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
-    let Some(metadata) = snapshot.filter(|_| message.msg_type == MessageType::MsgSnapshot as i32) else {
+    if message.msg_type != MessageType::MsgSnapshot as i32 {
+        return Err(DropReason::Type);
+    }
+    let Some(metadata) = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref()) else {
         return Err(DropReason::Type);
     };
     let matches_file = (metadata.index, metadata.term) == (name.index, name.term)

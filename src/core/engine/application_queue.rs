@@ -126,7 +126,8 @@ impl ApplicationQueue {
 
     /// Makes the application begin with this snapshot, when the node starts.
     pub fn start_from_snapshot(&mut self, name: SnapshotName) {
-        (self.delivered, self.buffered_through) = (name.index, name.index);
+        self.delivered = name.index;
+        self.buffered_through = name.index;
         self.restore = PendingRestore::Ready(name);
     }
 
@@ -135,7 +136,10 @@ impl ApplicationQueue {
     pub fn restart(&mut self, index: u64, snapshot: Option<SnapshotName>) {
         self.buffer.clear();
         self.tokens.clear();
-        (self.applied, self.buffered_bytes, self.alarm_ns, self.released_through) = (index, 0, u64::MAX, index);
+        self.applied = index;
+        self.buffered_bytes = 0;
+        self.alarm_ns = u64::MAX;
+        self.released_through = index;
         // A snapshot of another node has replaced the log, but is not durable yet. The new application must wait for
         // that snapshot, and begin with it.
         if let PendingRestore::WhenDurable(name) = self.restore {
@@ -149,7 +153,8 @@ impl ApplicationQueue {
     /// Resumes delivery after `index`, without a snapshot: the application's own state contains every entry through
     /// that index (rule D2).
     pub fn resume_after(&mut self, index: u64) {
-        (self.delivered, self.buffered_through) = (index, index);
+        self.delivered = index;
+        self.buffered_through = index;
         self.restore = PendingRestore::None;
     }
 
@@ -168,10 +173,12 @@ impl ApplicationQueue {
         let lost = buffered.chain(std::mem::take(&mut self.tokens).into_values()).collect();
         self.buffered_bytes = 0;
         self.buffered_through = name.index;
-        (self.marker, self.released_through) = (None, name.index);
-        self.restore = match mutants::on(Mutant::RestoreTooEarly) {
-            true => PendingRestore::Ready(name),
-            false => PendingRestore::WhenDurable(name),
+        self.marker = None;
+        self.released_through = name.index;
+        self.restore = if mutants::on(Mutant::RestoreTooEarly) {
+            PendingRestore::Ready(name)
+        } else {
+            PendingRestore::WhenDurable(name)
         };
         lost
     }
@@ -324,17 +331,18 @@ impl ApplicationQueue {
                 return Ok(Some(ApplicationStep::Apply(batch)));
             }
             PendingRestore::Ready(name) => {
-                (self.restore, self.delivered) = (PendingRestore::None, name.index);
+                self.restore = PendingRestore::None;
+                self.delivered = name.index;
                 return Ok(Some(ApplicationStep::Restore(name)));
             }
         }
         let end = self.marker.as_ref().map_or(state.index, |marker| marker.index);
         if self.delivered >= end {
-            let mut marker = self.marker.take();
-            if let Some(marker) = marker.as_mut().filter(|_| mutants::on(Mutant::SessionsLaterThanCapture)) {
+            let Some(mut marker) = self.marker.take() else { return Ok(None) };
+            if mutants::on(Mutant::SessionsLaterThanCapture) {
                 marker.meta.sessions = state.sessions.clone();
             }
-            return Ok(marker.map(ApplicationStep::Capture));
+            return Ok(Some(ApplicationStep::Capture(marker)));
         }
         let end = if self.delivered < self.checked { end.min(self.checked) } else { end };
         let end = self.end_at_upgrade(end);
@@ -371,8 +379,10 @@ impl ApplicationQueue {
             state.read_applied(log, self.delivered, end, max_bytes as u64, |kind| self.accepts(kind))?;
         let mut batch = AppliedBatch { entries, through, bytes: 0 };
         for applied in &mut batch.entries {
-            let token = self.tokens.remove(&applied.index);
-            applied.token = token.filter(|_| !mutants::on(Mutant::LoseWaiters));
+            applied.token = self.tokens.remove(&applied.index);
+            if mutants::on(Mutant::LoseWaiters) {
+                applied.token = None;
+            }
             batch.bytes += memory_bytes(&applied.command);
         }
         self.delivered = through;

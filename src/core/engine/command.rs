@@ -506,7 +506,10 @@ impl Command {
 /// The client's part of an encoded command's header, if a node proposed it for a client.
 #[inline]
 fn client_header(bytes: &[u8]) -> Option<ClientHeader> {
-    let block = bytes.get(HEADER_LEN..HEADER_LEN + CLIENT_HEADER_LEN).filter(|_| bytes[4] != 0)?;
+    let block = bytes.get(HEADER_LEN..HEADER_LEN + CLIENT_HEADER_LEN)?;
+    if bytes[4] == 0 {
+        return None;
+    }
     Some(ClientHeader { client: read_u64(block, 0), number: read_u64(block, 8), floor: read_u64(block, 16) })
 }
 
@@ -542,7 +545,10 @@ pub fn decode(bytes: &[u8]) -> Result<Header, CommandError> {
 
 /// The leader's wall clock when it appended an entry. `None` for the entries of raft-rs itself, which have no header.
 pub fn wall_ns_of(entry: &Entry) -> Option<u64> {
-    let header = decode(&entry.data).ok().filter(|_| entry.entry_type == EntryType::EntryNormal as i32)?;
+    if entry.entry_type != EntryType::EntryNormal as i32 {
+        return None;
+    }
+    let header = decode(&entry.data).ok()?;
     Some(header.wall_ns).filter(|wall_ns| *wall_ns != 0)
 }
 

@@ -65,7 +65,8 @@ impl CommitBroadcast {
 
     /// Sends the commit index if it is due.
     pub fn send_if_due(&mut self, raw: &mut RawNode<LogView>, now: Now) {
-        let (raft, log) = (&raw.raft, &raw.raft.raft_log);
+        let raft = &raw.raft;
+        let log = &raft.raft_log;
         let is_alone = raft.prs().iter().all(|(id, _)| *id == self.id);
         if raft.state != StateRole::Leader || log.committed <= self.sent || is_alone {
             self.due_ns = u64::MAX;

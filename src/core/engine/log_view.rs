@@ -265,7 +265,8 @@ impl Storage for LogView {
         // instead.
         let is_in_snapshot = low <= self.origin + 1
             && (self.has_metadata_snapshot || self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low));
-        let (is_for_follower, max_bytes) = (context.can_async(), max_size.into());
+        let is_for_follower = context.can_async();
+        let max_bytes = max_size.into();
         if is_for_follower && low <= self.truncated_index() {
             let entries = self.entries_to_resend(low, max_bytes.unwrap_or(u64::MAX));
             return entries.ok_or(raft::Error::Store(StorageError::Compacted));
@@ -281,10 +282,11 @@ impl Storage for LogView {
             self.read_for_raft(low, high, max_bytes.unwrap_or(CONF_CHANGE_SCAN_BYTES_MAX)).map_err(|error| {
                 let text = error.to_string();
                 *self.failure.lock() = Some(error);
-                raft::Error::Store(match context.can_async() {
+                raft::Error::Store(if context.can_async() {
                     // raft-rs can continue without them, and the engine stops at the end of its poll.
-                    true => StorageError::LogTemporarilyUnavailable,
-                    false => StorageError::Other(text.into()),
+                    StorageError::LogTemporarilyUnavailable
+                } else {
+                    StorageError::Other(text.into())
                 })
             })?;
         // raft-rs reads without a limit in one case only (its `hup` and `maybe_commit_by_vote`). It must not campaign
@@ -299,9 +301,10 @@ impl Storage for LogView {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        match index < self.truncated_index() {
-            true => self.retained_term(index).ok_or(raft::Error::Store(StorageError::Compacted)),
-            false => self.terms.term_at(index),
+        if index < self.truncated_index() {
+            self.retained_term(index).ok_or(raft::Error::Store(StorageError::Compacted))
+        } else {
+            self.terms.term_at(index)
         }
     }
 
@@ -327,7 +330,8 @@ impl Storage for LogView {
         };
         let mut snapshot = Snapshot { data: name.encode_to_vec(), ..Default::default() };
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (name.index, name.term);
+        metadata.index = name.index;
+        metadata.term = name.term;
         metadata.set_conf_state(conf_state.clone());
         Ok(snapshot)
     }

@@ -107,7 +107,8 @@ impl PersistQueue {
         while self.slots.front().is_some_and(|slot| slot.is_durable) {
             let Some(slot) = self.slots.pop_front() else { break };
             let (number, messages) = durable.get_or_insert_with(Default::default);
-            (*number, self.waited_ticks) = (slot.number, 0);
+            *number = slot.number;
+            self.waited_ticks = 0;
             messages.extend(slot.messages);
         }
         durable

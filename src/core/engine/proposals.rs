@@ -86,7 +86,8 @@ pub struct Proposals {
 
 impl Proposals {
     pub fn new(own: Origin, election_ticks: usize, budget: SendBudget) -> Self {
-        let (election_ticks, retransmitter) = (election_ticks as u64, Retransmitter::new(2 * election_ticks as u64));
+        let election_ticks = election_ticks as u64;
+        let retransmitter = Retransmitter::new(2 * election_ticks);
         Self { own, budget, retransmitter, next_deadline_ns: u64::MAX, election_ticks, ..Self::default() }
     }
 
@@ -215,7 +216,9 @@ impl Proposals {
     /// An attempt can be lost, for example on a connection that was replaced. An unanswered attempt is overdue after
     /// two election timeouts, then after four, and so on. [`Retransmitter`] chooses which overdue commands are sent again.
     fn resend_overdue(&mut self) {
-        let (now, mut lost, mut overdue) = (self.ticks, Vec::new(), Vec::new());
+        let now = self.ticks;
+        let mut lost = Vec::new();
+        let mut overdue = Vec::new();
         let is_overdue = |attempt| matches!(attempt, Attempt::Forwarded { retry, .. } if retry <= now);
         for number in self.window.numbers_where(is_overdue) {
             match self.window.get(number) {
@@ -318,10 +321,12 @@ impl Proposals {
     fn fail_refused(&mut self, number: u64) {
         let Some(pending) = self.window.take(number) else { return };
         let reason = self.final_refusal.clone();
-        let failure = match pending.may_be_in_a_log() {
-            true => Failure::Unknown { reason },
-            false if pending.command.is_membership() => Failure::Refused { reason },
-            false => Failure::TooLong { reason },
+        let failure = if pending.may_be_in_a_log() {
+            Failure::Unknown { reason }
+        } else if pending.command.is_membership() {
+            Failure::Refused { reason }
+        } else {
+            Failure::TooLong { reason }
         };
         self.ended.push((pending.token, failure));
     }
@@ -332,7 +337,9 @@ impl Proposals {
 
     /// The leader has changed. The new leader may accept commands that the old one refused.
     pub fn handle_leader_change(&mut self) {
-        (self.is_paused, self.full_leader, self.full_count) = (false, None, 0);
+        self.is_paused = false;
+        self.full_leader = None;
+        self.full_count = 0;
         self.retransmitter.reset();
         self.abandoned = Abandoned::default();
         self.window.make_due(
@@ -375,7 +382,8 @@ impl Proposals {
         if boot != self.own.boot {
             return;
         }
-        let (now, backoff_max) = (self.ticks, 8 * self.election_ticks);
+        let now = self.ticks;
+        let backoff_max = 8 * self.election_ticks;
         self.abandoned.take_refused(number);
         let Some(pending) = self.window.get(number) else { return };
         pending.refused_attempts = (pending.refused_attempts + 1).min(pending.attempts);
@@ -507,9 +515,12 @@ impl Proposals {
         self.fail_where(
             |_, deadline_ns| deadline_ns <= now_ns,
             failed,
-            |may_be_in_a_log, command| match may_be_in_a_log {
-                true => timeout_failure(command),
-                false => Failure::TimedOutUnsent { reason: unsent_reason(command) },
+            |may_be_in_a_log, command| {
+                if may_be_in_a_log {
+                    timeout_failure(command)
+                } else {
+                    Failure::TimedOutUnsent { reason: unsent_reason(command) }
+                }
             },
         );
         let window = self.window.iter().map(|pending| pending.deadline_ns);
@@ -527,10 +538,7 @@ impl Proposals {
         self.fail_where(
             |_, _| true,
             failed,
-            |may_be_in_a_log, _| match may_be_in_a_log {
-                true => Failure::Closed,
-                false => Failure::ClosedUnsent,
-            },
+            |may_be_in_a_log, _| if may_be_in_a_log { Failure::Closed } else { Failure::ClosedUnsent },
         );
     }
 

@@ -53,9 +53,11 @@ impl Reads {
     /// this barrier.
     pub fn add(&mut self, reader: Waiter) {
         self.next_deadline_ns = self.next_deadline_ns.min(reader.deadline_ns);
-        if let Some(round) = self.rounds.back_mut().filter(|_| mutants::on(Mutant::JoinRoundInFlight)) {
-            round.readers.push(reader);
-            return;
+        if mutants::on(Mutant::JoinRoundInFlight) {
+            if let Some(round) = self.rounds.back_mut() {
+                round.readers.push(reader);
+                return;
+            }
         }
         self.waiting.push(reader);
     }
@@ -172,7 +174,10 @@ pub(super) fn context(node: NodeId, boot: u64, sequence: u64) -> Vec<u8> {
 
 /// The node that started the round of a context.
 pub fn context_origin(context: &[u8]) -> Option<NodeId> {
-    let node = context.first_chunk::<8>().filter(|_| context.len() == CONTEXT_LEN)?;
+    if context.len() != CONTEXT_LEN {
+        return None;
+    }
+    let node = context.first_chunk::<8>()?;
     Some(NodeId::from_le_bytes(*node))
 }
 

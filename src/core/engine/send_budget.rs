@@ -57,9 +57,10 @@ impl SendBudget {
         let latency_ns = now_ns.saturating_sub(times.sent_ns);
         // One long write answers many requests at once. Only the share of one period counts: otherwise each write would
         // be longer than the one before.
-        let bytes = match latency_ns > self.period_ns {
-            true => (bytes as u128 * u128::from(self.period_ns) / u128::from(latency_ns)) as usize,
-            false => bytes,
+        let bytes = if latency_ns > self.period_ns {
+            (bytes as u128 * u128::from(self.period_ns) / u128::from(latency_ns)) as usize
+        } else {
+            bytes
         };
         self.answered_bytes[0] = self.answered_bytes[0].saturating_add(bytes);
         let has_waited = times.sent_ns.saturating_sub(times.made_ns) > self.period_ns;
@@ -82,7 +83,9 @@ impl SendBudget {
             self.answered_bytes = [0, self.answered_bytes[0]];
             self.period_start_ns += self.period_ns;
         } else {
-            (self.period_start_ns, self.answered_bytes, self.overloaded_latency_ns) = (now_ns, [0, 0], 0);
+            self.period_start_ns = now_ns;
+            self.answered_bytes = [0, 0];
+            self.overloaded_latency_ns = 0;
         }
     }
 }

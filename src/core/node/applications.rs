@@ -72,17 +72,20 @@ impl Node {
         requests: impl IntoIterator<Item = Request>,
         routes: &dyn Routes,
     ) -> Result<(), Fault> {
-        let (mut proposals, requests) = (proposals.into_iter().peekable(), Vec::from_iter(requests));
+        let mut proposals = proposals.into_iter().peekable();
+        let requests = Vec::from_iter(requests);
         // These concern no peer, and follow for each changed group long after it has begun to hibernate. A repair keeps
         // its group awake by itself.
         let is_local = |request: &Request| {
             use ReplayRequest::{Check, Checkpoint, Memo, Restored};
             matches!(request, Request::Replay(Check { .. } | Checkpoint | Memo { .. } | Restored(_)))
         };
-        let _ = match group != self.replica.group && proposals.peek().is_none() && requests.iter().all(is_local) {
-            true => self.groups.poll_soon(group),
-            false => self.replica_of(group),
-        };
+        let must_wake = group == self.replica.group || proposals.peek().is_some() || !requests.iter().all(is_local);
+        if must_wake {
+            self.replica_of(group);
+        } else {
+            self.groups.poll_soon(group);
+        }
         let Some((replica, _)) = self.replica_and_outputs(group) else { return Ok(()) };
         replica.sync_applied_index();
         proposals.for_each(|proposal| replica.propose(proposal));
@@ -193,13 +196,15 @@ impl Node {
         let Some(replica) = self.groups.get_or_main_log(&mut self.replica, group) else { return Ok(true) };
         let Application::Open(_) = replica.application else { return Ok(true) };
         let whole @ DeliveryLimits { queue_bytes_max, batch_bytes } = replica.delivery_limits(&self.settings.tuning);
-        let limits = match *queued_total < queue_bytes_max {
-            _ if is_main_log => whole,
-            true => DeliveryLimits {
+        let limits = if is_main_log {
+            whole
+        } else if *queued_total < queue_bytes_max {
+            DeliveryLimits {
                 queue_bytes_max: (queue_bytes_max / QUEUE_DIVISOR).max(1),
                 batch_bytes: batch_bytes.min(queue_bytes_max / QUEUE_DIVISOR),
-            },
-            false => DeliveryLimits { queue_bytes_max: 1, batch_bytes: batch_bytes.min(SMALL_BATCH_BYTES) },
+            }
+        } else {
+            DeliveryLimits { queue_bytes_max: 1, batch_bytes: batch_bytes.min(SMALL_BATCH_BYTES) }
         };
         let waiting = replica.deliver_entries(queued, limits, &mut self.outputs)?;
         if !is_main_log {

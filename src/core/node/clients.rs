@@ -301,8 +301,10 @@ impl HostedClients {
             }
             _ => false,
         };
-        if let Some(client) = self.connected.get_mut(&connection).filter(|_| requests.iter().any(is_call)) {
-            client.last_call_at = context.now.uptime;
+        if let Some(client) = self.connected.get_mut(&connection) {
+            if requests.iter().any(is_call) {
+                client.last_call_at = context.now.uptime;
+            }
         }
         for request in requests.iter() {
             match request {
@@ -404,7 +406,10 @@ impl HostedClients {
             self.renewed_at = Some(now);
         }
         let client = self.connected.entry(connection).or_insert_with(|| ConnectedClient::new(now));
-        (client.session, client.ttl, client.floor, client.must_reopen) = (0, Some(ttl), 0, false);
+        client.session = 0;
+        client.ttl = Some(ttl);
+        client.floor = 0;
+        client.must_reopen = false;
         client.owns_session = session == 0 || context.routes.client_may_write(connection);
         if session == 0 {
             self.open_new_session(context, connection, ttl);
@@ -434,8 +439,8 @@ impl HostedClients {
     fn on_session_opened(&mut self, context: &mut ClientContext<'_>, connection: u64, session: NodeId) {
         let Some(client) = self.connected.get_mut(&connection) else { return };
         client.session = session;
-        let (applied, payload_bytes_max) =
-            (context.replica.application_applied, context.settings.tuning.max_entry_bytes);
+        let applied = context.replica.application_applied;
+        let payload_bytes_max = context.settings.tuning.max_entry_bytes;
         context.send(connection, ToClient::Open { session, applied, payload_bytes_max });
         let (leader, term) = context.replica.engine.leader();
         self.send_leader(context, connection, term, leader);
@@ -507,7 +512,8 @@ impl HostedClients {
     /// commit, and would fill the memory.
     fn end_abandoned(&mut self, context: &mut ClientContext<'_>) {
         let mut ended = BTreeMap::new();
-        let (given_up, orphaned) = (std::mem::take(&mut self.given_up), std::mem::take(&mut self.orphaned));
+        let given_up = std::mem::take(&mut self.given_up);
+        let orphaned = std::mem::take(&mut self.orphaned);
         self.calls.retain(|token, call| {
             let ClientCall::Propose { connection, number, arrived_ns, .. } = call else { return true };
             let is_awaited = self.connected.get(connection).is_none_or(|client| client.floor <= *number)
@@ -657,8 +663,10 @@ impl HostedClients {
             }
             ClientRead::Status => {
                 let group = context.replica.group;
-                if let Some(client) = self.connected.get_mut(&connection).filter(|_| group != MAIN_LOG) {
-                    client.status_index = Some(context.replica.engine.applied());
+                if group != MAIN_LOG {
+                    if let Some(client) = self.connected.get_mut(&connection) {
+                        client.status_index = Some(context.replica.engine.applied());
+                    }
                 }
                 if self.connected.get(&connection).is_some_and(|client| !client.checks.is_empty()) {
                     context.send(connection, ToClient::Checking);

@@ -208,7 +208,8 @@ impl Node {
     }
 
     fn handle_raft_message(&mut self, from: NodeId, group: GroupId, message: Message) {
-        let (kind, claim) = (message.msg_type, DiskClaim::of(&message));
+        let kind = message.msg_type;
+        let claim = DiskClaim::of(&message);
         if group != MAIN_LOG && lets_leader_hibernate(&message, !self.groups.is_awake(group)) {
             return;
         }
@@ -228,7 +229,8 @@ impl Node {
         let Some(replica) = self.replica_of(group) else {
             self.log_unknown_group(from, group);
             // Otherwise the peer would wait for this command until it knows another leader.
-            let (numbers, reason) = (vec![header.number], "this node does not have the group".to_owned());
+            let numbers = vec![header.number];
+            let reason = "this node does not have the group".to_owned();
             let rejected = Rejected { boot: header.boot, numbers, reason, ..Rejected::default() };
             return self.send(from, Packet::Reject(group, rejected));
         };
@@ -257,7 +259,9 @@ impl Node {
 
     /// A peer's snapshot has arrived. raft-rs decides whether it is installed.
     fn handle_received_snapshot(&mut self, from: NodeId, group: GroupId, message: Message, file: &dyn SnapshotFile) {
-        let (name, kind, claim) = (*file.name(), message.msg_type, DiskClaim::of(&message));
+        let name = *file.name();
+        let kind = message.msg_type;
+        let claim = DiskClaim::of(&message);
         let meta = match Meta::decode(&file.head().meta) {
             Ok(meta) => meta,
             Err(error) => return self.report_dropped(from, group, &error.to_string()),

@@ -186,9 +186,10 @@ impl GroupReplicas {
         main_log: &'a mut Replica,
         group: GroupId,
     ) -> Option<&'a mut Replica> {
-        match group == main_log.group {
-            true => Some(main_log),
-            false => self.replicas.get_mut(&group).map(|local| &mut local.replica),
+        if group == main_log.group {
+            Some(main_log)
+        } else {
+            self.replicas.get_mut(&group).map(|local| &mut local.replica)
         }
     }
 
@@ -344,7 +345,8 @@ impl Node {
             self.groups.balance.note_work(group);
         }
         self.groups.status_reports.observe(local, self.id, self.now.uptime);
-        let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
+        let wakes_ns = local.replica.wakes_at_ns();
+        let is_ending = local.is_ending();
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
         // A removal needs ticks, but without a leader it cannot begin.
         let engine = &local.replica.engine;

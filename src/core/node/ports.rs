@@ -50,7 +50,8 @@ impl AppChannels {
 
     /// Sets the figures of the log, for the next status.
     pub fn record_log(&mut self, figures: LogStats, fsyncs: Histogram) {
-        (self.reported.log, self.reported.measured.fsync) = (figures, fsyncs);
+        self.reported.log = figures;
+        self.reported.measured.fsync = fsyncs;
     }
 
     /// Causes the whole status to be rewritten at the end of the round.
@@ -151,7 +152,8 @@ impl AppChannelService<'_> {
     /// Adds the channel of an application that begins to use a group. If the node refuses the group, stops that channel
     /// instead.
     fn open_group(&mut self, group: GroupId, app_channel: AppChannel, takes_snapshots: bool) {
-        let (cursor, results) = (app_channel.cursor.clone(), app_channel.results.clone());
+        let cursor = app_channel.cursor.clone();
+        let results = app_channel.results.clone();
         match self.node.open_group(group, cursor, results, takes_snapshots, self.network.routes()) {
             Ok(()) => {
                 self.app_channels.close(group, Some(Fatal::replica_moved()));

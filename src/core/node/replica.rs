@@ -173,12 +173,14 @@ impl Replica {
     /// A new application takes the place of the last one, and receives the whole state again.
     pub(super) fn restart_application(&mut self) {
         self.engine.restart_application();
-        (self.application_applied, self.delivered_through) = (0, 0);
+        self.application_applied = 0;
+        self.delivered_through = 0;
     }
 
     /// Informs a new application, before it gets any entry, what its replay must reach (rule E2).
     pub(super) fn announce_replay(&self, outputs: &mut VecDeque<Output>) {
-        let (record, snapshot) = (Box::new(self.engine.replay_record().clone()), self.engine.pending_restore());
+        let record = Box::new(self.engine.replay_record().clone());
+        let snapshot = self.engine.pending_restore();
         let version = self.engine.delivered_version();
         let unconfirmed_upgrade = self.engine.unconfirmed_upgrade().unwrap_or(0);
         let replay = Completion::Replay { record, snapshot, version, unconfirmed_upgrade };
@@ -254,8 +256,8 @@ impl Replica {
             Request::WatchHolders { token, name, seen } => self.engine.handle_holders_watch(token, name, seen),
             Request::CancelWait { token } => self.engine.handle_cancelled_watch(token),
             Request::Locks { token, most, name } => {
-                let (held, now_ns) =
-                    (self.engine.coordination().list_held(most, name.as_deref()), self.engine.status().timestamp_ns);
+                let held = self.engine.coordination().list_held(most, name.as_deref());
+                let now_ns = self.engine.status().timestamp_ns;
                 deliver(Completion::Locks { token, held, now_ns });
             }
             Request::Query { token, .. } | Request::LocalQuery { token, .. } | Request::Wait { token, .. } => {

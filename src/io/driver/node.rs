@@ -383,7 +383,9 @@ impl Driver {
     }
 
     fn send_snapshot(&mut self, name: &SnapshotName, message: &raft::eraftpb::Message) {
-        let (peer, group, index) = (message.to, name.group, name.index);
+        let peer = message.to;
+        let group = name.group;
+        let index = name.index;
         match self.data.snapshots.open(name) {
             Ok(file) => {
                 tracing::info!(
@@ -417,9 +419,10 @@ impl Driver {
         let free_bytes = self.data.figures.free_bytes;
         if free_bytes < LOG_BYTES && self.may_log("short of room") {
             let free_mib = free_bytes >> 20;
-            let remedy = match self.options.takes_snapshots {
-                true => "the node takes a snapshot, and removes the log before it",
-                false => "the log grows until the disk is full, since the state machine has no snapshot()",
+            let remedy = if self.options.takes_snapshots {
+                "the node takes a snapshot, and removes the log before it"
+            } else {
+                "the log grows until the disk is full, since the state machine has no snapshot()"
             };
             tracing::warn!(
                 node = self.id,

@@ -181,7 +181,8 @@ fn write_and_maintain(
 
 /// Reports at once that the disk is almost full, even if nothing is being written.
 fn report_shortage(writer: &dyn LogWriter, shared: &PersisterState) {
-    let (figures, mut report) = (writer.stats(), shared.report.lock());
+    let figures = writer.stats();
+    let mut report = shared.report.lock();
     // A purge may have deleted files.
     report.figures.bytes = figures.bytes;
     if figures.compaction_requests > report.figures.compaction_requests {

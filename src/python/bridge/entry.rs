@@ -145,7 +145,9 @@ impl Entry {
 
     /// The entry without its data, which must not appear in logs and tracebacks.
     fn __repr__(&self, py: Python<'_>) -> String {
-        let (index, term, timestamp) = (self.index, self.term, self.timestamp());
+        let index = self.index;
+        let term = self.term;
+        let timestamp = self.timestamp();
         let bytes = self.data.as_bytes(py).len();
         format!("Entry(index={index}, term={term}, data=<{bytes} bytes>, timestamp={timestamp:?})")
     }

@@ -91,9 +91,12 @@ impl Futures {
     /// Resolves `future`, unless its caller has cancelled it.
     pub fn resolve<'py>(&self, py: Python<'py>, future: &Bound<'py, PyAny>, value: impl IntoPyObject<'py>) {
         let _call = PythonCall::begin();
-        let set = value.into_bound_py_any(py).and_then(|value| match self.is_asyncio_future(future) {
-            true => self.set_result.bind(py).call1((future, value)),
-            false => future.call_method1("end", (value, py.None())),
+        let set = value.into_bound_py_any(py).and_then(|value| {
+            if self.is_asyncio_future(future) {
+                self.set_result.bind(py).call1((future, value))
+            } else {
+                future.call_method1("end", (value, py.None()))
+            }
         });
         report_set_error(py, future, set);
     }
@@ -117,9 +120,10 @@ impl Futures {
     pub fn fail<'py>(&self, py: Python<'py>, future: &Bound<'py, PyAny>, error: PyErr) {
         let _call = PythonCall::begin();
         let error = error.into_value(py);
-        let set = match self.is_asyncio_future(future) {
-            true => self.set_exception.bind(py).call1((future, error)),
-            false => future.call_method1("end", (py.None(), error)),
+        let set = if self.is_asyncio_future(future) {
+            self.set_exception.bind(py).call1((future, error))
+        } else {
+            future.call_method1("end", (py.None(), error))
         };
         report_set_error(py, future, set);
     }

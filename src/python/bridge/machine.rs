@@ -272,20 +272,22 @@ impl PyStateMachine {
         let kind = error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string());
         // The system's own errors have a number. One without it comes from a `raise`, which may be meant as a refusal.
         let has_number = error.value(py).getattr("errno").is_ok_and(|number| !number.is_none());
-        let for_refusals = match error.is_instance_of::<PyOSError>(py) && !has_number {
-            true => format!(
+        let for_refusals = if error.is_instance_of::<PyOSError>(py) && !has_number {
+            format!(
                 ". Every OSError, including {kind}, counts as a fault of one machine. To reject a command, raise a \
                  ValueError instead, or a custom class that is not an OSError"
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
-        let message = match refuses_build(py, &error) {
-            true => error.value(py).to_string(),
-            false => format!(
+        let message = if refuses_build(py, &error) {
+            error.value(py).to_string()
+        } else {
+            format!(
                 "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied \
                  here and {stopped}: remove the cause and start {to_restart}{for_refusals}{way_out}",
                 describe(py, &error)
-            ),
+            )
         };
         // Only the exception's type is stored: its text may quote the command.
         let last = entries.last().map_or(index, |applied| applied.index);
@@ -315,10 +317,11 @@ impl PyStateMachine {
     #[cold]
     pub fn count_exception(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> PyResult<()> {
         let header = applied.command.header();
-        match self.on_exception.as_ref().filter(|_| header.kind.is_for_application()) {
-            Some(on_exception) => on_exception.call1(py, (error.value(py), applied.index, header.wall_ns)).map(drop),
-            None => Ok(()),
+        let Some(on_exception) = &self.on_exception else { return Ok(()) };
+        if header.kind.is_for_application() {
+            on_exception.call1(py, (error.value(py), applied.index, header.wall_ns))?;
         }
+        Ok(())
     }
 
     /// A command as `apply` gets it, as a Python object. It may take the place of the `previous` one.
@@ -440,8 +443,15 @@ impl PyStateMachine {
     fn is_result(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
         let is_fault = |ask: &Py<PyAny>| ask.bind(py).call1((error.value(py),))?.is_truthy();
         let kind = applied.command.header().kind;
-        let ask = self.is_fault.as_ref().filter(|_| kind.is_for_application() || kind == CommandKind::Upgrade);
-        is_deterministic(py, error) && ask.is_none_or(|ask| matches!(is_fault(ask), Ok(false)))
+        if !is_deterministic(py, error) {
+            return false;
+        }
+        match &self.is_fault {
+            Some(ask) if kind.is_for_application() || kind == CommandKind::Upgrade => {
+                matches!(is_fault(ask), Ok(false))
+            }
+            _ => true,
+        }
     }
 
     /// Reads when the next comparison is due. After an error, no entry takes the fast path until this is called again.
@@ -476,7 +486,8 @@ impl PyStateMachine {
         let outcomes = returned.try_iter().and_then(Iterator::collect::<PyResult<Vec<_>>>);
         let outcomes = outcomes.map_err(|error| self.not_applied_error(py, "apply_batch", batch, error))?;
         if outcomes.len() != batch.len() && !self.takes_steps {
-            let (found, expected) = (outcomes.len(), batch.len());
+            let found = outcomes.len();
+            let expected = batch.len();
             let (stopped, to_restart) = self.stop_phrases();
             let message = format!(
                 "apply_batch returned {found} results for {expected} entries from index {first}, so it is unknown to \
@@ -560,10 +571,12 @@ impl PyStateMachine {
         })?;
         let Some(first) = commands.first() else { return Ok(true) };
         let before_upgrade = commands.iter().take(BATCH).take_while(|applied| !applied.is_upgrade()).count();
-        let applied_count = match self.is_batch {
-            _ if first.is_upgrade() => self.apply_upgrade_of_tail(py, first).map(|()| 1),
-            true => self.apply_batch(py, within_batch_bytes(&commands[..before_upgrade])).map(|it| it.len()),
-            false => self.apply(py, first).map(|_| 1),
+        let applied_count = if first.is_upgrade() {
+            self.apply_upgrade_of_tail(py, first).map(|()| 1)
+        } else if self.is_batch {
+            self.apply_batch(py, within_batch_bytes(&commands[..before_upgrade])).map(|outcomes| outcomes.len())
+        } else {
+            self.apply(py, first).map(|_| 1)
         };
         // The usual remedies are for entries in the log, which these are not.
         let applied_count = applied_count.map_err(|failed| {

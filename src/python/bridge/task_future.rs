@@ -229,9 +229,10 @@ impl TaskFuture {
 
     /// End the future with `exception`, or with `result` if `exception` is None. Do nothing if it has already ended.
     fn end(slf: &Bound<'_, Self>, result: Py<PyAny>, exception: Option<Py<PyBaseException>>) -> PyResult<()> {
-        match slf.get().settle(exception.map_or(FutureEnd::Result(result), FutureEnd::Exception)) {
-            true => Self::schedule(slf),
-            false => Ok(()),
+        if slf.get().settle(exception.map_or(FutureEnd::Result(result), FutureEnd::Exception)) {
+            Self::schedule(slf)
+        } else {
+            Ok(())
         }
     }
 

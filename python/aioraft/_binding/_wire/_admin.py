@@ -36,8 +36,8 @@ class AdminError(RaftError):
     """A node did not carry out a request, or may not have. The message says why."""
 
     reach: tuple[int, int, int, bool] | None = None
-    """Set if no log leads to the moment that `AdminClient.backup_point_in_time` was asked for: the node whose log reaches
-    furthest back, the first and last wall time in it, in nanoseconds, and whether it has a `log_retention`."""
+    """Set if no log leads to the target of `AdminClient.backup_point_in_time`: the node whose log reaches furthest
+    back, the first and last wall time in it, in nanoseconds, and whether it has a `log_retention`."""
 
     def __init__(self, message: str, kind: Kind, leader: int | None = None, leader_address: str | None = None) -> None:
         """`leader` and `leader_address` name the leader if the node knows it, so that the caller can ask there."""

@@ -64,7 +64,8 @@ impl Engine {
     /// Answers a read request with the commit index, after the entries that raft-rs has yet to send.
     pub(super) fn answer_read_request(&mut self, request: Message) {
         let raft = &mut self.raw.raft;
-        let (term, index) = (raft.term, raft.raft_log.committed);
+        let term = raft.term;
+        let index = raft.raft_log.committed;
         let mut answer =
             Message { from: self.id, to: request.from, term, index, entries: request.entries, ..Default::default() };
         answer.set_msg_type(MessageType::MsgReadIndexResp);

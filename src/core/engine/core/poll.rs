@@ -130,9 +130,12 @@ impl Engine {
     /// campaign before the election timeout, for a broadcast of the commit index, for a read round, and for a time entry
     /// (an entry that only brings the leader's time to the replicas, for example so that a lease expires).
     pub(super) fn next_timer_ns(&self) -> u64 {
-        let leading = self.leader_state.as_ref().filter(|_| self.raw.raft.state == StateRole::Leader);
-        let leader_due_ns =
-            leading.map_or(u64::MAX, |leading| self.time_entry_due_ns(leading).min(leading.broadcast.due_ns()));
+        let leader_due_ns = match &self.leader_state {
+            Some(leading) if self.raw.raft.state == StateRole::Leader => {
+                self.time_entry_due_ns(leading).min(leading.broadcast.due_ns())
+            }
+            _ => u64::MAX,
+        };
         self.elections
             .early_campaign
             .due_ns()

@@ -18,9 +18,10 @@ use crate::mutants::{self, Mutant};
 impl Engine {
     /// Queues a command that this node's application proposes.
     pub fn handle_proposal(&mut self, token: Token, command: Command, deadline_ns: u64) {
-        match command.is_about_locks_or_groups() {
-            true => self.propose_or_defer(Waiter { token, deadline_ns }, command),
-            false => self.calls.proposals.add(token, command, deadline_ns),
+        if command.is_about_locks_or_groups() {
+            self.propose_or_defer(Waiter { token, deadline_ns }, command)
+        } else {
+            self.calls.proposals.add(token, command, deadline_ns)
         }
     }
 
@@ -119,9 +120,10 @@ impl Engine {
         let term = self.raw.raft.term;
         if !leading.timestamper.is_in_term(term) {
             let (timestamped_index, log_ns) = last_timestamp(self.raw.store())?;
-            let log_ns = match mutants::on(Mutant::TimestampFromApplied) {
-                true => 0,
-                false => log_ns.max(self.carried_timestamp_ns(timestamped_index)),
+            let log_ns = if mutants::on(Mutant::TimestampFromApplied) {
+                0
+            } else {
+                log_ns.max(self.carried_timestamp_ns(timestamped_index))
             };
             leading.timestamper.begin_term(term, log_ns.max(self.applier.state.timestamp_ns), now);
             if timestamped_index == self.raw.store().origin {
@@ -143,7 +145,8 @@ impl Engine {
     }
 
     fn forward(&mut self) {
-        let (term, leader) = (self.raw.raft.term, self.raw.raft.leader_id);
+        let term = self.raw.raft.term;
+        let leader = self.raw.raft.leader_id;
         let refused = std::mem::take(&mut self.peers.forwarded);
         self.reject(refused.iter().map(Command::header), "this node is not the leader", RetryAdvice::Later);
         if !self.calls.proposals.is_paused && leader != raft::INVALID_ID && self.peers.connected.contains(&leader) {
@@ -218,7 +221,9 @@ impl Engine {
 
     fn append_own(&mut self, leading: &mut LeaderState, now: Now) {
         while self.calls.proposals.due_count() > 0 && !self.calls.proposals.is_paused {
-            let (mut commands, mut bytes, limit) = (Vec::new(), 0, self.settings.max_message_bytes);
+            let mut commands = Vec::new();
+            let mut bytes = 0;
+            let limit = self.settings.max_message_bytes;
             self.calls.proposals.send_due(None, self.raw.raft.term, |command| {
                 if command.is_membership() {
                     return leading.changes.defer(command);
@@ -257,7 +262,8 @@ impl Engine {
 
     /// The followers that need a snapshot, because they lack entries that are no longer in the log.
     fn followers_needing_snapshot(&self) -> Vec<NodeId> {
-        let (members, begin) = (self.raw.raft.prs(), self.raw.store().sent_after());
+        let members = self.raw.raft.prs();
+        let begin = self.raw.store().sent_after();
         let needs_snapshot = |id: &NodeId, progress: &Progress| {
             // A new leader does not know yet which entries the voters have. They probably have all.
             let is_known = progress.matched > 0 || members.conf().learners().contains(id);
@@ -370,7 +376,8 @@ fn timestamp_of(entry: &Entry) -> Option<u64> {
 /// raft-rs' own entries have none, but there are only a few of them at the end. Entries can be long, so they are read
 /// in small steps.
 fn last_timestamp(log: &LogView) -> Result<(u64, u64), Fault> {
-    let (mut end, mut count) = (log.end() + 1, 1);
+    let mut end = log.end() + 1;
+    let mut count = 1;
     while end > log.truncated_index() + 1 {
         let begin = end.saturating_sub(count).max(log.truncated_index() + 1);
         count = (4 * count).min(64);

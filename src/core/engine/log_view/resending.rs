@@ -35,7 +35,8 @@ impl LogView {
 
     /// Retained entries from `low` on, up to about `max_bytes`; `None` if the follower needs a snapshot.
     pub(super) fn entries_to_resend(&self, low: u64, max_bytes: u64) -> Option<Vec<Entry>> {
-        let (Resending { refused, accepted, bytes_max, .. }, last) = (&self.resending, self.truncated_index());
+        let Resending { refused, accepted, bytes_max, .. } = &self.resending;
+        let last = self.truncated_index();
         if low <= self.resent_after().max(refused.get()).max(self.readable_after().0) {
             return None;
         }

@@ -39,7 +39,8 @@ impl Terms {
     /// The log is empty, and begins after `index`.
     pub fn install(&mut self, index: u64, term: u64) {
         self.runs.clear();
-        (self.truncated, self.last_index) = ((index, term), index);
+        self.truncated = (index, term);
+        self.last_index = index;
     }
 
     pub fn term_at(&self, index: u64) -> raft::Result<u64> {

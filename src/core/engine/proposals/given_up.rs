@@ -34,7 +34,7 @@ impl Abandoned {
         while let Some(first) = self.commands.first_entry().filter(|first| *first.key() <= number) {
             let (first_number, command) = first.remove_entry();
             self.bytes -= command.0;
-            applied = Some(command).filter(|_| first_number == number);
+            applied = (first_number == number).then_some(command);
         }
         applied
     }

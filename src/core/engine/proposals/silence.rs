@@ -30,12 +30,15 @@ impl Retransmitter {
 
     /// The leader has answered, or there is a new leader or connection.
     pub fn reset(&mut self) {
-        (self.next_probe, self.probes) = (0, 0);
+        self.next_probe = 0;
+        self.probes = 0;
     }
 
     /// A command that was last sent at `sent_ns` was applied at tick `now`.
     pub fn record_applied(&mut self, sent_ns: u64, was_resent: bool, now: u64) {
-        (self.next_probe, self.probes, self.is_loss_likely) = (now + self.timeout_ticks, 0, was_resent);
+        self.next_probe = now + self.timeout_ticks;
+        self.probes = 0;
+        self.is_loss_likely = was_resent;
         if !was_resent {
             self.answered_sent_ns = self.answered_sent_ns.max(sent_ns);
         }

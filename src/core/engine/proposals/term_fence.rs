@@ -21,9 +21,10 @@ pub const TERM_ENDED_REASON: &str =
 impl Proposals {
     /// As [`Self::add`], for a command that may be appended only while this node leads in `term`.
     pub fn add_in_term(&mut self, waiter: Waiter, command: Command, term: u64) {
-        match self.own_term == Some(term) {
-            true => self.enqueue(waiter, command, Terms::OwnOnly),
-            false => self.ended.push(refusal(waiter.token)),
+        if self.own_term == Some(term) {
+            self.enqueue(waiter, command, Terms::OwnOnly)
+        } else {
+            self.ended.push(refusal(waiter.token))
         }
     }
 

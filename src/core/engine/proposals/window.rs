@@ -109,8 +109,16 @@ pub(super) struct Window {
 
 impl Default for Window {
     fn default() -> Self {
-        let (slots, first_due, next_retry) = (VecDeque::new(), u64::MAX, u64::MAX);
-        Self { floor: 1, slots, pending: 0, due: 0, first_due, urgent: BTreeSet::new(), in_flight_bytes: 0, next_retry }
+        Self {
+            floor: 1,
+            slots: VecDeque::new(),
+            pending: 0,
+            due: 0,
+            first_due: u64::MAX,
+            urgent: BTreeSet::new(),
+            in_flight_bytes: 0,
+            next_retry: u64::MAX,
+        }
     }
 }
 
@@ -131,7 +139,7 @@ impl Window {
         if is_urgent {
             self.urgent.insert(self.numbers().end);
         }
-        let (attempt, attempts, refused_attempts, refusals_in_a_row, unanswered_in_a_row) = (Attempt::Due, 0, 0, 0, 0);
+
         let pending = NumberedProposal {
             token,
             command,
@@ -139,11 +147,11 @@ impl Window {
             deadline_ns,
             times: RequestTimes { made_ns: now_ns, sent_ns: now_ns },
             is_urgent,
-            attempt,
-            attempts,
-            refused_attempts,
-            refusals_in_a_row,
-            unanswered_in_a_row,
+            attempt: Attempt::Due,
+            attempts: 0,
+            refused_attempts: 0,
+            refusals_in_a_row: 0,
+            unanswered_in_a_row: 0,
         };
         self.slots.push_back(Some(pending));
         self.pending += 1;
@@ -239,7 +247,8 @@ impl Window {
     /// otherwise 0. `late` is the new [`NumberedProposal::unanswered_in_a_row`].
     pub fn set_due(&mut self, number: u64, refused: u32, late: u32) {
         let Some(pending) = self.get(number) else { return };
-        (pending.unanswered_in_a_row, pending.refusals_in_a_row) = (late, 0);
+        pending.unanswered_in_a_row = late;
+        pending.refusals_in_a_row = 0;
         pending.refused_attempts = (pending.refused_attempts + refused).min(pending.attempts);
         self.replace(number, Attempt::Due);
     }

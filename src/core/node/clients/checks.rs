@@ -82,9 +82,10 @@ impl HostedClients {
         for Check { commands, is_admitted, .. } in checks.drain(..answered) {
             for (token, command, need) in commands {
                 // Without its call, the client has given the command up, or its session has ended.
-                let Some(header) = command.client_header().filter(|_| self.calls.contains_key(&token)) else {
+                if !self.calls.contains_key(&token) {
                     continue;
-                };
+                }
+                let Some(header) = command.client_header() else { continue };
                 if need == Need::Nothing || is_admitted == Some(true) {
                     context.replica.engine.handle_proposal(token, command, u64::MAX);
                 } else if need == Need::Check || mutants::on(Mutant::DeclineRetriedCommands) {

@@ -28,7 +28,9 @@ impl HostedClients {
     pub(super) fn handle_hibernate(&mut self, context: &mut ClientContext<'_>, connection: u64) {
         let Some(client) = self.connected.get_mut(&connection) else { return };
         let own_session = client.own_session();
-        (client.session, client.ttl, client.must_reopen) = (0, None, false);
+        client.session = 0;
+        client.ttl = None;
+        client.must_reopen = false;
         if let Some(session) = own_session {
             self.close_session(context, session);
         }

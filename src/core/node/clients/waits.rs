@@ -26,7 +26,8 @@ pub(super) struct Waits {
 impl Waits {
     pub fn begin(&mut self, context: &mut ClientContext<'_>, connection: u64, call: u64, token: Token, query: &[u8]) {
         self.cancel(context, connection, call..=call);
-        let (bytes, used) = (WAIT_BYTES + query.len(), self.bytes_by_connection.get(&connection).unwrap_or(&0));
+        let bytes = WAIT_BYTES + query.len();
+        let used = self.bytes_by_connection.get(&connection).unwrap_or(&0);
         if used + bytes > CLIENT_BYTES_MAX {
             let reason = format!(
                 "this client's watches and waits take {} MiB of its node's memory: end some, or let tasks share one",

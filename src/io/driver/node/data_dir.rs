@@ -66,8 +66,15 @@ async fn remove_unused(node: NodeId, in_use: Arc<SnapshotsInUse>, store: Arc<dyn
 
 impl DataDir {
     pub fn new(persister: Persister, snapshots: Arc<dyn SnapshotStore>, captures: Captures) -> Self {
-        let (tasks, figures, removals) = (Vec::new(), LogStats::default(), JoinSet::new());
-        Self { persister, tasks, figures, snapshots, captures, removals, in_use: Arc::default() }
+        Self {
+            persister,
+            tasks: Vec::new(),
+            figures: LogStats::default(),
+            snapshots,
+            captures,
+            removals: JoinSet::new(),
+            in_use: Arc::default(),
+        }
     }
 
     /// Passes the round's tasks to the persist thread.
@@ -78,7 +85,8 @@ impl DataDir {
     /// Removes the files of all snapshots except those in `keep`. This can take long, so another thread does it. A
     /// failure is only logged.
     pub fn remove_snapshots(&mut self, node: NodeId, keep: Vec<SnapshotName>) {
-        let (store, in_use) = (self.snapshots.clone(), Arc::clone(&self.in_use));
+        let store = self.snapshots.clone();
+        let in_use = Arc::clone(&self.in_use);
         while self.removals.try_join_next().is_some() {}
         if in_use.newest.lock().replace(keep).is_some() {
             // A thread that has not begun yet will take this list. One thread for each call would be too many:

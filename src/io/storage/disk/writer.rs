@@ -142,9 +142,10 @@ impl DiskWriter {
         if had_entries && self.history.duration_at(SystemTime::now()) > Duration::ZERO {
             self.early_losses.note(EarlyLoss::Snapshot);
         }
-        match self.history.note_loss(group, SystemTime::now()) {
-            true => self.put_history(batch),
-            false => Ok(()),
+        if self.history.note_loss(group, SystemTime::now()) {
+            self.put_history(batch)
+        } else {
+            Ok(())
         }
     }
 
@@ -180,7 +181,10 @@ impl DiskWriter {
     /// Raises the directory's format version, so that older builds refuse the directory. It is never lowered. The
     /// new version is durable before the write that needs it begins (rule R3).
     fn upgrade_format(&mut self, format: u64) -> Result<(), StorageError> {
-        let Some(dir) = self.store.log_dir.parent().filter(|_| format > self.format) else { return Ok(()) };
+        if format <= self.format {
+            return Ok(());
+        }
+        let Some(dir) = self.store.log_dir.parent() else { return Ok(()) };
         let path = dir.join("FORMAT");
         if directory::read_format(&path)? < Some(format) {
             directory::write_format(&path, format)?;
@@ -189,9 +193,10 @@ impl DiskWriter {
                 dir.display()
             );
             // Only a format that the previous release lacks prevents the rollback of a rolling upgrade.
-            match format > level::OLDEST_PEER {
-                true => tracing::warn!(format, "{text}"),
-                false => tracing::info!(format, "{text}"),
+            if format > level::OLDEST_PEER {
+                tracing::warn!(format, "{text}")
+            } else {
+                tracing::info!(format, "{text}")
             }
         }
         self.format = format;

@@ -161,7 +161,9 @@ impl Connection {
 
     /// The reader task: turns received frames into events.
     pub async fn run_reader(self: Rc<Self>, version: u8, read: OwnedReadHalf, peers: Rc<Peers>) {
-        let (connection, buffer, ciphertext) = (Rc::clone(&self), ReadBuffer::new(PEER_CAPACITY_MAX), Vec::new());
+        let connection = Rc::clone(&self);
+        let buffer = ReadBuffer::new(PEER_CAPACITY_MAX);
+        let ciphertext = Vec::new();
         let mut reader = Reader { connection, version, read, ciphertext, buffer };
         let end: ConnectionEnd = loop {
             if !peers.is_closing() {
@@ -199,9 +201,10 @@ enum ReadOutcome {
 
 impl ReadOutcome {
     fn with_data(is_full: bool) -> Self {
-        match is_full {
-            true => Self::BufferFull,
-            false => Self::Drained,
+        if is_full {
+            Self::BufferFull
+        } else {
+            Self::Drained
         }
     }
 }
@@ -231,8 +234,8 @@ impl Reader {
         };
         loop {
             // The first time, this decrypts what arrived directly after the handshake.
-            let (before, outcome) =
-                (buffer.len(), ReadOutcome::with_data(self.ciphertext.len() == self.ciphertext.capacity()));
+            let before = buffer.len();
+            let outcome = ReadOutcome::with_data(self.ciphertext.len() == self.ciphertext.capacity());
             let wants_write = session.borrow_mut().decrypt(&self.ciphertext, buffer)?;
             self.ciphertext.clear();
             if wants_write {
@@ -252,7 +255,8 @@ impl Reader {
     }
 
     fn handle_frames(&mut self, peers: &Rc<Peers>) -> Result<(), ConnectionEnd> {
-        let (connection, limit) = (&self.connection, peers.options.frame_bytes_max);
+        let connection = &self.connection;
+        let limit = peers.options.frame_bytes_max;
         let refuse = |error: WireError| connection.refuse(&error, peers);
         while let Some((header, body)) = self.buffer.next_frame(self.version, limit).map_err(refuse)? {
             // A closing node waits only for the end of the stream, or for the Goodbye of a peer that closes too.

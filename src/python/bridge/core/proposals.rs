@@ -52,7 +52,8 @@ impl DriverHandle {
         key: Option<&[u8]>,
         fence: Option<payload::Fence>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        let (py, this) = (slf.py(), slf.get());
+        let py = slf.py();
+        let this = slf.get();
         this.check_call(py)?;
         let command = this.make_command(&data, kind, key, fence)?;
         let future = this.futures.create(py)?;
@@ -82,7 +83,8 @@ impl DriverHandle {
         term: Option<u64>,
         encode_result: bool,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
-        let (py, this) = (slf.py(), slf.get());
+        let py = slf.py();
+        let this = slf.get();
         this.check_call(py)?;
         let command = this.make_command(&data, kind, key, fence)?;
         let mut options = ProposalOptions { flags: this.encode_flag(encode_result), term, needs_capacity: false };
@@ -103,7 +105,8 @@ impl DriverHandle {
         timeout: Option<f64>,
         encode_result: bool,
     ) -> PyResult<Option<AwaitableOf<'py, Py<PyAny>>>> {
-        let (py, this) = (slf.py(), slf.get());
+        let py = slf.py();
+        let this = slf.get();
         this.check_call(py)?;
         // On a full node this copy is wasted. Checking first would cost every other proposal a second lock.
         let command = this.copy_command(py, &data.0, Prefix::Kind(CommandKind::Application))?;
@@ -261,7 +264,8 @@ impl DriverHandle {
         timeout: Option<f64>,
         ProposalOptions { flags, term, needs_capacity }: ProposalOptions,
     ) -> PyResult<bool> {
-        let (py, this) = (slf.py(), slf.get());
+        let py = slf.py();
+        let this = slf.get();
         let times = now_and_deadline(timeout)?;
         let mut state = this.state.lock();
         if needs_capacity && this.is_full(&state) {

@@ -125,7 +125,8 @@ impl DriverHandle {
         question: Vec<u8>,
         watched: Option<&[u8]>,
     ) -> PyResult<(Token, FutureOf<'py, Py<PyAny>>)> {
-        let (app_channel, mut number) = (self.channel_for_call(py)?, 0);
+        let app_channel = self.channel_for_call(py)?;
+        let mut number = 0;
         let future = self.call(py, Call::Read, |token| {
             number = token;
             app_channel.inbox.request(Request::Wait {
@@ -203,9 +204,10 @@ impl DriverHandle {
 
     /// Records what a task is running, unless that task runs eagerly inside `apply`.
     fn set_work(&self, work: Work) {
-        if let Some(app_channel) =
-            self.app_channel.get().filter(|_| !self.callbacks.is_applying.load(Ordering::Relaxed))
-        {
+        if self.callbacks.is_applying.load(Ordering::Relaxed) {
+            return;
+        }
+        if let Some(app_channel) = self.app_channel.get() {
             app_channel.activity.begin(work);
         }
     }

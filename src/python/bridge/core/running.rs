@@ -31,7 +31,8 @@ impl DriverHandle {
     /// the directory belongs to another node. Raises RaftError if the node was started before. Cancelling does not stop
     /// the start; `close` does.
     fn start<'py>(slf: &Bound<'py, Self>) -> PyResult<FutureOf<'py, String>> {
-        let (py, this) = (slf.py(), slf.get());
+        let py = slf.py();
+        let this = slf.get();
         this.check_loop(py)?;
         let future = this.futures.create(py)?;
         let options = this.state.lock().lifecycle.options.take();
@@ -87,7 +88,8 @@ impl DriverHandle {
     /// seconds the node applies no more entries. If `apply` calls this with 0, the current entry is the last one.
     #[pyo3(signature = (drain: "float"))]
     fn close<'py>(slf: &Bound<'py, Self>, drain: f64) -> PyResult<FutureOf<'py, Nothing>> {
-        let (py, this) = (slf.py(), slf.get());
+        let py = slf.py();
+        let this = slf.get();
         this.check_loop(py)?;
         let drain = duration(drain).ok_or_else(|| {
             PyValueError::new_err(format!("drain = {drain}: it must be a number of seconds, not negative"))
@@ -145,7 +147,8 @@ impl DriverHandle {
         let handle = slf.get();
         handle.check_owner()?;
         let length = handle.state.lock().share.begin(now_ns());
-        let (main_log, other_groups) = (drain::run(slf, length), groups::dispatch(slf, length));
+        let main_log = drain::run(slf, length);
+        let other_groups = groups::dispatch(slf, length);
         handle.end_slice();
         // Join the driver's thread even after an error, because this may be the event loop's last call of `_dispatch`.
         main_log.and(other_groups).and(Self::reap_if_stopped(slf))
