@@ -14,9 +14,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use aioraft_core::engine::command::Command;
+use aioraft_core::app_channel::{AppChannel, CallEnd, Completion, Proposal, Wake};
+use aioraft_core::engine::log::command::Command;
 use aioraft_core::node::{AdminFrom, Tuning};
-use aioraft_core::port::{AppChannel, CallEnd, Completion, Proposal, Wake};
 use aioraft_io::driver::{self, Listen, NodeOptions};
 use protocol::{Arguments, Load};
 use tokio::sync::{mpsc, oneshot, Notify};

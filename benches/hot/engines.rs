@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use aioraft_core::engine::command::Command;
+use aioraft_core::engine::log::command::Command;
 use aioraft_core::engine::{
     ApplicationStep, Effect, Engine, EngineSettings, GroupId, InitialState, NodeId, Now, SnapshotPolicy, BOOTSTRAP,
     MAIN_LOG,

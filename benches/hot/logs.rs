@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::io::Write;
 
-use aioraft_core::engine::command::Command;
+use aioraft_core::engine::log::command::Command;
 use aioraft_core::engine::{BOOTSTRAP, MAIN_LOG};
 use aioraft_io::storage::{disk, GroupWrite, OpenLog, WriteBatch};
 use raft::eraftpb::Entry;

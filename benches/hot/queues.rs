@@ -4,8 +4,8 @@
 
 use std::collections::VecDeque;
 
-use aioraft_core::engine::command::Command;
-use aioraft_core::port::{AppliedCommand, Completion, Completions, Inbox, InboxBatch, Proposal, Wake};
+use aioraft_core::app_channel::{AppliedCommand, Completion, Completions, Inbox, InboxBatch, Proposal, Wake};
+use aioraft_core::engine::log::command::Command;
 
 use super::VALUE;
 

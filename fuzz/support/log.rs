@@ -7,7 +7,7 @@ use std::path::Path;
 use protobuf::Message;
 
 use super::stored_entry::StoredEntry;
-use super::{guard, places, records, torn_batch};
+use super::{entry_offsets, guard, records, torn_batch};
 
 /// Parses bytes as each of the formats on the disk.
 pub fn read_anything(bytes: &[u8]) {
@@ -15,7 +15,7 @@ pub fn read_anything(bytes: &[u8]) {
     let _ = bytes.first_chunk().map(guard::decode);
     let _ = StoredEntry::parse_from_bytes(bytes);
     let _ = torn_batch::find_first_torn_in(Cursor::new(bytes), bytes.len() as u64, 0);
-    let _ = places::Places::default().add_written(Default::default(), 0, bytes);
+    let _ = entry_offsets::Places::default().add_written(Default::default(), 0, bytes);
     let _ = records::unseal(path, 1, bytes);
     let _ = records::read_number(path, 1, bytes);
     // Keys and values, each with a one-byte length prefix.

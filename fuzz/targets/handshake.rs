@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use aioraft_core::engine::formation::BootstrapReport;
+use aioraft_core::engine::membership::bootstrap::BootstrapReport;
 use aioraft_core::messages::handshake::{
     check_non_node_hello, check_peer_hello, decode_offer, decode_refusal, encode_offer, encode_refusal,
 };

@@ -5,7 +5,7 @@
 
 #![no_main]
 
-use aioraft_core::engine::command::{Command, CommandKind};
+use aioraft_core::engine::log::command::{Command, CommandKind};
 use aioraft_core::engine::membership::{encode_changes, Change, Member};
 use aioraft_core::engine::snapshot::Meta;
 use aioraft_core::engine::{

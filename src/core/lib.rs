@@ -19,16 +19,16 @@
 //! | [`spans`] | what is timed for the log |
 //! | [`mutants`] | deliberate bugs, which the simulator must find |
 
+pub mod app_channel;
 pub mod backoff;
 pub mod caller;
 pub mod client;
+pub mod compat;
 pub mod engine;
-pub mod former;
 pub mod ids;
 pub mod log_limiter;
 pub mod messages;
 pub mod mutants;
 pub mod node;
-pub mod port;
 pub mod spans;
 pub mod storage;

@@ -10,10 +10,10 @@
 //! | [`logging`] | records for Python's `logging` |
 //! | [`once`] | values that are computed at their first use, in a way that a forked child survives |
 
+#[cfg(any(test, feature = "python"))]
+use aioraft_core::{app_channel, engine};
 #[cfg(feature = "python")]
 use aioraft_core::{caller, ids, messages, node};
-#[cfg(any(test, feature = "python"))]
-use aioraft_core::{engine, port};
 #[cfg(feature = "python")]
 use aioraft_io::{driver, storage, system, transport};
 
@@ -22,12 +22,18 @@ pub mod bridge;
 /// The parts of `bridge` that do not use Python: their tests run without it.
 #[cfg(all(test, not(feature = "python")))]
 pub mod bridge {
-    pub mod cursor_waiters;
-    pub mod descriptor;
-    pub mod first_calls;
-    pub mod leadership;
-    pub mod outbox;
-    pub mod slab;
+    /// The descriptor that wakes the event loop.
+    pub mod asyncio {
+        pub mod descriptor;
+    }
+    /// The bookkeeping of pending calls.
+    pub mod calls {
+        pub mod cursor_waiters;
+        pub mod idempotency_cache;
+        pub mod leadership;
+        pub mod outbox;
+        pub mod slab;
+    }
 }
 #[cfg(feature = "python")]
 pub mod exit;

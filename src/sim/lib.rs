@@ -45,63 +45,27 @@
 // The simulator is a test: if it is wrong itself, it may panic.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod application;
-mod autoscaler;
 mod checkers;
 #[cfg(feature = "mutants")]
 pub mod cli;
-mod clock;
-mod costs;
-mod disk;
-mod event;
-mod event_queue;
-mod group_remotes;
-mod groups;
-pub mod guest;
-mod health;
-#[cfg(feature = "mutants")]
-mod history;
+mod faults;
 pub mod hosted;
-mod inject;
-mod lifecycle;
-mod lockers;
-mod machine;
-mod members;
-mod moments;
-mod network;
-mod node_sessions;
-mod objects;
-mod operator;
+mod operators;
 mod plan;
-mod recover;
-mod remote_round;
-mod remote_wiring;
-mod remotes;
-mod replays;
-mod round;
+mod remote_clients;
 #[cfg(all(test, feature = "mutants"))]
 mod seed_tests;
-#[cfg(feature = "mutants")]
-mod shrink;
-mod slow_moves;
-mod snapshots;
-mod state;
-mod tools;
-mod trace;
-mod transfers;
-mod twins;
-mod wiring;
-mod workload;
+pub mod workloads;
 mod world;
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
-use aioraft_core::{caller, client, engine, ids, messages, mutants, node, port};
+use aioraft_core::{app_channel, caller, client, engine, ids, messages, mutants, node};
 use aioraft_io::{driver, storage, transport};
 
 use self::checkers::Violation;
-use self::guest::Guest;
 use self::plan::Plan;
+use self::workloads::guest::Guest;
 use self::world::{RunFigures, World};
 
 /// The result of a run.

@@ -5,13 +5,13 @@ use std::mem::discriminant;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use super::cli::shrink::shrink;
 use super::cli::{find_mutant, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
-use super::clock::{Time, MS, SECOND};
-use super::groups::BUSY_PAUSE;
-use super::health::{FAULTS_BEGIN, STALL_LASTS};
+use super::faults::gray_failures::{FAULTS_BEGIN, STALL_LASTS};
 use super::plan::{Fault, Plan, Target};
 use super::run;
-use super::shrink::shrink;
+use super::workloads::groups::BUSY_PAUSE;
+use super::world::clock::{Time, MS, SECOND};
 use super::world::{RunFigures, World};
 use crate::engine::preferred_leader;
 use crate::mutants::{set as set_mutant, Mutant};

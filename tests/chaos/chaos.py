@@ -2,7 +2,7 @@
 
     make chaos SECONDS=600 NODES=5 SEED=...
 
-The histories go to the simulator's linearizability checker (the judge, `src/sim/history.rs`). The exit status is 1 if
+The histories go to the simulator's linearizability checker (the judge, `src/sim/cli/recorded_history.rs`). The exit status is 1 if
 the judge finds a violation, or is undecided too often; if the cluster does not recover, or its replicas differ; if a
 call was lost, applied twice, or applied though it was refused; if a call did not end, or a process left a traceback; if
 two processes worked under one lock at once, or claimed the same tick; if a group answered after its removal; or if

@@ -1,4 +1,4 @@
-"""Records the clients' calls and their results, line by line. The format is documented in `src/sim/history.rs`."""
+"""Records the clients' calls and their results, line by line. The format is documented in `src/sim/cli/recorded_history.rs`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The replicated objects of `chaos_node.py`: registers, counters and queues.
 
-Their correct behaviour is specified independently, by the linearizability checker (`src/sim/objects.rs`).
+Their correct behaviour is specified independently, by the linearizability checker (`src/sim/workloads/objects.rs`).
 """
 
 from __future__ import annotations

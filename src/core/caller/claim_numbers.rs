@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::engine::coordination::ClaimId;
+use crate::engine::locks::ClaimId;
 
 /// Numbers the claims of a node, of a client's session, or of one replica of a group.
 ///

@@ -3,24 +3,27 @@
 use prost::Message as _;
 
 use super::calls::{PendingCall, ReadRequest};
+use super::failover::{judge_trial, CATCH_UP};
 use super::in_flight::InFlight;
 use super::leaderless::NUDGE;
 use super::link::{Connection, Host, Link};
-use super::roaming::{judge_trial, CATCH_UP};
 use super::session::{Client, HEARTBEAT};
 use super::sessionless::SESSIONLESS;
-use crate::engine::command::{Command, CommandKind};
-use crate::engine::versions;
-use crate::engine::{epoch, NodeId};
-use crate::former::phrases::GroupUnavailable;
+use crate::app_channel::{
+    AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token,
+};
+use crate::compat::phrases::GroupUnavailable;
+use crate::engine::log::command::{Command, CommandKind};
+use crate::engine::log::epoch;
+use crate::engine::upgrades::versions;
+use crate::engine::NodeId;
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
 use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailure, Reply, DEFERRED_BIT};
 use crate::messages::wire::printable;
 use crate::messages::Address;
 use crate::mutants::{self, Mutant};
-use crate::node::impairments::Impairment;
-use crate::port::{AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token};
+use crate::node::health::impairments::Impairment;
 
 /// The reason with which a call fails if its answer cannot be decoded.
 const UNDECODABLE_REASON: &str = "the answer cannot be decoded: does the node run another version of aioraft?";

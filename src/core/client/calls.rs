@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::in_flight::{InFlight, QUERY_BYTES_MIN, REQUEST_BYTES_MIN};
 use super::sessionless::SESSIONLESS;
-use crate::engine::command::CommandKind;
-use crate::engine::send_budget::RequestTimes;
+use crate::app_channel::{ClaimId, Token, WatchUntil};
+use crate::engine::backpressure::RequestTimes;
+use crate::engine::log::command::CommandKind;
 use crate::messages::admin::RunningQuery;
 use crate::messages::client::answers::WANTS_VERSIONS;
 use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
-use crate::port::{ClaimId, Token, WatchUntil};
 
 /// What a call asks of the host: a [`ClientRead`] that owns its data.
 #[derive(Debug)]

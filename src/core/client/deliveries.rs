@@ -1,7 +1,7 @@
 //! The results and other completions that the application gets at the end of a round of the client's loop.
 
-use crate::engine::epoch;
-use crate::port::{AppliedCommand, Completion};
+use crate::app_channel::{AppliedCommand, Completion};
+use crate::engine::log::epoch;
 
 /// Results and other completions, in order.
 #[derive(Default)]

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::engine::send_budget::{RequestTimes, SendBudget, BUDGET_BYTES_MIN};
+use crate::engine::backpressure::{RequestTimes, SendBudget, BUDGET_BYTES_MIN};
 
 /// About how long a request is in flight when the link or the cluster is overloaded. It is longer if the host has a
 /// long election timeout, as for distant nodes.

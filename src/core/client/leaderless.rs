@@ -8,7 +8,7 @@ use super::session::Client;
 use crate::messages::client::{ClientRead, ClientRequest};
 
 /// The call number of a nudge. The application's calls have lower ones.
-pub(super) const NUDGE: u64 = super::roaming::CATCH_UP + 1;
+pub(super) const NUDGE: u64 = super::failover::CATCH_UP + 1;
 
 /// After this time, the host ends a nudge. The client sends the next one if it still holds proposals.
 const NUDGE_TIMEOUT_MS: u64 = 1000;
@@ -24,7 +24,7 @@ impl<C: Connection> Link<C> {
 }
 
 impl<C: Connection> Client<C> {
-    /// Updates [`Status::leader_absence`](crate::port::Status::leader_absence). A client without a host knows no leader.
+    /// Updates [`Status::leader_absence`](crate::app_channel::Status::leader_absence). A client without a host knows no leader.
     pub(super) fn watch_leader(&mut self) {
         let knows_leader = self.links.host.as_ref().is_some_and(|link| link.host.is_open && !link.host.knows_no_leader);
         if self.settings.group.is_none() && self.leader_watch.note(knows_leader, self.now_ns) {

@@ -4,12 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use super::sessionless::Sessionless;
+use crate::engine::log::epoch;
 use crate::engine::membership::RECOVERY_SHIFT;
-use crate::engine::{epoch, NodeId};
+use crate::engine::NodeId;
 use crate::messages::admin::RunningQuery;
 use crate::messages::client::ClientRequest;
-use crate::messages::Address;
-use crate::messages::Hello;
+use crate::messages::{Address, Hello};
 
 /// A host's application counts as hung after this many keepalive intervals, which are two election timeouts.
 const HANG_KEEPALIVE_INTERVALS: u32 = 4;

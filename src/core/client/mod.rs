@@ -24,13 +24,13 @@
 mod answers;
 mod calls;
 mod deliveries;
+mod failover;
+mod hibernation;
 mod hosts;
 mod in_flight;
 mod leaderless;
 mod link;
 mod proposals;
-mod rest;
-mod roaming;
 mod running_queries;
 mod session;
 mod sessionless;

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use super::in_flight::{InFlight, REQUEST_BYTES_MIN};
-use crate::engine::command::{Command, CommandKind};
-use crate::engine::send_budget::RequestTimes;
+use crate::app_channel::{Token, UNCHECKED_TOKEN};
+use crate::engine::backpressure::RequestTimes;
+use crate::engine::log::command::{Command, CommandKind};
 use crate::engine::WINDOW;
 use crate::messages::client::ClientRequest;
-use crate::port::{Token, UNCHECKED_TOKEN};
 
 /// No unchecked command is sent while this many bytes are in flight: the host may have no memory for them.
 const UNCHECKED_BYTES_MAX: usize = 4 << 20;

@@ -6,14 +6,17 @@ use std::time::Duration;
 
 use super::calls::{Calls, PendingCall, ReadRequest};
 use super::deliveries::Deliveries;
+use super::failover::{Failover, NOT_ADMITTED};
+use super::hibernation::Hibernation;
 use super::hosts::Hosts;
 use super::in_flight::InFlight;
 use super::link::{Connection, DialError, Link, LinkEvent, LinkId, Links, ReachedNode};
 use super::proposals::{PendingProposal, Proposals};
-use super::rest::Hibernation;
-use super::roaming::{Failover, NOT_ADMITTED};
 use super::settings::ClientSettings;
 use super::status::ClientStatus;
+use crate::app_channel::{
+    CallEnd, Completion, Failure, Fatal, LeaderWatch, Leadership, Proposal, Request, Status, Token,
+};
 use crate::engine::NodeId;
 use crate::log_limiter::LogLimiter;
 use crate::messages::admin::RunningQuery;
@@ -21,7 +24,6 @@ use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
 use crate::messages::Address;
 use crate::mutants::{self, Mutant};
 use crate::node::ClockReading;
-use crate::port::{CallEnd, Completion, Failure, Fatal, LeaderWatch, Leadership, Proposal, Request, Status, Token};
 
 /// The call number of heartbeats, which ask for the host's status. The application's calls have other numbers.
 pub const HEARTBEAT: u64 = 0;

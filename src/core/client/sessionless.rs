@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::link::{Connection, Host, Link};
 use super::session::Client;
-use crate::engine::epoch;
+use crate::engine::log::epoch;
 use crate::messages::client::{ClientRead, ClientRequest};
 use crate::messages::Address;
 

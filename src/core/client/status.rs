@@ -2,7 +2,7 @@
 
 use std::ops::DerefMut;
 
-use crate::port::{PeerStatus, Status};
+use crate::app_channel::{PeerStatus, Status};
 
 /// The status of a client that has not reached a node yet.
 pub fn initial_status() -> Status {

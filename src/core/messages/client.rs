@@ -14,8 +14,8 @@ pub mod channels;
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::engine::command;
-use crate::engine::coordination::ClaimId;
+use crate::engine::locks::ClaimId;
+use crate::engine::log::command;
 use crate::engine::{GroupId, NodeId, WatchUntil, MAIN_LOG};
 use crate::messages::wire::{put_each, put_string, put_words, Fields, FrameKind, WireError};
 

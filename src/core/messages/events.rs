@@ -8,7 +8,7 @@ use raft::eraftpb::Message;
 use super::handshake::{Hello, RefusalCode};
 use super::wire::Rejected;
 use super::GroupReport;
-use crate::engine::command::Command;
+use crate::engine::log::command::Command;
 use crate::engine::{GroupId, NodeId, Origin};
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::Requests;

@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::admin::groups::GroupLockList;
 use super::wire::{FrameKind, WireError};
-use crate::engine::versions::Build;
+use crate::engine::upgrades::versions::Build;
 use crate::engine::{GroupId, NodeId};
 
 /// The state of a node's replicas. It is sent when it changes, and to each peer that connects.
@@ -202,7 +202,7 @@ impl GroupReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::group_table::GROUPS_MAX;
+    use crate::engine::groups::group_table::GROUPS_MAX;
     use crate::messages::admin::groups::GroupLock;
     use crate::messages::wire::decode_durable;
 

@@ -11,10 +11,10 @@ use super::wire::{
     frame, printable, put_each, put_string, put_words, truncate_reason, Fields, FrameKind, WireError,
     HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
 };
-use crate::engine::level::{self, KnownLevels, Level};
-use crate::engine::versions::{SqlDigest, Version};
+use crate::compat;
+use crate::engine::upgrades::feature_level::{self, KnownLevels, Level};
+use crate::engine::upgrades::versions::{SqlDigest, Version};
 use crate::engine::NodeId;
-use crate::former;
 use crate::storage::snapshot::SnapshotName;
 
 /// The purpose of a connection.
@@ -130,7 +130,7 @@ pub struct Hello {
 impl Hello {
     /// The level of the node that has sent this. The first two releases state none, and get the lowest.
     pub fn level(&self) -> Level {
-        self.levels.of(self.from).unwrap_or(level::FIRST)
+        self.levels.of(self.from).unwrap_or(feature_level::FIRST)
     }
 
     /// Checks that the node that has sent this runs the previous release or a later one (rule R1). This is not for the
@@ -139,7 +139,7 @@ impl Hello {
     /// # Errors
     /// Its release is older.
     pub fn check_release(&self) -> Result<(), Refusal> {
-        if self.level() >= level::OLDEST_PEER {
+        if self.level() >= feature_level::OLDEST_PEER {
             return Ok(());
         }
         let reason = format!(
@@ -373,7 +373,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         put_words(buffer, &hello.earlier_nonces);
         buffer.extend_from_slice(&hello.keepalive_interval_ms.to_le_bytes());
         buffer.extend_from_slice(&hello.max_entry_bytes.to_le_bytes());
-        buffer.push(former::SERVES_GROUPS);
+        buffer.push(compat::SERVES_GROUPS);
         put_words(buffer, &hello.found_batches);
         buffer.push(u8::from(hello.process.is_some()));
         if let Some(ProcessMark { id, descriptor, nonce }) = hello.process {
@@ -382,7 +382,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
             buffer.extend_from_slice(&nonce.to_le_bytes());
         }
         put_words(buffer, &hello.levels.to_words());
-        buffer.extend_from_slice(&former::HAS_CHANNELS_AND_CHECKS);
+        buffer.extend_from_slice(&compat::HAS_CHANNELS_AND_CHECKS);
         buffer.extend_from_slice(&hello.known_version.to_le_bytes());
         buffer.push(hello.upgrades.joins_ballots.into());
         buffer.extend_from_slice(&hello.upgrades.first_sql.to_le_bytes());
@@ -420,28 +420,28 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
             advertise: fields.text()?.to_owned(),
             bootstrap: fields.string()?.to_vec(),
             durable_state: DurableState { term: fields.u64()?, vote: fields.u64()?, last_index: fields.u64()? },
-            earlier_nonces: former::added(&mut fields, Fields::words)?,
-            keepalive_interval_ms: former::added(&mut fields, Fields::u32)?,
-            max_entry_bytes: former::added(&mut fields, Fields::u64)?,
+            earlier_nonces: compat::added(&mut fields, Fields::words)?,
+            keepalive_interval_ms: compat::added(&mut fields, Fields::u32)?,
+            max_entry_bytes: compat::added(&mut fields, Fields::u64)?,
             found_batches: {
-                let _serves_groups = former::added(&mut fields, Fields::u8)?;
-                former::added(&mut fields, Fields::words)?
+                let _serves_groups = compat::added(&mut fields, Fields::u8)?;
+                compat::added(&mut fields, Fields::words)?
             },
-            process: match former::added(&mut fields, Fields::u8)? != 0 {
+            process: match compat::added(&mut fields, Fields::u8)? != 0 {
                 true => Some(ProcessMark { id: fields.u32()?, descriptor: fields.u32()?, nonce: fields.u128()? }),
                 false => None,
             },
-            levels: KnownLevels::from_words(&former::added(&mut fields, Fields::words)?),
+            levels: KnownLevels::from_words(&compat::added(&mut fields, Fields::words)?),
             known_version: {
-                let _has_channels = former::added(&mut fields, Fields::u8)?;
-                let _has_checks = former::added(&mut fields, Fields::u8)?;
-                former::added(&mut fields, Fields::u64)?
+                let _has_channels = compat::added(&mut fields, Fields::u8)?;
+                let _has_checks = compat::added(&mut fields, Fields::u8)?;
+                compat::added(&mut fields, Fields::u64)?
             },
             upgrades: UpgradeFacts {
-                joins_ballots: former::added(&mut fields, Fields::u8)? != 0,
-                first_sql: former::added(&mut fields, Fields::u64)?,
-                has_entries: former::added(&mut fields, Fields::u8)? != 0,
-                presence: MachinePresence::from_i32(former::added(&mut fields, Fields::u8)?.into()).unwrap_or_default(),
+                joins_ballots: compat::added(&mut fields, Fields::u8)? != 0,
+                first_sql: compat::added(&mut fields, Fields::u64)?,
+                has_entries: compat::added(&mut fields, Fields::u8)? != 0,
+                presence: MachinePresence::from_i32(compat::added(&mut fields, Fields::u8)?.into()).unwrap_or_default(),
             },
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
@@ -608,7 +608,7 @@ mod tests {
                 max_entry_bytes,
                 found_batches: vec![term, vote],
                 process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
-                levels: KnownLevels::from_words(&[from, boot, level::OWN]),
+                levels: KnownLevels::from_words(&[from, boot, feature_level::OWN]),
                 known_version: term,
                 upgrades: UpgradeFacts {
                     joins_ballots: true,

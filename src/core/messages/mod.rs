@@ -17,8 +17,8 @@ pub mod client;
 mod events;
 mod group_report;
 pub mod handshake;
-mod machine;
 mod memory;
+mod state_machine;
 pub mod wire;
 
 pub use self::addresses::{Addresses, Source};
@@ -26,6 +26,6 @@ pub use self::client::Address;
 pub use self::events::NetworkEvent;
 pub use self::group_report::{AdmittedStart, GroupReport, Inquiry, LogEnd, ReplicaHealth};
 pub use self::handshake::{DurableState, Hello, PeerAdmission, Refusal, RefusalCode, Role};
-pub use self::machine::{MigrationReport, StateMachineReport};
 pub use self::memory::MemoryReport;
+pub use self::state_machine::{MigrationReport, StateMachineReport};
 pub use self::wire::Rejected;

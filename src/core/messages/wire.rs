@@ -25,7 +25,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 pub use self::outgoing::{EncodedEntries, OutgoingMessage};
 pub use self::raft_messages::decode_entry;
-use crate::engine::command::{self, Command, CommandError};
+use crate::engine::log::command::{self, Command, CommandError};
 use crate::engine::{GroupId, NodeId, RetryAdvice};
 use crate::messages::MemoryReport;
 

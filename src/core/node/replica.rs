@@ -4,21 +4,21 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::application::last_checkpoints::CATCH_UP_TOKEN;
 use super::clients::HostedClients;
-use super::internal_calls::InternalCalls;
-use super::last_checkpoints::CATCH_UP_TOKEN;
-use super::open_spans::OpenSpans;
+use super::main_loop::internal_calls::InternalCalls;
+use super::main_loop::open_spans::OpenSpans;
 use super::{Output, Packet, Tuning, WriteTask};
+use crate::app_channel::results::Results;
+use crate::app_channel::{Completion, Cursor, Proposal, ReplayRequest, Request, SnapshotCounts};
 use crate::engine::membership::Change;
-use crate::engine::versions::Version;
+use crate::engine::upgrades::versions::Version;
 use crate::engine::{
     ApplicationStep, AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, NodeId, Reader, Rejection, Token,
 };
 use crate::messages::admin::LockList;
 use crate::messages::Rejected;
 use crate::mutants::{self, Mutant};
-use crate::port::results::Results;
-use crate::port::{Completion, Cursor, Proposal, ReplayRequest, Request, SnapshotCounts};
 
 /// The most bytes of entries that are delivered to the application in one round.
 const APPLY_BYTES_PER_ROUND: usize = 1 << 20;

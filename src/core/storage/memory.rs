@@ -9,11 +9,11 @@ use parking_lot::RwLock;
 use prost::Message;
 use raft::eraftpb::Entry;
 
-use super::LogChange;
 use super::{
-    EarlyLoss, EarlyLosses, GroupState, LogHistory, LogReader, LogStats, LogWriter, Retention, StorageError, WriteBatch,
+    EarlyLoss, EarlyLosses, GroupState, LogChange, LogHistory, LogReader, LogStats, LogWriter, Retention, StorageError,
+    WriteBatch,
 };
-use crate::engine::command;
+use crate::engine::log::command;
 use crate::ids::GroupId;
 
 /// A log in memory.

@@ -19,7 +19,7 @@ use raft::eraftpb::Entry;
 
 use super::snapshot::{SnapshotFile, SnapshotForm, SnapshotName, SnapshotWriter};
 use super::StorageError;
-use crate::engine::command::Command;
+use crate::engine::log::command::Command;
 use crate::engine::AppliedCommand;
 
 const NO_BASE: u8 = 0;

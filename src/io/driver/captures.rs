@@ -15,11 +15,11 @@ use std::sync::{Arc, MutexGuard, Weak};
 use aioraft_core::spans;
 use parking_lot::Mutex;
 
-use crate::engine::bookmark::MetadataSnapshot;
+use crate::app_channel::capture::{Capture, Piece};
+use crate::app_channel::Wake;
+use crate::engine::metadata_snapshot::MetadataSnapshot;
 use crate::engine::{GroupId, NodeId};
 use crate::monitor::Monitor;
-use crate::port::capture::{Capture, Piece};
-use crate::port::Wake;
 use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotStore, SnapshotWriter};
 use crate::storage::StorageError;
 

@@ -27,10 +27,10 @@ use tokio::time::{sleep_until, timeout, Instant};
 use self::channel::Channel;
 pub use self::options::ClientOptions;
 use super::thread::{self, SpawnError, SpawnOptions, Spawned};
+use crate::app_channel::{AppChannel, Fatal, InboxBatch, Request, Status, UnstartedClient, Wake};
 use crate::client::{initial_status, Client, DialError, LinkEvent, LinkId, ReachedNode};
 pub use crate::messages::Address;
 use crate::node::ClockReading;
-use crate::port::{AppChannel, Fatal, InboxBatch, Request, Status, UnstartedClient, Wake};
 use crate::system::clock;
 use crate::system::nonces::jitter_seed;
 use crate::system::panics::until_task_panics;
@@ -40,9 +40,9 @@ pub use crate::transport::client::dialer::ClientDialer;
 const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Starts a client on a new thread. When the client has a session, the application gets
-/// [`Listening`](crate::port::Completion::Listening). Until then the client continues to try. It stops by itself only
+/// [`Listening`](crate::app_channel::Completion::Listening). Until then the client continues to try. It stops by itself only
 /// if all nodes refuse its first session because the client is misconfigured, or if its group was removed
-/// ([`Stopped`](crate::port::Completion::Stopped)).
+/// ([`Stopped`](crate::app_channel::Completion::Stopped)).
 ///
 /// # Errors
 /// The operating system cannot start a thread.

@@ -17,16 +17,15 @@ use self::groups::SnapshotsByGroup;
 pub use self::report::{EntryCounts, GroupReport, GuardReport, LogReport, Report};
 use super::replay::record_of;
 use super::start::StartError;
-use crate::engine::command::{self, Command, CommandKind};
-use crate::engine::formation::{BootstrapStage, Identities};
+use crate::engine::log::command::{self, Command, CommandKind};
+use crate::engine::membership::bootstrap::{BootstrapStage, Identities};
 use crate::engine::snapshot::Meta;
 use crate::engine::{
     Engine, EngineSettings, Fault, GroupId, InitialState, NodeId, Now, ReplicatedState, SnapshotPolicy, MAIN_LOG,
 };
-use crate::node::identity::{self, NodeRecord};
+use crate::node::identity::node_record::{self, NodeRecord};
 use crate::storage::disk::{self, LogContents};
-use crate::storage::snapshot;
-use crate::storage::{GroupState, LogReader, StorageError};
+use crate::storage::{snapshot, GroupState, LogReader, StorageError};
 use crate::system::holders::Holders;
 
 /// The most attempts to read a data directory, if a running node changes its files meanwhile.
@@ -115,7 +114,7 @@ fn read_node_record(dir: &Path) -> Result<Option<NodeRecord>, StartError> {
             Err(error) if error.may_be_a_race() && attempts_left > 0 => continue,
             view => view?,
         };
-        let stored = view.log.as_ref().and_then(|log| log.node_records.get(identity::KEY));
+        let stored = view.log.as_ref().and_then(|log| log.node_records.get(node_record::KEY));
         if let Some(stored) = stored {
             let record_error = |source| StartError::Record { dir: dir.display().to_string(), source };
             return NodeRecord::read(stored).map(Some).map_err(record_error);
@@ -153,7 +152,7 @@ fn try_inspect(dir: &Path, selected: Option<&GroupName>) -> Result<Option<Report
 
 impl Report {
     fn read_node(&mut self, log: Option<&LogContents>) {
-        let stored = log.and_then(|log| log.node_records.get(identity::KEY));
+        let stored = log.and_then(|log| log.node_records.get(node_record::KEY));
         let Some(stored) = stored else { return };
         match NodeRecord::read(stored) {
             Ok(record) => self.node = Some(record),

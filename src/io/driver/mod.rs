@@ -23,15 +23,15 @@ pub mod captures;
 pub mod client;
 pub mod faults;
 pub mod inspect;
-pub mod machine_traces;
-pub mod moment;
 mod node;
 pub mod options;
 pub mod persister;
+pub mod point_in_time;
 pub mod recover;
 pub mod replay;
 pub mod restore;
 pub mod start;
+pub mod state_machine_traces;
 #[cfg(test)]
 mod tests;
 pub mod thread;
@@ -40,11 +40,11 @@ pub(crate) mod work_mark;
 /// Decodes a `NodeRecord`, in which a node stores its identity, for fuzzing.
 #[cfg(fuzzing)]
 pub fn read_node_record(bytes: &[u8]) {
-    let _ = crate::node::identity::NodeRecord::for_this_start(
+    let _ = crate::node::identity::node_record::NodeRecord::for_this_start(
         Some(bytes),
         1,
         "cluster",
-        &crate::node::identity::StartNonces { identity: 0, nonce: 0, seed: 0 },
+        &crate::node::identity::node_record::StartNonces { identity: 0, nonce: 0, seed: 0 },
         0,
     );
 }
@@ -52,11 +52,11 @@ pub fn read_node_record(bytes: &[u8]) {
 pub use options::{Listen, NodeOptions};
 
 use self::thread::{SpawnError, SpawnOptions, Spawned};
-use crate::port::{self, Status, Wake};
+use crate::app_channel::{Status, Wake};
 use crate::system::clock;
 
 /// Starts a node on its own thread. The node reports to the application whether it has started, with
-/// [`Listening`](port::Completion::Listening) or [`Stopped`](port::Completion::Stopped).
+/// [`Listening`](crate::app_channel::Completion::Listening) or [`Stopped`](crate::app_channel::Completion::Stopped).
 ///
 /// # Errors
 /// The operating system cannot create the thread.

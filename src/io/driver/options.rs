@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::faults::InjectedFaults;
-use crate::engine::formation::Identity;
+use crate::engine::membership::bootstrap::Identity;
 use crate::engine::membership::Metadata;
-use crate::engine::versions::{SqlDigest, Version};
+use crate::engine::upgrades::versions::{SqlDigest, Version};
 use crate::engine::NodeId;
 use crate::messages::handshake::MachinePresence;
 use crate::node::{NodeSettings, Tuning, LOAD_WARM_UP, SESSION_TTL_MIN};

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::app_channel::measures::Histogram;
 use crate::monitor::Monitor;
 use crate::mutants::{self, Mutant};
 use crate::node::{DurableWrites, WriteTask};
-use crate::port::measures::Histogram;
 use crate::storage::{GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
 use crate::system::descriptors;
 use crate::system::panics::message_of;

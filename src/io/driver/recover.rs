@@ -19,14 +19,17 @@ use super::clock;
 use super::inspect::replay_committed;
 use super::restore::LOST_AND_FOUND;
 use super::start::{open_snapshot, StartError};
-use crate::engine::command::{self, Command, CommandKind};
-use crate::engine::formation::{BootstrapStage, Identities};
-use crate::engine::group_table::{GroupStart, TableAction};
+use crate::compat;
+use crate::engine::groups::group_table::{GroupStart, TableAction};
+use crate::engine::locks::fencing_tokens;
+use crate::engine::log::command::{self, Command, CommandKind};
+use crate::engine::log::epoch;
+use crate::engine::membership::bootstrap::{BootstrapStage, Identities};
 use crate::engine::membership::{encode_changes, Change, Member};
-use crate::engine::{epoch, level, tokens, GroupId, InitialState, NodeId, ReplicatedState, MAIN_LOG};
-use crate::former;
+use crate::engine::upgrades::feature_level;
+use crate::engine::{GroupId, InitialState, NodeId, ReplicatedState, MAIN_LOG};
 use crate::mutants::{self, Mutant};
-use crate::node::identity::{self, NodeRecord};
+use crate::node::identity::node_record::{self, NodeRecord};
 use crate::storage::{self, GroupState, GroupWrite, LogReader, OpenLog, StorageError, WriteBatch};
 use crate::system::files::{copy_durably, private_dir_builder, sync_directory};
 
@@ -136,7 +139,7 @@ pub struct ReplayedLog {
 /// Applies all entries of an open log. `dir` is for error messages.
 pub fn replay_log(dir: &Path, opened: &OpenLog) -> Result<ReplayedLog, RecoverError> {
     let unformed = || RecoverError::Unformed(dir.to_path_buf());
-    let stored = opened.node_records.get(identity::KEY).ok_or_else(unformed)?;
+    let stored = opened.node_records.get(node_record::KEY).ok_or_else(unformed)?;
     let dir_text = || dir.display().to_string();
     let record = NodeRecord::read(stored).map_err(|source| StartError::Record { dir: dir_text(), source })?;
     let BootstrapStage::Formed(initial_members) = &record.stage else { return Err(unformed()) };
@@ -213,7 +216,7 @@ pub fn plan_recovery(dir: &Path, opened: &OpenLog, wall_ns: u64) -> Result<(Writ
         .chain([replicated.dated_token(state.last_index), replicated.groups.former.last_token()])
         .max()
         .filter(|token| *token > 0);
-    let token = tokens::beyond_lost_log(known_token.unwrap_or(former::undated_offset(epoch)), wall_ns);
+    let token = fencing_tokens::beyond_lost_log(known_token.unwrap_or(compat::undated_offset(epoch)), wall_ns);
     let beginning = Beginning { epoch, token, wall_ns };
     let mut groups = vec![recovery_write(&next, MAIN_LOG, &state, &replicated, beginning, &doubtful)?];
     for (group, truncated, state, replicated) in others {
@@ -326,7 +329,7 @@ fn recovery_write(
         group,
         entries: entries.into(),
         hard_state: Some(hard_state),
-        format: level::EPOCHS,
+        format: feature_level::EPOCHS,
         ..GroupWrite::default()
     })
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::engine::replay::ReplayRecord;
+use crate::engine::apply::replay_record::ReplayRecord;
 use crate::engine::{GroupId, NodeId};
 use crate::storage::{self, snapshot, GroupState, GroupWrite, StorageError, WriteBatch};
 

@@ -14,15 +14,14 @@ use std::path::{Path, PathBuf};
 
 use self::initial_state::RestoreParams;
 use super::clock;
-use crate::engine::formation::BootstrapStage;
+use crate::engine::membership::bootstrap::BootstrapStage;
 use crate::engine::snapshot::{Meta, MetaError};
 use crate::engine::{NodeId, MAIN_LOG};
-use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
+use crate::node::identity::node_record::{self, NodeRecord, RecordError, StartNonces};
 use crate::storage::disk::restore_mark;
-use crate::storage::file_error;
 use crate::storage::snapshot::backup::{self, Backup, BackupError};
 use crate::storage::snapshot::{Head, SnapshotForm};
-use crate::storage::{self, OpenLog, StorageError, WriteBatch};
+use crate::storage::{self, file_error, OpenLog, StorageError, WriteBatch};
 use crate::system::nonces;
 
 /// A directory that new file systems contain.
@@ -170,7 +169,7 @@ fn mark_and_open(dir: &Path, needs_mark: bool) -> Result<OpenLog, RestoreError> 
         restore_mark::write(dir)?;
     }
     let opened = storage::disk::open(dir)?;
-    if !opened.groups.is_empty() || opened.node_records.contains_key(identity::KEY) {
+    if !opened.groups.is_empty() || opened.node_records.contains_key(node_record::KEY) {
         return Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), found: "the data of a node".into() });
     }
     opened.snapshots.retain(&[])?; // those of an interrupted restore

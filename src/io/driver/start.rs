@@ -8,22 +8,20 @@ use std::sync::Arc;
 
 use super::options::{Listen, NodeOptions};
 use super::work_mark::WorkMark;
-use crate::engine::formation::BootstrapStage;
+use crate::engine::membership::bootstrap::BootstrapStage;
 use crate::engine::snapshot::{Meta, MetaError};
-use crate::engine::versions::OlderBuild;
+use crate::engine::upgrades::versions::OlderBuild;
 use crate::engine::{
     Engine, EngineSettings, Fault, InitialState, NodeId, PersistRequest, SnapshotPolicy, BOOTSTRAP, MAIN_LOG,
 };
 use crate::messages::DurableState;
-use crate::node::gate::Members;
 use crate::node::groups::{GroupReplicas, GroupStore, StoredGroup};
-use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
+use crate::node::identity::node_record::{self, NodeRecord, RecordError, StartNonces};
+use crate::node::identity::peer_admission::Members;
 use crate::storage::disk::{restore_mark, RetentionSetting};
 use crate::storage::snapshot::{self, SnapshotName, SnapshotStore};
-use crate::storage::MULTIPLE_WORKERS_ADVICE;
-use crate::storage::{self, GroupState, LogWriter, OpenLog, StorageError, WriteBatch};
-use crate::system::inherited;
-use crate::system::nonces;
+use crate::storage::{self, GroupState, LogWriter, OpenLog, StorageError, WriteBatch, MULTIPLE_WORKERS_ADVICE};
+use crate::system::{inherited, nonces};
 use crate::transport::client::socket::{ClientSocket, SocketError};
 use crate::transport::common::sockets::fail_without_signal;
 use crate::transport::tls::{Tls, TlsError};
@@ -152,7 +150,7 @@ pub fn start(options: &mut NodeOptions) -> Result<Started, StartError> {
         None => crate::storage::OpenLog::in_memory_retaining(options.tuning.retention),
     };
     let restored_dir = options.data_dir.as_deref().filter(|dir| restore_mark::exists(dir));
-    if let Some(dir) = restored_dir.filter(|_| !opened.node_records.contains_key(identity::KEY)) {
+    if let Some(dir) = restored_dir.filter(|_| !opened.node_records.contains_key(node_record::KEY)) {
         return Err(StartError::UnfinishedRestore(dir.display().to_string()));
     }
     // A node with a name has asked its seeds already (rule M6).
@@ -190,11 +188,11 @@ pub struct Resumed {
 /// Builds the node's state from an open log. The next boot number is durable when this returns (rule S2).
 pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> Result<Resumed, StartError> {
     let OpenLog { mut writer, reader, mut groups, node_records, snapshots } = opened;
-    let stored = node_records.get(identity::KEY).map(Vec::as_slice);
+    let stored = node_records.get(node_record::KEY).map(Vec::as_slice);
     // A joining node must give its data directory the identity (a random number) that the cluster knows for it. So it
     // replaces the record of an earlier run, if that run has neither joined a cluster nor agreed to form one.
     let has_new_identity = options.joins.as_ref().is_some_and(|joins| joins.identity.is_some());
-    let previous = stored.filter(|record| has_new_identity && identity::is_unformed(record));
+    let previous = stored.filter(|record| has_new_identity && node_record::is_unformed(record));
     let stored = stored.filter(|_| previous.is_none());
     let dir = || options.data_dir.as_ref().map(|dir| dir.display().to_string()).unwrap_or_default();
     let damaged = |source| StartError::Record { dir: dir(), source };

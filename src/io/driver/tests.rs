@@ -13,12 +13,12 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::options::JoinOptions;
 use super::*;
-use crate::engine::command::Command;
+use crate::app_channel::{capture, CallEnd, Completion, Exclusion, Failure, Fatal, Request, Token};
+use crate::engine::log::command::Command;
 use crate::engine::membership::{Change, Member, Metadata};
 use crate::messages::admin::{AdminOperation, Answer, Join, Joined};
 use crate::node::tuning::short_timeouts as tuning;
 use crate::node::Tuning;
-use crate::port::{capture, CallEnd, Completion, Exclusion, Failure, Fatal, Request, Token};
 use crate::system::clock::now_ns;
 use crate::test_log::TestLog;
 use crate::transport::admin::client::ToolCall;
@@ -51,7 +51,7 @@ struct TestNode {
     ranges: BTreeMap<Token, usize>,
     changed: BTreeMap<Token, Vec<u64>>,
     answered: Vec<Token>,
-    leadership: port::Leadership,
+    leadership: crate::app_channel::Leadership,
     listening: bool,
     /// Requests for snapshots, which this application never takes.
     captures: Vec<Arc<dyn capture::Capture>>,
@@ -77,7 +77,7 @@ impl TestNode {
             ranges: BTreeMap::new(),
             changed: BTreeMap::new(),
             answered: Vec::new(),
-            leadership: port::Leadership::default(),
+            leadership: crate::app_channel::Leadership::default(),
             listening: false,
             captures: Vec::new(),
             stopped: None,
@@ -113,7 +113,7 @@ impl TestNode {
             match completion {
                 Completion::Apply { entries, through, bytes } => {
                     let mut answers = Vec::new();
-                    for port::AppliedCommand { index, command, token, .. } in entries {
+                    for crate::app_channel::AppliedCommand { index, command, token, .. } in entries {
                         let payload = command.payload().to_vec();
                         self.applied.push((index, payload.clone()));
                         match (command.client_header(), token) {
@@ -121,7 +121,7 @@ impl TestNode {
                             (None, None) => {}
                             (Some(client), token) => {
                                 app_channel.results.insert(client, index, payload);
-                                answers.extend(token.map(|token| port::ApplicationAnswer {
+                                answers.extend(token.map(|token| crate::app_channel::ApplicationAnswer {
                                     token,
                                     index,
                                     answer: None,
@@ -172,7 +172,7 @@ impl TestNode {
 
     fn propose(&self, token: Token, payload: &[u8]) {
         let command = Command::new(payload);
-        self.spawned.app_channel.inbox.propose(port::Proposal { token, command, deadline_ns: None });
+        self.spawned.app_channel.inbox.propose(crate::app_channel::Proposal { token, command, deadline_ns: None });
     }
 
     /// Requests a change of the members, and waits until it is done.
@@ -343,7 +343,7 @@ fn a_call_ends_at_its_deadline_and_at_close() {
     let mut host = TestNode::start(options(1, &members, Listen::Socket(socket), None));
     let inbox = host.spawned.app_channel.inbox.clone();
     let deadline_ns = Some(now_ns() + 1_000_000);
-    inbox.propose(port::Proposal { token: 1, command: Command::new(b""), deadline_ns });
+    inbox.propose(crate::app_channel::Proposal { token: 1, command: Command::new(b""), deadline_ns });
     inbox.request(Request::ReadBarrier { token: 2, deadline_ns });
     host.until("timed out", |host| host.failed.len() == 2);
     assert!(matches!(host.failed[&1], Failure::TimedOutUnsent { .. }));

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use tokio::sync::Notify;
 use tokio::task::LocalSet;
 
-use crate::port::{AppChannel, Completion, Completions, Fatal, Status, UnstartedClient, Wake};
+use crate::app_channel::{AppChannel, Completion, Completions, Fatal, Status, UnstartedClient, Wake};
 use crate::system::panics::message_of;
 
 /// A node or a client that is starting.

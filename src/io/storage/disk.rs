@@ -54,7 +54,7 @@
 //!     raft-engine writes one of an older version, so both versions are valid.
 //! 11. When it opens a log, it checks the end of each batch, but not its entries. If power loss has torn a batch in its
 //!     middle, reading it later fails. `disk/torn_batch.rs` searches the newest file for such a batch.
-//! 12. To read one entry, it reads those of all groups in that batch. `disk/places.rs` knows where each entry is.
+//! 12. To read one entry, it reads those of all groups in that batch. `disk/entry_offsets.rs` knows where each entry is.
 //! 13. If entries of the rewrite queue were replaced by fewer, and all of those were compacted, the rest of the old ones
 //!     reappears when the log is opened. The group's bounds count, and `DiskWriter::start` removes these entries.
 //! 14. When it begins a new file, it opens the directory itself, and panics if no file descriptor is free.
@@ -63,15 +63,16 @@
 mod batch_items;
 mod block_cache;
 mod directory;
+mod directory_check;
+mod entry_offsets;
 mod files;
 mod guard;
 mod guard_timer;
 mod history;
 mod page_cache;
-mod places;
 #[cfg(feature = "mutants")]
-pub mod power;
-mod presence;
+pub mod power_loss;
+mod preallocation;
 mod purge;
 mod reader;
 mod records;
@@ -84,8 +85,9 @@ mod stored_entry;
 mod torn_batch;
 mod view;
 mod writer;
-mod zeros;
 
+#[cfg(test)]
+mod directory_check_tests;
 #[cfg(test)]
 mod faults;
 #[cfg(fuzzing)]
@@ -93,8 +95,6 @@ mod faults;
 mod fuzzing;
 #[cfg(test)]
 mod group_tests;
-#[cfg(test)]
-mod presence_tests;
 #[cfg(test)]
 mod retention_tests;
 #[cfg(test)]
@@ -116,13 +116,13 @@ use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 pub(super) use self::directory::if_exists;
 pub(crate) use self::directory::DataDirLock;
 use self::directory::{FileQueue, Listing};
+use self::directory_check::PresenceCheck;
 use self::files::LogFiles;
 #[cfg(fuzzing)]
 pub use self::fuzzing::read_anything;
 use self::guard::{Guard, GuardFile};
 use self::history::HistoryRecord;
 pub use self::history::RetentionSetting;
-use self::presence::PresenceCheck;
 use self::reader::DiskReader;
 use self::records::Record;
 use self::reserve::Reserve;
@@ -240,7 +240,7 @@ pub fn open_simulated(
     dir: &Path,
     file_bytes: u64,
     retention: Option<Retention>,
-) -> Result<(OpenLog, power::Power), StorageError> {
+) -> Result<(OpenLog, power_loss::Power), StorageError> {
     let options = LogOptions {
         file_bytes,
         guard_period: Duration::ZERO,

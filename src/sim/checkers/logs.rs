@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::Entry;
 
+use super::event::MachineEvent;
 use crate::engine::BOOTSTRAP;
-use crate::event::MachineEvent;
-use crate::network::MachineId;
-use crate::trace::{hash_of, hash_pair};
+use crate::world::network::MachineId;
+use crate::world::trace::{hash_of, hash_pair};
 
 /// One entry of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

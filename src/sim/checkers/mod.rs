@@ -24,62 +24,27 @@
 //!
 //! `logs` checks nothing: it is the model of all logs that the checkers read.
 
-mod acknowledged;
-mod append_only;
-mod awaits;
-mod backups;
-mod bounds;
-mod catch_up;
-mod commits;
-mod completeness;
-mod deposed;
-mod digests;
-mod drain;
-mod election;
-mod entries;
-mod exactly_once;
-mod fences;
-mod followers;
-mod groups;
-mod idle;
-mod incarnations;
-mod linearizability;
-pub mod linearizable;
+pub mod calls;
+mod consensus;
+mod costs;
+pub(super) mod event;
+mod liveness;
 mod locks;
-mod log_budget;
-mod log_bytes;
 mod logs;
-mod matching;
-mod members;
-mod moves;
-mod one_cluster;
-mod outcomes;
-mod pace;
-mod policy;
-mod progress;
-mod reads;
-mod recovery;
-mod safety;
-mod sessions;
-mod shards;
-mod stalls;
-mod stops;
-mod stranded;
-mod time;
-mod twins;
-mod voters;
+mod membership;
+mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::{ConfState, Entry};
 
+use self::event::{FinalClusterState, MachineEvent};
 use self::logs::Logs;
-use super::clock::{Time, SECOND};
-use super::event::{FinalClusterState, MachineEvent};
-use super::network::MachineId;
-use super::objects::{decode, Key};
 use super::plan::Plan;
-use crate::engine::command::Command;
+use super::workloads::objects::{decode, Key};
+use super::world::clock::{Time, SECOND};
+use super::world::network::MachineId;
+use crate::engine::log::command::Command;
 use crate::engine::membership::{Membership, RetiredIds};
 use crate::engine::NodeId;
 
@@ -205,48 +170,51 @@ impl Checkers {
     /// The checkers for a run of this plan.
     pub fn new(plan: &Plan) -> Self {
         let checkers: Vec<(&str, Box<dyn Checker>)> = vec![
-            ("no node stops by itself", Box::new(stops::Stops)),
-            ("there is one cluster", Box::new(one_cluster::OneCluster::new(plan))),
-            ("election safety", Box::<election::Election>::default()),
-            ("leader append-only", Box::<append_only::AppendOnly>::default()),
-            ("a leader knows its followers", Box::<followers::Followers>::default()),
-            ("log matching", Box::<matching::Matching>::default()),
-            ("state machine safety", Box::<safety::Safety>::default()),
-            ("leader completeness", Box::<completeness::Completeness>::default()),
-            ("exactly once", Box::<exactly_once::ExactlyOnce>::default()),
-            ("shards are shared evenly", Box::new(shards::Shards::new(plan))),
-            ("fences hold", Box::<fences::Fences>::default()),
-            ("reported outcomes are correct", Box::<outcomes::Outcomes>::default()),
-            ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
-            ("time never runs back", Box::<time::TimeChecker>::default()),
-            ("time keeps pace", Box::new(pace::Pace::new(plan))),
-            ("clean stops strand no group", Box::new(stranded::Stranded::new(plan))),
-            ("the cluster follows its policy", Box::new(policy::Policy)),
-            ("the members are what the log says", Box::<members::MembersChecker>::default()),
-            ("a recovered cluster supersedes the former one", Box::<incarnations::Incarnations>::default()),
-            ("no needless election", Box::new(deposed::Deposed::new(plan))),
-            ("only voters count", Box::new(voters::Voters::new(&plan.tuning))),
-            ("a majority confirms a read", Box::<reads::Reads>::default()),
-            ("replicas agree", Box::<digests::Digests>::default()),
-            ("commits() is what was applied", Box::<commits::Commits>::default()),
-            ("bounded memory", Box::new(bounds::Bounds::new(&plan.tuning, plan.takes_snapshots))),
-            ("every await ends", Box::<awaits::Awaits>::default()),
-            ("the cluster recovers", Box::new(recovery::Recovery::new(plan.nodes))),
-            ("a working majority commits", Box::new(progress::Progress::new(plan))),
-            ("a stalled leader hands over", Box::new(stalls::Stalls::new(plan))),
-            ("twins are noticed", Box::new(twins::Clones::new(plan))),
-            ("linearizability", Box::<linearizability::Linearizability>::default()),
-            ("one holder at a time", Box::new(locks::LocksChecker::new(plan))),
-            ("a recovery ends sessions", Box::<sessions::Sessions>::default()),
-            ("locks outlive moves", Box::new(moves::Moves { faulty: plan.only_faulty })),
-            ("groups are isolated", Box::<groups::GroupsChecker>::default()),
-            ("backups are not stale", Box::<backups::Backups>::default()),
-            ("one entry for a command", Box::new(entries::Entries::new(plan))),
-            ("a catch-up sends few bytes twice", Box::<catch_up::CatchUp>::default()),
-            ("an overload drains", Box::new(drain::OverloadRecovery::new(plan))),
-            ("idle groups rest", Box::new(idle::Idle::new(plan))),
-            ("bounded logs", Box::new(log_bytes::LogBytes::new(plan))),
-            ("one budget for all logs", Box::new(log_budget::LogBudget::new(plan))),
+            ("no node stops by itself", Box::new(liveness::stops::Stops)),
+            ("there is one cluster", Box::new(membership::split_brain::OneCluster::new(plan))),
+            ("election safety", Box::<consensus::election_safety::Election>::default()),
+            ("leader append-only", Box::<consensus::leader_append_only::AppendOnly>::default()),
+            ("a leader knows its followers", Box::<consensus::follower_progress::Followers>::default()),
+            ("log matching", Box::<consensus::log_matching::Matching>::default()),
+            ("state machine safety", Box::<consensus::state_machine_safety::Safety>::default()),
+            ("leader completeness", Box::<consensus::leader_completeness::Completeness>::default()),
+            ("exactly once", Box::<calls::exactly_once::ExactlyOnce>::default()),
+            ("shards are shared evenly", Box::new(locks::shards::Shards::new(plan))),
+            ("fences hold", Box::<locks::fences::Fences>::default()),
+            ("reported outcomes are correct", Box::<calls::outcomes::Outcomes>::default()),
+            ("nothing acknowledged is lost", Box::<calls::acknowledged::Acknowledged>::default()),
+            ("time never runs back", Box::<state::monotonic_time::TimeChecker>::default()),
+            ("time keeps pace", Box::new(state::time_pace::Pace::new(plan))),
+            ("clean stops strand no group", Box::new(membership::handover::Stranded::new(plan))),
+            ("the cluster follows its policy", Box::new(membership::policy::Policy)),
+            ("the members are what the log says", Box::<membership::members::MembersChecker>::default()),
+            (
+                "a recovered cluster supersedes the former one",
+                Box::<membership::quorum_recovery::Incarnations>::default(),
+            ),
+            ("no needless election", Box::new(liveness::stable_leader::Deposed::new(plan))),
+            ("only voters count", Box::new(consensus::quorums::Voters::new(&plan.tuning))),
+            ("a majority confirms a read", Box::<consensus::read_index::Reads>::default()),
+            ("replicas agree", Box::<state::replica_agreement::Digests>::default()),
+            ("commits() is what was applied", Box::<calls::commits::Commits>::default()),
+            ("bounded memory", Box::new(costs::memory::Bounds::new(&plan.tuning, plan.takes_snapshots))),
+            ("every await ends", Box::<calls::termination::Awaits>::default()),
+            ("the cluster recovers", Box::new(liveness::recovery::Recovery::new(plan.nodes))),
+            ("a working majority commits", Box::new(liveness::progress::Progress::new(plan))),
+            ("a stalled leader hands over", Box::new(liveness::stalls::Stalls::new(plan))),
+            ("twins are noticed", Box::new(membership::clones::Clones::new(plan))),
+            ("linearizability", Box::<calls::linearizability::Linearizability>::default()),
+            ("one holder at a time", Box::new(locks::mutual_exclusion::LocksChecker::new(plan))),
+            ("a recovery ends sessions", Box::<membership::sessions::Sessions>::default()),
+            ("locks outlive moves", Box::new(locks::group_moves::Moves { faulty: plan.only_faulty })),
+            ("groups are isolated", Box::<state::groups::GroupsChecker>::default()),
+            ("backups are not stale", Box::<state::backups::Backups>::default()),
+            ("one entry for a command", Box::new(costs::entries::Entries::new(plan))),
+            ("a catch-up sends few bytes twice", Box::<costs::catch_up::CatchUp>::default()),
+            ("an overload drains", Box::new(liveness::overload::OverloadRecovery::new(plan))),
+            ("idle groups rest", Box::new(costs::idle::Idle::new(plan))),
+            ("bounded logs", Box::new(costs::log_bytes::LogBytes::new(plan))),
+            ("one budget for all logs", Box::new(costs::log_budget::LogBudget::new(plan))),
         ];
         let (logs, applied, outsiders) = (Logs::default(), BTreeMap::new(), BTreeSet::new());
         Self { logs, checkers, applied, outsiders, violation: None }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{HostedEvent, Mailbox};
-use crate::engine::bookmark::MetadataSnapshot;
+use crate::app_channel::capture::{Capture, Piece};
+use crate::app_channel::Wake;
+use crate::engine::metadata_snapshot::MetadataSnapshot;
 use crate::engine::{GroupId, SnapshotMarker};
-use crate::network::ProcessId;
-use crate::port::capture::{Capture, Piece};
-use crate::port::Wake;
 use crate::storage::snapshot::{Head, SnapshotForm, SnapshotName, SnapshotStore};
 use crate::storage::StorageError;
+use crate::world::network::ProcessId;
 use crate::world::World;
 
 /// What an application has written.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use tracing::dispatcher::DefaultGuard;
 
 use super::{Host, HostedEvent, Owner};
+use crate::app_channel::{AppChannel, Completion, Fatal, Wake};
 use crate::client::initial_status;
-use crate::clock::{Time, MS};
 use crate::driver::client::ClientOptions;
 use crate::messages::NetworkEvent;
-use crate::network::{ConnectionId, MachineId};
-use crate::port::{AppChannel, Completion, Fatal, Wake};
-use crate::remote_round::{RemoteEvent, RunningClient};
-use crate::remotes::Remote;
+use crate::remote_clients::round::{RemoteEvent, RunningClient};
+use crate::remote_clients::Remote;
+use crate::world::clock::{Time, MS};
+use crate::world::network::{ConnectionId, MachineId};
 use crate::world::{ScheduledEvent, World};
 
 /// The state of a remote client while it runs for a real application.

@@ -1,8 +1,8 @@
 //! The faults that the caller of a [`Host`] can cause. Times are in nanoseconds.
 
 use super::{Host, Owner};
-use crate::network::{ConnectionId, MachineId};
 use crate::plan::Crash;
+use crate::world::network::{ConnectionId, MachineId};
 use crate::world::World;
 
 impl Host {

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::HostedEvent;
-use crate::clock::{Time, MS};
+use crate::app_channel::measures::Refusals;
+use crate::app_channel::PeerTraffic;
 use crate::engine::{NodeId, Now};
-use crate::machine::{Process, ProcessRoutes};
 use crate::messages::MemoryReport;
-use crate::network::{ConnectionId, ProcessId};
-use crate::node::ports::Transport;
+use crate::node::application::channels::Transport;
 use crate::node::Routes;
-use crate::port::measures::Refusals;
-use crate::port::PeerTraffic;
+use crate::world::clock::{Time, MS};
+use crate::world::machine::{Process, ProcessRoutes};
+use crate::world::network::{ConnectionId, ProcessId};
 use crate::world::World;
 
 const INTERVAL: Time = 500 * MS;

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::Host;
-use crate::clock::{Time, MS};
 use crate::driver::faults::{FaultFilter, InjectedFaults};
 use crate::driver::{Listen, NodeOptions};
-use crate::machine::Process;
-use crate::network::MachineId;
+use crate::world::clock::{Time, MS};
+use crate::world::machine::Process;
+use crate::world::network::MachineId;
 use crate::world::World;
 
 #[derive(Default)]

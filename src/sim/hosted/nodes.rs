@@ -8,19 +8,19 @@ use prost::Message as _;
 use super::keepalives::{Keepalives, SimulatedTransport};
 use super::loopback::Injected;
 use super::{address, Host, HostedEvent, Owner};
-use crate::disk::Disk;
+use crate::app_channel::{AppChannel, Completion, Exclusion, Fatal, Status, Wake};
+use crate::checkers::event::StopReason;
 use crate::driver::start::{resume, Resumed, StartError};
 use crate::driver::NodeOptions;
 use crate::engine::{GroupId, MAIN_LOG};
-use crate::event::StopReason;
-use crate::machine::{Process, StorageImage};
 use crate::messages::client::Reply;
-use crate::network::{MachineId, ProcessId};
-use crate::node::identity::{self, NodeRecord, StartNonces};
-use crate::node::ports::{AppChannelService, AppChannels};
+use crate::node::application::channels::{AppChannelService, AppChannels};
+use crate::node::identity::node_record::{self, NodeRecord, StartNonces};
 use crate::node::{Node, Output, Replica, APPLY_BATCH_BYTES};
-use crate::port::{AppChannel, Completion, Exclusion, Fatal, Status, Wake};
-use crate::trace::hash_of;
+use crate::world::disk::Disk;
+use crate::world::machine::{Process, StorageImage};
+use crate::world::network::{MachineId, ProcessId};
+use crate::world::trace::hash_of;
 use crate::world::World;
 
 /// This empty file in the real data directory stands for the log on the simulated disk. So an application that moves
@@ -74,7 +74,7 @@ impl Host {
         };
         match &self.0.machines[machine].storage.disk {
             Disk::Batches(disk) if dir.join(LOG_FILE).exists() => {
-                NodeRecord::read(&disk.node_record(identity::KEY)?).ok()
+                NodeRecord::read(&disk.node_record(node_record::KEY)?).ok()
             }
             _ => None,
         }

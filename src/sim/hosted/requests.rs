@@ -3,11 +3,11 @@
 use aioraft_io::transport::admin::client::{CallError, ToolCall};
 
 use super::{Host, HostedEvent};
-use crate::clock::{Time, MS, SECOND};
 use crate::messages::admin::{AdminRequest, Answer};
 use crate::messages::NetworkEvent;
-use crate::network::MachineId;
 use crate::node::admin::ToTool;
+use crate::world::clock::{Time, MS, SECOND};
+use crate::world::network::MachineId;
 use crate::world::{ScheduledEvent, World};
 
 /// How a request has ended.

@@ -8,10 +8,10 @@ use fastrand::Rng;
 use super::faults::{scheduled, Crash, Fault, Forgery, ScheduledFault, Target};
 use super::membership::draw_bootstrap_faults;
 use super::{pick, Plan, HEALED_AT, THINK_MAX};
-use crate::clock::{Time, MS, SECOND};
-use crate::costs::Bandwidth;
-use crate::groups::PAUSE;
 use crate::node::{AdminFrom, Tuning};
+use crate::workloads::groups::PAUSE;
+use crate::world::clock::{Time, MS, SECOND};
+use crate::world::costs::Bandwidth;
 
 const FORGERIES: [Forgery; 6] = [
     Forgery::Gap,

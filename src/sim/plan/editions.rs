@@ -6,8 +6,8 @@ use super::faults::{scheduled, Fault};
 use super::leadership::add_transfers;
 use super::membership::{draw_faults_between_stages, draw_split_bootstrap};
 use super::{pick, Plan, HEALED_AT, THINK_MAX};
-use crate::clock::{Time, MS, SECOND};
-use crate::groups::BUSY_PAUSE;
+use crate::workloads::groups::BUSY_PAUSE;
+use crate::world::clock::{Time, MS, SECOND};
 
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
@@ -250,7 +250,7 @@ impl Plan {
 #[cfg(all(test, feature = "mutants"))]
 mod tests {
     use super::*;
-    use crate::trace::hash_pair;
+    use crate::world::trace::hash_pair;
 
     /// A seed in the corpus keeps its plan, whatever later editions draw.
     #[test]

@@ -1,7 +1,7 @@
 //! The faults that a plan can schedule.
 
-use crate::clock::{Time, SECOND};
-use crate::engine::policy::Departure;
+use crate::engine::membership::policy::Departure;
+use crate::world::clock::{Time, SECOND};
 
 /// The machine that a fault hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

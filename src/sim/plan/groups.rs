@@ -6,8 +6,8 @@ use fastrand::Rng;
 
 use super::faults::{scheduled, Crash, Fault, Target};
 use super::{pick, Plan, HEALED_AT};
-use crate::clock::{MS, SECOND};
-use crate::groups::PAUSE;
+use crate::workloads::groups::PAUSE;
+use crate::world::clock::{MS, SECOND};
 
 impl Plan {
     /// Lets clients create and use groups besides the main log.

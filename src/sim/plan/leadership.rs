@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use super::faults::{scheduled, Fault, ScheduledFault, Target};
 use super::{pick, Plan, HEALED_AT, LEADER_ELECTED_BY};
-use crate::clock::{MS, SECOND};
+use crate::world::clock::{MS, SECOND};
 
 impl Plan {
     /// Asks for transfers of leadership to a node whose disk is slow, so that this node lacks the leader's last

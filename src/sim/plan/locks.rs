@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::faults::{scheduled, Crash, Fault, Since, Target};
 use super::{pick, IdlePeriod, Plan, HEALED_AT};
-use crate::clock::{Time, MS, SECOND};
+use crate::world::clock::{Time, MS, SECOND};
 
 impl Plan {
     /// Lets applications use locks. Each `Fault::Sleep` is replaced by a `Fault::Pause`: a clock that jumps while its

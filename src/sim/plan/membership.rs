@@ -5,7 +5,7 @@ use fastrand::Rng;
 use super::base::draw_fault;
 use super::faults::{scheduled, Crash, Fault, JoinId, PlannedChange, ScheduledFault, Since, Target};
 use super::{pick, Plan, HEALED_AT};
-use crate::clock::{MS, SECOND};
+use crate::world::clock::{MS, SECOND};
 
 impl Plan {
     /// Draws membership changes.

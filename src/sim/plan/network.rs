@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::faults::{scheduled, Fault, Forgery, Target};
 use super::{pick, Plan, HEALED_AT};
-use crate::clock::{Time, MS, SECOND};
+use crate::world::clock::{Time, MS, SECOND};
 
 impl Plan {
     /// Lets members send empty messages to each other again and again, so that leaders receive some, too.

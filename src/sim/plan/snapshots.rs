@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::faults::{scheduled, Crash, Fault, Target};
 use super::{pick, Plan, COMMAND_BYTES, HEALED_AT};
-use crate::clock::{MS, SECOND};
+use crate::world::clock::{MS, SECOND};
 
 impl Plan {
     /// Draws how snapshots are taken, and whether state machines are durable.

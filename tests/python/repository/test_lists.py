@@ -16,7 +16,7 @@ from aioraft._cli._data._kinds import KINDS
 
 pytestmark = pytest.mark.unit
 
-COUNTERS = pathlib.Path(__file__).parents[3] / "src/core/port/counters.rs"
+COUNTERS = pathlib.Path(__file__).parents[3] / "src/core/app_channel/counters.rs"
 
 
 def test_the_typed_results_name_every_counter_of_the_status() -> None:

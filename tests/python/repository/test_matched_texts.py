@@ -12,8 +12,8 @@ from documents import ROOT
 ERRORS = "python/aioraft/_binding/_former/errors.py"
 OUTCOMES = "python/aioraft/_binding/_wire/_outcomes.py"
 STATUS = "python/aioraft/_binding/_wire/_status.py"
-GROUP_CLIENTS = "src/core/node/group_clients.rs"
-CORE_PHRASES = "src/core/former/phrases.rs"
+GROUP_CLIENTS = "src/core/node/clients/group_routing.rs"
+CORE_PHRASES = "src/core/compat/phrases.rs"
 
 PHRASES = {
     "this id is retired": ("src/core/node/admin/members.rs", ERRORS),
@@ -22,7 +22,7 @@ PHRASES = {
     "has no copy": (GROUP_CLIENTS, CORE_PHRASES),
     "has moved": ("src/core/node/groups/table.rs", CORE_PHRASES),
     "TLS only": ("src/io/transport/tls/secure.rs", "python/aioraft/_cli/_connect.py"),
-    "; force makes": ("src/core/engine/quorum.rs", "python/aioraft/_cli/_cluster/_members.py"),
+    "; force makes": ("src/core/engine/membership/quorum.rs", "python/aioraft/_cli/_cluster/_members.py"),
     ", which cannot be sent to a client: ": (OUTCOMES, ERRORS),
     ", and a client is sent ": (OUTCOMES, ERRORS),
     "; it would not fit into an empty store either": (ERRORS,),
@@ -30,7 +30,7 @@ PHRASES = {
     '"these nodes have no replicated objects"': (OUTCOMES,),
     '"the migrated state{where} may differ on node {node}, which has not answered yet"': (STATUS,),
     '"the queue is full, with"': ("python/aioraft/objects/_former/queue_errors.py",),
-    '"the call was not applied: the lock given as `holding` had ended before it"': ("src/core/engine/coordination.rs",),
+    '"the call was not applied: the lock given as `holding` had ended before it"': ("src/core/engine/locks/mod.rs",),
     '"the call was not applied, and never will be: this node no longer leads in the term that it was holding"': (
         "src/core/engine/proposals/term_fence.rs",
     ),

@@ -1,5 +1,5 @@
 """`voters=`, `zone=`, `priority=` and `forget_after=`. They reach the core, and the other members, as keys of the
-node's metadata (src/core/engine/policy.rs).
+node's metadata (src/core/engine/membership/policy.rs).
 """
 
 from __future__ import annotations

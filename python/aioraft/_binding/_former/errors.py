@@ -58,5 +58,5 @@ def says_id_retired(refusal: RaftError) -> bool:
 
 
 def says_copy_stopped(obstacle: str | None) -> bool:
-    """`GROUP_STOPPED_REASON` in src/core/node/group_clients.rs."""
+    """`GROUP_STOPPED_REASON` in src/core/node/clients/group_routing.rs."""
     return "has stopped" in (obstacle or "")

@@ -1,7 +1,7 @@
 """`Upgrades`: a replica's part in the upgrades of its state machine.
 
 It says whether the members allow an upgrade (rule E18), calls `upgrade` for the core
-(src/python/bridge/machine/upgrades.rs), and keeps the backoff after a failure (rule E22). `VersionGate` requests the
+(src/python/bridge/state_machine/upgrades.rs), and keeps the backoff after a failure (rule E22). `VersionGate` requests the
 upgrades, and the engine decides their outcomes (rule E19).
 """
 

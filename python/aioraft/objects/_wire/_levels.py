@@ -1,4 +1,4 @@
-"""Which release of aioraft has added or changed a command of a ready-made object: its level (`engine/level.rs`)."""
+"""Which release of aioraft has added or changed a command of a ready-made object: its level (`feature_level.rs`)."""
 
 from __future__ import annotations
 

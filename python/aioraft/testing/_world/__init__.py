@@ -1,4 +1,4 @@
-"""`World`: whole applications, with their real nodes and clients, on the simulator's machines (src/sim/hosted.rs).
+"""`World`: whole applications, with their real nodes and clients, on the simulator's machines (src/sim/hosted/mod.rs).
 
 | module | what |
 |---|---|

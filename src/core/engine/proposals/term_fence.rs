@@ -10,8 +10,8 @@
 
 use super::window::{NumberedProposal, Terms};
 use super::Proposals;
-use crate::engine::calls::Waiter;
-use crate::engine::command::Command;
+use crate::engine::log::command::Command;
+use crate::engine::main_loop::pending_calls::Waiter;
 use crate::engine::{Failure, Token};
 
 /// The reason with which a command is refused whose term has ended.

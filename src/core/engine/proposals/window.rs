@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-use crate::engine::calls::Waiter;
-use crate::engine::command::Command;
-use crate::engine::send_budget::RequestTimes;
+use super::backpressure::RequestTimes;
+use crate::engine::log::command::Command;
+use crate::engine::main_loop::pending_calls::Waiter;
 use crate::engine::{NodeId, Token};
 use crate::mutants::{self, Mutant};
 

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use raft::eraftpb::MessageType;
 
-use super::replay::ReplayRecord;
 use super::*;
+use crate::engine::apply::replay_record::ReplayRecord;
 use crate::storage::Retention;
 
 const PAYLOAD: [u8; 1000] = [7; 1000];

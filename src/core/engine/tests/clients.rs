@@ -1,9 +1,9 @@
 //! Commands of clients, which have no replica: each is applied once, whichever members propose it for them.
 
 use super::*;
-use crate::engine::clients::{SessionAction, CLIENT_BIT};
-use crate::engine::command::{ClientHeader, CommandKind};
-use crate::engine::coordination::{self, ClaimAnswer};
+use crate::engine::locks::{self, ClaimAnswer};
+use crate::engine::log::command::{ClientHeader, CommandKind};
+use crate::engine::sessions::client_sessions::{SessionAction, CLIENT_BIT};
 
 const TTL_NS: u64 = 1_000_000_000;
 /// A tick of [`TestCluster::tick`] is 25 ms.
@@ -61,7 +61,7 @@ fn s1_a_command_retried_by_another_host_is_reported_as_applied() {
 fn a_lock_requested_through_two_nodes_is_held() {
     let mut world = TestCluster::led_by(1, 3);
     let client = world.open(2);
-    let acquire = coordination::CoordinationAction::Acquire {
+    let acquire = locks::CoordinationAction::Acquire {
         claim: 1,
         name: "lock".into(),
         permits: 1,
@@ -83,7 +83,7 @@ fn a_lock_requested_through_two_nodes_is_held() {
 fn an_expired_session_releases_its_locks_and_its_later_commands_are_refused() {
     let mut world = TestCluster::led_by(1, 3);
     let client = world.open(2);
-    let acquire = |claim| coordination::CoordinationAction::Acquire {
+    let acquire = |claim| locks::CoordinationAction::Acquire {
         claim,
         name: "lock".into(),
         permits: 1,
@@ -177,15 +177,15 @@ fn l5_a_fence_is_decided_at_its_entry_and_a_duplicate_has_the_outcome_of_the_ori
     let command =
         |number, kind, payload: &[u8]| Command::for_client(ClientHeader { client, number, floor: 1 }, kind, payload);
     let (name, note) = ("lock".to_owned(), String::new());
-    let acquire = coordination::CoordinationAction::Acquire { claim: 7, name, permits: 2, ttl_ns: TTL_NS, note };
+    let acquire = locks::CoordinationAction::Acquire { claim: 7, name, permits: 2, ttl_ns: TTL_NS, note };
     world.machine(2).engine.handle_proposal(1, command(1, CommandKind::Coordination, &acquire.encode()), u64::MAX);
     world.settle();
     let Some((_, ClaimAnswer::Holds(token))) = world.machine(2).answered.pop() else { panic!("the lock is free") };
     let fenced = |number, owner, payload: &[u8]| {
-        let holder = coordination::Holder { owner, claim: 7, token };
+        let holder = locks::Holder { owner, claim: 7, token };
         command(number, CommandKind::Application, payload).with_fence(holder).unwrap()
     };
-    let release = coordination::CoordinationAction::Release { claim: 7 }.encode();
+    let release = locks::CoordinationAction::Release { claim: 7 }.encode();
     let (before, after) = (fenced(3, 0, b"before"), fenced(5, 0, b"after"));
     let commands = [
         fenced(2, 3, b"another owner"),
@@ -197,7 +197,7 @@ fn l5_a_fence_is_decided_at_its_entry_and_a_duplicate_has_the_outcome_of_the_ori
         world.machine(2).engine.handle_proposal(token, command, u64::MAX);
     }
     world.settle();
-    let lost = || Failure::Refused { reason: coordination::LOCK_LOST_REASON.into() };
+    let lost = || Failure::Refused { reason: locks::LOCK_LOST_REASON.into() };
     assert_eq!(world.machine(2).failed, [(20, lost()), (23, lost())]);
     world.machine(3).engine.handle_proposal(30, after, u64::MAX);
     world.settle();

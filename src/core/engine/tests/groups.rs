@@ -4,11 +4,11 @@
 
 use raft::eraftpb::ConfState;
 
-use super::command::CommandKind;
-use super::group_table::TableAction;
-use super::level::{self, KnownLevels};
-use super::membership::Change;
 use super::*;
+use crate::engine::groups::group_table::TableAction;
+use crate::engine::log::command::CommandKind;
+use crate::engine::membership::Change;
+use crate::engine::upgrades::feature_level::{self, KnownLevels};
 
 /// Lets this leader try to hibernate for a few ticks.
 fn try_hibernate(world: &mut TestCluster, leader: NodeId) -> bool {
@@ -17,7 +17,7 @@ fn try_hibernate(world: &mut TestCluster, leader: NodeId) -> bool {
 
 /// A node learns that all members run this build.
 fn learn_levels(world: &mut TestCluster, node: NodeId) {
-    let levels = world.members.iter().flat_map(|id| [*id, 1, level::OWN]).collect::<Vec<_>>();
+    let levels = world.members.iter().flat_map(|id| [*id, 1, feature_level::OWN]).collect::<Vec<_>>();
     world.machine(node).engine.handle_levels(KnownLevels::from_words(&levels));
 }
 

@@ -114,7 +114,8 @@ fn a_vote_before_the_log_is_durable_is_refused() {
 fn a_read_request_to_a_follower_is_dropped_and_pending_reads_are_bounded() {
     let read = |sequence| {
         let mut read = message(MessageType::MsgReadIndex, 0);
-        read.entries = vec![Entry { data: crate::engine::reads::context(2, 1, sequence), ..Default::default() }];
+        read.entries =
+            vec![Entry { data: crate::engine::reads::rounds::context(2, 1, sequence), ..Default::default() }];
         read
     };
     assert_eq!(refusal(TestCluster::led_by(2, 3), &read(1)), Some(DropReason::NotLeader));

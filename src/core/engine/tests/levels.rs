@@ -1,10 +1,10 @@
 //! No node proposes what a member cannot read (rule R1).
 
-use super::command::CommandKind;
-use super::coordination::{ClaimAnswer, CoordinationAction};
-use super::group_table::TableAction;
-use super::level::{self, KnownLevels, Level};
 use super::*;
+use crate::engine::groups::group_table::TableAction;
+use crate::engine::locks::{ClaimAnswer, CoordinationAction};
+use crate::engine::log::command::CommandKind;
+use crate::engine::upgrades::feature_level::{self, KnownLevels, Level};
 
 /// Node 1 learns these levels of nodes 2 and 3.
 fn set_levels(world: &mut TestCluster, two: Level, three: Level) {
@@ -28,42 +28,42 @@ fn create() -> TableAction {
 #[test]
 fn r1_a_call_is_refused_with_the_members_that_cannot_read_it() {
     let mut world = TestCluster::led_by(1, 3);
-    set_levels(&mut world, level::GROUPS, level::FIRST);
+    set_levels(&mut world, feature_level::GROUPS, feature_level::FIRST);
     let reason = refusal(&mut world, &create()).unwrap();
     assert!(reason.contains("node 3") && !reason.contains("node 2"), "{reason}");
-    set_levels(&mut world, level::GROUPS, level::GROUPS);
+    set_levels(&mut world, feature_level::GROUPS, feature_level::GROUPS);
     assert_eq!(refusal(&mut world, &create()), None);
     let remove = TableAction::RemoveNamed { kind: "rooms".into(), name: "a".into() };
     assert!(refusal(&mut world, &remove).unwrap().contains("node 2 and node 3"));
-    set_levels(&mut world, level::OWN, level::OWN);
+    set_levels(&mut world, feature_level::OWN, feature_level::OWN);
     assert_eq!(refusal(&mut world, &remove), None);
     assert!(world.machine(3).engine.groups().iter().all(|(_, group)| group.is_being_removed));
-    assert_eq!(world.machine(3).engine.groups().level(), level::EPOCHS);
+    assert_eq!(world.machine(3).engine.groups().level(), feature_level::EPOCHS);
 }
 
 #[test]
 fn r1_a_member_that_last_ran_a_release_that_is_refused_holds_up_only_later_levels() {
     let mut world = TestCluster::led_by(1, 3);
-    set_levels(&mut world, level::OWN + 1, level::FIRST);
-    world.machine(1).engine.set_oldest_peer_level(level::OLDEST_PEER);
+    set_levels(&mut world, feature_level::OWN + 1, feature_level::FIRST);
+    world.machine(1).engine.set_oldest_peer_level(feature_level::OLDEST_PEER);
     assert_eq!(refusal(&mut world, &create()), None);
     assert_eq!(refusal(&mut world, &TableAction::ForceRemoval { kind: "rooms".into(), name: "a".into() }), None);
-    assert_eq!(world.machine(1).engine.members_below(level::OWN + 1), [3]);
+    assert_eq!(world.machine(1).engine.members_below(feature_level::OWN + 1), [3]);
 }
 
 #[test]
 fn a_new_group_avoids_a_voter_that_is_down() {
     let mut world = TestCluster::led_by(1, 3);
-    set_levels(&mut world, level::OWN, level::OWN);
+    set_levels(&mut world, feature_level::OWN, feature_level::OWN);
     let create = |name: &str, replicas| TableAction::Create { kind: "rooms".into(), name: name.into(), replicas };
     assert_eq!(refusal(&mut world, &create("before", 2)), None);
     world.machine(1).engine.handle_disconnected(3);
     assert_eq!([create("before", 2), create("on all", 3)].map(|it| refusal(&mut world, &it)), [None, None]);
-    assert_eq!(world.machine(1).engine.groups().level(), level::GROUPS, "there was nothing to choose");
+    assert_eq!(world.machine(1).engine.groups().level(), feature_level::GROUPS, "there was nothing to choose");
     assert_eq!(refusal(&mut world, &create("new", 2)), None);
     let table = world.machine(1).engine.groups();
     assert_eq!(table.iter().last().unwrap().1.initial_members, [1, 2]);
-    assert_eq!((table.level(), table.absent.len()), (level::EPOCHS, 0));
+    assert_eq!((table.level(), table.absent.len()), (feature_level::EPOCHS, 0));
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn r1_a_call_waits_while_the_members_are_not_known() {
     let mut world = TestCluster::new(3);
     world.machine(1).engine.handle_proposal(7, Command::of(CommandKind::Group, &create().encode()), u64::MAX);
     world.poll(1);
-    set_levels(&mut world, level::OWN, level::FIRST);
+    set_levels(&mut world, feature_level::OWN, feature_level::FIRST);
     world.elect(1);
     world.tick(1);
     assert!(matches!(world.machine(1).failed.as_slice(), [(7, Failure::Refused { .. })]));

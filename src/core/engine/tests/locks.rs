@@ -2,8 +2,8 @@
 //! claim is a request to hold a lock. `coordination` has tests of its own.
 
 use super::*;
-use crate::engine::command::CommandKind;
-use crate::engine::coordination::{ClaimAnswer, CoordinationAction};
+use crate::engine::locks::{ClaimAnswer, CoordinationAction};
+use crate::engine::log::command::CommandKind;
 use crate::engine::snapshot::Meta;
 use crate::engine::Origin;
 

@@ -3,11 +3,11 @@
 //!
 //! Each rule, and each known problem of raft-rs, has a test in the file of its topic.
 
-mod admission;
-mod bookmarks;
+mod bypasses;
 mod caching;
 mod catch_up;
 mod clients;
+mod cluster_time;
 mod commit_broadcast;
 mod delivery;
 mod disks;
@@ -21,6 +21,8 @@ mod leadership;
 mod levels;
 mod locks;
 mod members;
+mod message_validation;
+mod metadata_snapshots;
 mod outcomes;
 mod overload;
 mod pipeline;
@@ -30,7 +32,6 @@ mod routes;
 mod snapshots;
 mod starting;
 mod term_fence;
-mod time;
 mod transfer;
 mod upgrades;
 
@@ -39,7 +40,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use prost::Message as _;
 use raft::eraftpb::Message;
 
-use super::command::Command;
+use super::log::command::{self, Command};
 use super::*;
 use crate::storage::memory::MemoryLog;
 use crate::storage::snapshot::{self as files, SnapshotName};
@@ -78,7 +79,7 @@ pub(super) struct Machine {
     pub snapshots: Vec<(Token, u64)>,
     pub transferred: Vec<(Token, NodeId)>,
     pub changed: Vec<(Token, Vec<NodeId>)>,
-    pub answered: Vec<(Token, coordination::ClaimAnswer)>,
+    pub answered: Vec<(Token, crate::engine::locks::ClaimAnswer)>,
     /// Versions of the members that were published.
     pub published: Vec<u64>,
     /// For each `Effect::Groups`: the changed groups, and the commit index in the newest write in `unsynced` then.

@@ -97,7 +97,7 @@ fn a_barrier_waits_no_longer_than_its_deadline_wherever_it_is() {
 
 /// Whether node 1 answers a read request of `id` before it has received a message from any other node.
 fn is_answered_at_once(world: &mut TestCluster, id: NodeId) -> bool {
-    let entry = raft::eraftpb::Entry { data: reads::context(id, 1, 1), ..Default::default() };
+    let entry = raft::eraftpb::Entry { data: reads::rounds::context(id, 1, 1), ..Default::default() };
     let mut request = Message { from: id, to: 1, entries: vec![entry], ..Default::default() };
     request.set_msg_type(MessageType::MsgReadIndex);
     world.machine(1).engine.handle_message(id, request).unwrap();

@@ -1,7 +1,7 @@
 //! Checkpoints, checks of a replay, repairs, and entries that are skipped (rules E1 to E4).
 
 use super::*;
-use crate::engine::replay::{ReplayRecord, Stop};
+use crate::engine::apply::replay_record::{ReplayRecord, Stop};
 
 const CALL: Reader = Reader { token: 100, deadline_ns: u64::MAX };
 

@@ -4,8 +4,8 @@
 
 use raft::eraftpb::MessageType;
 
-use super::membership::Change;
 use super::*;
+use crate::engine::membership::Change;
 
 fn transfer(world: &mut TestCluster, id: NodeId, token: Token, to: Option<NodeId>) {
     world.machine(id).engine.handle_transfer(token, to, u64::MAX);

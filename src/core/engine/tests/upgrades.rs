@@ -1,8 +1,8 @@
 //! The engine's part in the upgrades of a state machine's version (rules E18, E19).
 
 use super::*;
-use crate::engine::upgrade_ballot::Stage;
-use crate::engine::versions;
+use crate::engine::upgrades::ballot::Stage;
+use crate::engine::upgrades::versions;
 
 /// Requests version 2 on node 1, and returns the index of that node's attempt.
 fn request_upgrade(world: &mut TestCluster, token: Token) -> Option<u64> {
@@ -132,7 +132,7 @@ fn e18_the_first_leader_sends_the_bootstrap_upgrades_together_with_its_first_ent
 
 /// Nodes 1 and 2 have only metadata snapshots. Node 3 is disconnected, and lacks the entries that they have compacted.
 fn with_absent_voter() -> TestCluster {
-    let mut world = super::bookmarks::compacted();
+    let mut world = super::metadata_snapshots::compacted();
     disconnect(&mut world, 3);
     world
 }
@@ -253,7 +253,7 @@ fn e27_no_snapshot_is_written_for_a_voter_that_has_received_the_entry() {
     world.machine(2).application_stalled = false;
     world.tick(2);
     assert!(has_attempted(&world, 2));
-    assert_eq!(super::bookmarks::whole_files(world.machine(2)), []);
+    assert_eq!(super::metadata_snapshots::whole_files(world.machine(2)), []);
 }
 
 #[test]

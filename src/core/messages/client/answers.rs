@@ -2,9 +2,9 @@
 
 use prost::Message;
 
-use crate::engine::command::Command;
-use crate::engine::coordination::{ClaimAnswer, Holder, Tick};
-use crate::engine::versions::VersionHistory;
+use crate::engine::locks::{ClaimAnswer, Holder, Tick};
+use crate::engine::log::command::Command;
+use crate::engine::upgrades::versions::VersionHistory;
 use crate::engine::AppliedCommand;
 use crate::messages::client::put;
 use crate::messages::wire::{put_each, put_string, Fields};

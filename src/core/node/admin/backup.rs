@@ -2,8 +2,8 @@
 //! before the request.
 
 use super::{refused, Caller, Purpose, ToTool, ToolRequest};
-use crate::engine::clients::SessionAction;
-use crate::engine::command::{Command, CommandKind};
+use crate::engine::log::command::{Command, CommandKind};
+use crate::engine::sessions::client_sessions::SessionAction;
 use crate::engine::{CallEnd, Engine, GroupId, Reader, Token, MAIN_LOG};
 use crate::messages::admin::{Answer, Problem};
 use crate::mutants::{self, Mutant};

@@ -3,12 +3,12 @@
 //! [`ClientRequest::ProposeUnchecked`]: crate::messages::client::ClientRequest::ProposeUnchecked
 
 use super::{ClientCall, ClientContext, HostedClients};
-use crate::engine::clients::SessionAction;
-use crate::engine::command::{Command, CommandKind};
+use crate::app_channel::Completion;
+use crate::engine::log::command::{Command, CommandKind};
+use crate::engine::sessions::client_sessions::SessionAction;
 use crate::engine::Token;
 use crate::mutants::{self, Mutant};
-use crate::node::output::ToClient;
-use crate::port::Completion;
+use crate::node::main_loop::output::ToClient;
 
 /// Commands share a check up to this size. The application admits all of them or none, and blocks its loop meanwhile.
 const CHECK_BYTES_MAX: usize = 64 << 10;

@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
 use super::ClientContext;
+use crate::app_channel::Completion;
 use crate::engine::Token;
 use crate::messages::client::ReadFailure;
-use crate::port::Completion;
 
 /// The memory that the waits of one client may take, and about what one takes in the application besides its query.
 const CLIENT_BYTES_MAX: usize = 256 << 20;

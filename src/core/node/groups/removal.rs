@@ -1,16 +1,16 @@
 //! A replica's part in the removal of its group: the leader seals the group, and a replica that has applied the seal
-//! removes the group from the table (rule G6). [`crate::engine::group_table`] has the other steps.
+//! removes the group from the table (rule G6). [`crate::engine::groups::group_table`] has the other steps.
 
 use std::time::Duration;
 
-use crate::engine::command::{Command, CommandKind};
-use crate::engine::group_table::TableAction;
+use crate::app_channel::{Completion, Fatal, DRIVER_TOKEN};
+use crate::engine::groups::group_table::TableAction;
+use crate::engine::log::command::{Command, CommandKind};
 use crate::engine::{GroupId, Token};
 use crate::messages::client::ReadFailure;
-use crate::node::group_clients::GROUP_REMOVED_REASON;
-use crate::node::members::{INTERNAL_CALL_TIMEOUT, OWN};
+use crate::node::clients::group_routing::GROUP_REMOVED_REASON;
+use crate::node::membership::{INTERNAL_CALL_TIMEOUT, OWN};
 use crate::node::Node;
-use crate::port::{Completion, Fatal, DRIVER_TOKEN};
 
 /// The token of the calls that remove sealed groups from the table. Their outcome shows in the table.
 pub(super) const REMOVAL_TOKEN: Token = DRIVER_TOKEN | 1 << 60;

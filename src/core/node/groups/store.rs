@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::engine::group_table::Group;
+use crate::engine::groups::group_table::Group;
 use crate::engine::snapshot::Meta;
 use crate::engine::{self, Engine, Fault, GroupId, InitialState, PersistRequest};
 use crate::mutants::{self, Mutant};

@@ -1,15 +1,15 @@
 //! Adds and removes this node's replicas when the table of groups changes.
 
 use super::{Application, GroupReplica, Load, Observed, LEADER_TRANSFER_INTERVAL};
-use crate::engine::group_table::{Group, Presence};
+use crate::app_channel::{Completion, Fatal};
+use crate::engine::groups::group_table::{Group, Presence};
 use crate::engine::{Fault, GroupId};
 use crate::messages::admin::groups::GroupCounts;
 use crate::messages::client::ReadFailure;
-use crate::node::group_clients::GROUP_REMOVED_REASON;
-use crate::node::members::OWN;
-use crate::node::poll::is_tool_token;
+use crate::node::clients::group_routing::GROUP_REMOVED_REASON;
+use crate::node::main_loop::poll::is_tool_token;
+use crate::node::membership::OWN;
 use crate::node::{Node, Output, Routes, WriteTask};
-use crate::port::{Completion, Fatal};
 
 impl Node {
     /// Adapts this node's replicas after the `changed` groups were created, moved or removed in the table.

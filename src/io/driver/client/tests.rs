@@ -21,10 +21,10 @@ use tokio::time::timeout;
 
 use self::host::{Cluster, Host, HostFault, CLUSTER};
 use super::*;
-use crate::engine::command::{Command, CommandKind};
+use crate::app_channel::{CallEnd, ClaimAnswer, Completion, Failure, Proposal, Request, Token, WatchUntil};
+use crate::engine::log::command::{Command, CommandKind};
 use crate::messages::admin::ListedPeer;
 use crate::messages::client::{request_bytes_max, REQUESTS_SPARE_BYTES};
-use crate::port::{CallEnd, ClaimAnswer, Completion, Failure, Proposal, Request, Token, WatchUntil};
 use crate::system::clock::now_ns;
 use crate::test_log::TestLog;
 use crate::transport::client::socket::{ClientSocket, SocketError};
@@ -425,7 +425,7 @@ fn n1_a_client_gives_its_session_up_at_a_host_that_has_yet_to_apply_its_recovery
         let cluster = Rc::new(Cluster::default());
         let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         let mut app = App::started(options(vec![address_of_host(&one), address_of_host(&two)])).await;
-        cluster.term.set(crate::engine::epoch::term(1, 1));
+        cluster.term.set(crate::engine::log::epoch::term(1, 1));
         one.kill();
         with_deadline("a second session", two.until(|_| cluster.sessions.get() == 2)).await;
         app.propose([1], None);

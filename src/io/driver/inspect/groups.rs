@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 
 use super::{replay_committed, GroupReport, Report, READ_BYTES};
-use crate::engine::command::{Command, CommandKind};
-use crate::engine::group_table::{GroupTable, TableAction};
+use crate::engine::groups::group_table::{GroupTable, TableAction};
+use crate::engine::log::command::{Command, CommandKind};
+use crate::engine::log::epoch;
 use crate::engine::snapshot::Meta;
-use crate::engine::{epoch, GroupId, InitialState, MAIN_LOG};
+use crate::engine::{GroupId, InitialState, MAIN_LOG};
 use crate::storage::disk::LogContents;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::GroupState;

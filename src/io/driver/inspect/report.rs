@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use raft::eraftpb::{ConfState, HardState};
 
 use super::GroupName;
-use crate::engine::command::Command;
-use crate::engine::replay::ReplayRecord;
+use crate::engine::apply::replay_record::ReplayRecord;
+use crate::engine::log::command::Command;
 use crate::engine::{GroupId, ReplicatedState};
-use crate::node::identity::NodeRecord;
+use crate::node::identity::node_record::NodeRecord;
 use crate::storage::disk::GuardView;
 use crate::storage::snapshot::FileView;
 

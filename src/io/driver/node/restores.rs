@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Driver;
+use crate::app_channel::{CallEnd, Completion, Failure, URGENT_TOKEN};
 use crate::engine::{GroupId, NodeId};
-use crate::port::{CallEnd, Completion, Failure, URGENT_TOKEN};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
 use crate::system::descriptors::{is_caused_by_shortage, REMEDY};

@@ -1,18 +1,18 @@
 //! The steps of a node's round (one iteration of its main loop), on the real disk, network and application channels.
-//! [`crate::node::round`] orders them.
+//! [`crate::node::main_loop::round`] orders them.
 
 use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{clock_reading, Driver, Stop};
+use crate::app_channel::Completion;
 use crate::driver::captures;
 use crate::engine::{GroupId, SnapshotMarker};
 use crate::messages::client::Reply;
 use crate::messages::{Refusal, RefusalCode};
-use crate::node::output::ToClient;
-use crate::node::round::Environment;
+use crate::node::main_loop::output::ToClient;
+use crate::node::main_loop::round::Environment;
 use crate::node::{ClockReading, Node, Output, Routes};
-use crate::port::Completion;
 
 impl Environment for Driver {
     type Stop = Stop;

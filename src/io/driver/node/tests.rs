@@ -10,21 +10,21 @@ use prost::Message as _;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
 use super::*;
+use crate::app_channel::{self, Completions, Cursor, Inbox, Proposal, Request, Wake};
 use crate::driver::options::Listen;
 use crate::driver::tests as driver_tests;
-use crate::engine::command::{Command, CommandKind};
-use crate::engine::formation::{Bootstrap, BootstrapReport, BootstrapStage};
-use crate::engine::group_table::TableAction;
-use crate::engine::level::{self, KnownLevels};
+use crate::engine::groups::group_table::TableAction;
+use crate::engine::log::command::{Command, CommandKind};
+use crate::engine::membership::bootstrap::{Bootstrap, BootstrapReport, BootstrapStage};
 use crate::engine::membership::{encode_changes, Change, Membership};
 use crate::engine::snapshot::Meta;
-use crate::engine::{coordination, CallEnd, Failure, GroupId, MAIN_LOG};
+use crate::engine::upgrades::feature_level::{self, KnownLevels};
+use crate::engine::{locks, CallEnd, Failure, GroupId, MAIN_LOG};
 use crate::messages::client::{self as messages, Requests};
 use crate::messages::{DurableState, Hello, Role};
-use crate::node::identity::{NodeRecord, StartNonces};
+use crate::node::identity::node_record::{NodeRecord, StartNonces};
 use crate::node::tuning::short_timeouts;
 use crate::node::{DurableReadies, DurableWrites, Tuning, APPLY_BATCH_BYTES};
-use crate::port::{self, Completions, Cursor, Inbox, Proposal, Request, Wake};
 use crate::storage::snapshot::{self, Head, SnapshotForm};
 use crate::storage::{GroupState, LogStats, LogWriter, OpenLog, WriteBatch};
 use crate::test_log::TestLog;
@@ -103,7 +103,7 @@ impl Rig {
             completions: Arc::new(Completions::new(Box::new(NoWake))),
             cursor: Arc::new(Cursor::at(0)),
             results: Arc::default(),
-            status: Arc::new(Mutex::new(port::Status::default())),
+            status: Arc::new(Mutex::new(app_channel::Status::default())),
             woken_groups: Arc::default(),
             work_mark: Arc::default(),
         };
@@ -136,7 +136,7 @@ impl Rig {
             durable_state: DurableState::default(),
             keepalive_interval_ms: 0,
             max_entry_bytes: u64::MAX,
-            levels: KnownLevels::from_words(&[id, 1, level::OWN]),
+            levels: KnownLevels::from_words(&[id, 1, feature_level::OWN]),
             known_version: 1,
             upgrades: Default::default(),
             process: None,
@@ -384,7 +384,7 @@ fn g3_a_group_without_an_application_hibernates_after_the_node_has_renewed_its_l
     run(async {
         let mut rig = Rig::new(1);
         let group = rig.create_group("lobby").await;
-        let command = Command::of(CommandKind::Coordination, &coordination::CoordinationAction::Renew.encode());
+        let command = Command::of(CommandKind::Coordination, &locks::CoordinationAction::Renew.encode());
         rig.driver.node.propose_unawaited(group, command);
         rig.until("applied", |rig| rig.driver.node.group(group).unwrap().engine.status().applied == 3).await;
         rig.until("at rest", |rig| !rig.driver.node.is_group_awake(group)).await;
@@ -400,7 +400,7 @@ fn g3_a_group_hibernates_before_a_deadline_and_wakes_for_it() {
         let applied = |rig: &Rig| rig.driver.node.group(group).unwrap().engine.applied();
         for (claim, ttl) in [(1, Duration::from_secs(3600)), (2, 3 * tuning().election_timeout)] {
             let (name, ttl_ns, note) = (claim.to_string(), ttl.as_nanos() as u64, String::new());
-            let action = coordination::CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns, note };
+            let action = locks::CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns, note };
             let command = Command::of(CommandKind::Coordination, &action.encode());
             rig.driver.node.propose_unawaited(group, command);
             rig.until("at rest", |rig| applied(rig) >= 2 + claim && !rig.driver.node.is_group_awake(group)).await;

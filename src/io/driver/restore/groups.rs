@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::initial_state::RestoreParams;
 use super::RestoreError;
-use crate::engine::group_table::{Group, GroupTable};
+use crate::engine::groups::group_table::{Group, GroupTable};
 use crate::engine::NodeId;
 use crate::storage::snapshot::backup::Backup;
 use crate::storage::snapshot::SnapshotStore;

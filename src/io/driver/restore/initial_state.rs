@@ -12,13 +12,15 @@ use prost::Message as _;
 use raft::eraftpb::{ConfState, HardState};
 
 use super::RestoreError;
-use crate::engine::epoch::{self, FIRST_DATE_S, LAST_DATE_S};
-use crate::engine::formation::Identity;
-use crate::engine::group_table::GroupTable;
+use crate::compat;
+use crate::engine::groups::group_table::GroupTable;
+use crate::engine::locks::fencing_tokens;
+use crate::engine::log::epoch::{self, FIRST_DATE_S, LAST_DATE_S};
+use crate::engine::membership::bootstrap::Identity;
 use crate::engine::membership::{Member, Membership, RECOVERY_SHIFT};
 use crate::engine::snapshot::Meta;
-use crate::engine::{level, tokens, GroupId, NodeId};
-use crate::former;
+use crate::engine::upgrades::feature_level;
+use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::backup::BackupError;
 use crate::storage::snapshot::{self, Head, SnapshotFile, SnapshotForm, SnapshotStore};
 use crate::storage::GroupWrite;
@@ -70,10 +72,10 @@ impl<'a> RestoreParams<'a> {
         let meta = Meta::decode(&main_log.head().meta).unwrap_or_default();
         let epoch = meta.membership.recoveries().saturating_add(LOST_RECOVERIES);
         let known_token = match meta.dated_token(main_log.head().index) {
-            0 => former::undated_offset(epoch),
+            0 => compat::undated_offset(epoch),
             token => token.max(meta.groups.former.last_token()),
         };
-        Self { file, id, identity, wall_ns, epoch, token: tokens::beyond_lost_log(known_token, wall_ns) }
+        Self { file, id, identity, wall_ns, epoch, token: fencing_tokens::beyond_lost_log(known_token, wall_ns) }
     }
 
     /// Determines where the log of a group begins, and with which state of the engine.
@@ -90,7 +92,7 @@ impl<'a> RestoreParams<'a> {
         let (begin, term) = position.ok_or_else(position_error)?;
         let (former, groups) = (meta.membership.clone(), std::mem::take(&mut meta.groups));
         let recoveries = self.epoch.max(former.recoveries().saturating_add(1));
-        let token = self.token.max(tokens::beyond_lost_log(meta.dated_token(*index), self.wall_ns));
+        let token = self.token.max(fencing_tokens::beyond_lost_log(meta.dated_token(*index), self.wall_ns));
         let (mut meta, term) =
             (initial_meta(meta, self.id, self.identity, begin, recoveries), epoch::term(recoveries, term));
         meta.dated_offset = token.saturating_sub(begin);
@@ -116,7 +118,7 @@ impl NewGroup {
             truncated: Some((begin, term)),
             hard_state: Some(HardState { term, vote: 0, commit: begin }),
             records: vec![(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), name.encode_to_vec())],
-            format: level::EPOCHS.max(meta.gate_level),
+            format: feature_level::EPOCHS.max(meta.gate_level),
             ..Default::default()
         })
     }

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 use super::*;
-use crate::engine::command::CommandKind;
-use crate::engine::coordination::CoordinationAction;
-use crate::engine::group_table::TableAction;
+use crate::engine::groups::group_table::TableAction;
+use crate::engine::locks::CoordinationAction;
+use crate::engine::log::command::CommandKind;
 use crate::engine::membership::{self, encode_changes};
 use crate::messages::admin::groups::{Filter, GroupCounts, GroupOperation, InGroup, ListGroups, ListedGroup};
 use crate::messages::admin::{
@@ -200,7 +200,11 @@ fn all_groups_are_listed_and_the_status_counts_them() {
         let kind = if number % 2 == 0 { "even" } else { "odd" };
         let action = TableAction::Create { kind: kind.into(), name: name(number), replicas: 0 };
         let command = Command::of(CommandKind::Group, &action.encode());
-        hosts[&1].spawned.app_channel.inbox.propose(port::Proposal { token: number, command, deadline_ns: None });
+        hosts[&1].spawned.app_channel.inbox.propose(crate::app_channel::Proposal {
+            token: number,
+            command,
+            deadline_ns: None,
+        });
     }
     let all = GroupCounts { known: 2_000, copies: 2_000, led: 2_000, leaderless: 0, failed: 0 };
     let begun = Instant::now();
@@ -234,7 +238,7 @@ fn a_call_for_a_group_ends_when_the_group_is_removed() {
     let app_channel = host.spawned.app_channel.clone();
     let change = |token, action: TableAction| {
         let command = Command::of(CommandKind::Group, &action.encode());
-        app_channel.inbox.propose(port::Proposal { token, command, deadline_ns: None });
+        app_channel.inbox.propose(crate::app_channel::Proposal { token, command, deadline_ns: None });
     };
     change(1, TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 });
     let begun = Instant::now();
@@ -284,7 +288,7 @@ fn start_alone(dir: &Path, tuning: Tuning) -> (TestNode, String) {
 /// Proposes a command for the engine, and waits for its answer.
 fn apply_to_engine(host: &mut TestNode, token: Token, kind: CommandKind, action: &[u8]) {
     let command = Command::of(kind, action);
-    host.spawned.app_channel.inbox.propose(port::Proposal { token, command, deadline_ns: None });
+    host.spawned.app_channel.inbox.propose(crate::app_channel::Proposal { token, command, deadline_ns: None });
     host.until("answered", |host| host.answered.contains(&token));
 }
 

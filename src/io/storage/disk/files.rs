@@ -28,10 +28,10 @@ use parking_lot::{Mutex, RwLock};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
 use super::directory::{file_name, header_len, parse_name, FileQueue};
+use super::entry_offsets::{FileKey, Places};
 use super::guard::{Guard, GuardFile};
-use super::places::{FileKey, Places};
+use super::preallocation::{ZerosAhead, ZEROS};
 use super::reserve::{is_disk_full, Reserve};
-use super::zeros::{ZerosAhead, ZEROS};
 use crate::ids::GroupId;
 use crate::storage::{file_error, GroupState, StorageError};
 use crate::system::descriptors;
@@ -94,7 +94,7 @@ struct FilesState {
     #[cfg(test)]
     faults: Mutex<super::faults::DiskFaults>,
     #[cfg(feature = "mutants")]
-    power: super::power::Power,
+    power: super::power_loss::Power,
 }
 
 /// How the log is opened.
@@ -173,7 +173,7 @@ impl LogFiles {
             #[cfg(test)]
             faults: Mutex::default(),
             #[cfg(feature = "mutants")]
-            power: super::power::Power::default(),
+            power: super::power_loss::Power::default(),
         }))
     }
 
@@ -354,7 +354,7 @@ impl LogFiles {
 
     /// The simulated power supply of these files.
     #[cfg(feature = "mutants")]
-    pub fn power(&self) -> super::power::Power {
+    pub fn power(&self) -> super::power_loss::Power {
         self.0.power.clone()
     }
 

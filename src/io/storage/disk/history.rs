@@ -9,9 +9,10 @@ use std::time::{Duration, SystemTime};
 use prost::Message;
 
 use super::{retention, Recovered};
-use crate::engine::{epoch, BOOTSTRAP};
+use crate::engine::log::epoch;
+use crate::engine::BOOTSTRAP;
 use crate::ids::{GroupId, MAIN_LOG};
-use crate::node::identity::{self, NodeRecord};
+use crate::node::identity::node_record::{self, NodeRecord};
 use crate::storage::snapshot::snapshot_name;
 use crate::storage::{GroupState, Retention};
 
@@ -67,7 +68,7 @@ impl HistoryRecord {
 
     /// Returns this record after it has been compared with the logs that a starting node has `found`.
     pub fn with_unseen_losses(mut self, found: &Recovered, now: SystemTime) -> Self {
-        let node = found.node_records.get(identity::KEY).and_then(|stored| NodeRecord::read(stored).ok());
+        let node = found.node_records.get(node_record::KEY).and_then(|stored| NodeRecord::read(stored).ok());
         let (last_boot, main_log) = (node.map_or(0, |node| node.boot), found.groups.get(&MAIN_LOG));
         let epoch = main_log.map_or(0, |log| epoch::of_term(log.hard_state.term));
         if self.duration_ns == 0 || last_boot > self.boot {

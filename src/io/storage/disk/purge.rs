@@ -15,7 +15,7 @@
 //! Files that are kept for their retained entries (`retention.rs`) are not purged, and do not count for this size. With a
 //! retention, a log below the threshold is purged too, because each retained entry takes memory until then.
 
-use super::places::FileKey;
+use super::entry_offsets::FileKey;
 
 /// No larger group moves, however long the log is.
 const MOVE_BYTES_MAX: u64 = 256 << 20;

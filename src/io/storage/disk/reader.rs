@@ -6,13 +6,12 @@ use std::sync::Arc;
 use raft::eraftpb::Entry;
 use raft_engine::Error;
 
+use super::entry_offsets::Place;
 use super::files;
-use super::places::Place;
 use super::store::LogStore;
 use super::stored_entry::{read_entry, Entries, StoredEntry};
 use crate::ids::GroupId;
-use crate::storage::file_error;
-use crate::storage::{ByteLimit, LogReader, StorageError};
+use crate::storage::{file_error, ByteLimit, LogReader, StorageError};
 
 /// How many entries are requested at once. raft-engine allocates 72 bytes for each requested entry, even for entries
 /// beyond the byte limit.

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::places::FileKey;
+use super::entry_offsets::FileKey;
 use super::retention::Retained;
 use super::tests::{crash_copy, SMALL};
 use super::*;

@@ -11,16 +11,15 @@ use prost::Message;
 use raft_engine::{Command, LogBatch};
 
 use self::purging::Purge;
-use super::directory;
+use super::directory_check::PresenceCheck;
 use super::guard_timer::GuardTimer;
 use super::history::{self, HistoryRecord};
-use super::presence::PresenceCheck;
 use super::purge::PurgePlan;
 use super::space::DiskSpace;
 use super::store::LogStore;
 use super::stored_entry::{Entries, StoredEntry};
-use super::{block_cache, records, retention, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GROUP};
-use crate::engine::level;
+use super::{block_cache, directory, records, retention, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GROUP};
+use crate::engine::upgrades::feature_level;
 use crate::ids::{GroupId, MAIN_LOG};
 use crate::storage::snapshot::snapshot_name;
 use crate::storage::{
@@ -193,7 +192,7 @@ impl DiskWriter {
                 dir.display()
             );
             // Only a format that the previous release lacks prevents the rollback of a rolling upgrade.
-            if format > level::OLDEST_PEER {
+            if format > feature_level::OLDEST_PEER {
                 tracing::warn!(format, "{text}")
             } else {
                 tracing::info!(format, "{text}")

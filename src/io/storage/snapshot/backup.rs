@@ -15,8 +15,8 @@
 //! | `path` | the path of a backup, and the temporary file beside it |
 
 mod bare_state;
+mod compat;
 pub mod contents;
-mod former;
 mod path;
 mod reader;
 mod section;

@@ -8,10 +8,9 @@ use std::sync::Arc;
 
 use super::store::StoreState;
 use super::{Head, SnapshotFile, SnapshotWriter};
-use crate::engine::bookmark::MetadataSnapshot;
+use crate::engine::metadata_snapshot::MetadataSnapshot;
 use crate::ids::GroupId;
-use crate::storage::file_error;
-use crate::storage::StorageError;
+use crate::storage::{file_error, StorageError};
 
 /// Unfinished files leave a quarter of their size free for the log, up to this much. A fixed amount would also refuse
 /// the small snapshot that lets the node compact its log on an almost full disk.

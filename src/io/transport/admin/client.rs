@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustls::{ClientConnection, StreamOwned};
 use socket2::SockRef;
 
-use crate::engine::formation::Identity;
+use crate::engine::membership::bootstrap::Identity;
 use crate::messages::admin::{
     decode_response, encode_request, AdminOperation, AdminRequest, Answer, Problem, ProblemKind, RESPONSE_BYTES_MAX,
 };

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 
-use crate::engine::group_table::GroupTable;
+use crate::engine::groups::group_table::GroupTable;
 use crate::engine::GroupId;
 use crate::messages::admin::{AdminOperation, Answer, GroupBackup, GroupPiece, Problem, ProblemKind};
 use crate::storage::snapshot::backup::{BackupWriter, MissingGroups};

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use raft::eraftpb::Entry;
 
 use super::client::{mismatched_answer, CallError, ToolCall, ToolConnection};
-use crate::engine::{command, GroupId};
+use crate::engine::log::command;
+use crate::engine::GroupId;
 use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog, PAGE_ENTRIES_MAX};
 use crate::messages::admin::{AdminOperation, Answer, Problem, ProblemKind};
 

@@ -12,13 +12,13 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep_until, timeout, Instant};
 
+use crate::app_channel::measures::Limit;
 use crate::messages::admin::{
     decode_request, encode_response, AdminOperation, Answer, Problem, ProblemKind, Response, REQUEST_BYTES_MAX,
 };
 use crate::messages::handshake::{Refusal, RefusalCode, Role};
 use crate::messages::wire::{FrameKind, WireError};
 use crate::messages::NetworkEvent;
-use crate::port::measures::Limit;
 use crate::transport::common::sockets::configure_for_files;
 use crate::transport::framing::frames::{read_frame, FrameError};
 use crate::transport::handshake::io::{linger, send_refusal, Handshake};

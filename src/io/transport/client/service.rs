@@ -14,12 +14,12 @@ use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout, Instant};
 
 use self::channels::Channels;
+use crate::app_channel::measures::Limit;
 use crate::messages::client::channels::{ChannelId, NO_CHANNEL};
 use crate::messages::client::{ReadFailure, Reply, ANSWERS_BYTES_MAX, FRAME_BYTES_SOFT_MAX};
 use crate::messages::handshake::{Refusal, RefusalCode};
 use crate::messages::wire::{FrameKind, WireError};
 use crate::messages::NetworkEvent;
-use crate::port::measures::Limit;
 use crate::transport::client::duplex::{ClientStream, Duplex};
 use crate::transport::common::process::LocalProcess;
 use crate::transport::common::sockets::configure;

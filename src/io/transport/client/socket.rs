@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::port::measures::Limit;
+use crate::app_channel::measures::Limit;
 use crate::system::panics::supervised;
 use crate::transport::client::handshake::handshake_with_local_client;
 use crate::transport::client::service;

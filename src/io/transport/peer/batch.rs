@@ -1,6 +1,6 @@
 //! Encodes the frames that the driver sends to one peer in one round of its loop.
 
-use crate::engine::command::Command;
+use crate::engine::log::command::Command;
 use crate::engine::GroupId;
 use crate::ids::GROUP_REPORT;
 use crate::messages::wire::{

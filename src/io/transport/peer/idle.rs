@@ -7,7 +7,7 @@
 //! nothing arrives for [`SILENT_INTERVALS_MAX`] intervals is closed, and the dialer makes a new one.
 //!
 //! The frame contains the sender's wall clock, so that nodes can compare their clocks
-//! ([`PeerTraffic::epoch_ns`](crate::port::PeerTraffic::epoch_ns)), and its
+//! ([`PeerTraffic::epoch_ns`](crate::app_channel::PeerTraffic::epoch_ns)), and its
 //! [`MemoryReport`](crate::messages::MemoryReport).
 //!
 //! Every received byte counts, so a large frame on a slow link is not silence. Each end checks only what it receives,

@@ -43,10 +43,9 @@ use tokio::time::{sleep_until, Instant};
 use self::rate::RateLimiter;
 use super::options::NetworkOptions;
 use super::peer::peers::Peers;
+use crate::app_channel::Progress;
 use crate::engine::{GroupId, NodeId};
-use crate::messages::NetworkEvent;
-use crate::messages::{Refusal, RefusalCode};
-use crate::port::Progress;
+use crate::messages::{NetworkEvent, Refusal, RefusalCode};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 #[cfg(doc)]
 use crate::transport::snapshots::frames::DIAL_REQUEST;

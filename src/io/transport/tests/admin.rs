@@ -333,7 +333,7 @@ fn r1_a_node_does_not_ask_to_join_a_cluster_before_the_previous_release() {
         let join = AdminOperation::Join(Default::default());
         let caller = ask(listener.local_addr().unwrap().to_string(), join, DEADLINE);
         let (mut seed, _) = listener.accept().await.unwrap();
-        let levels = KnownLevels::from_words(&[1, 1, level::OLDEST_PEER - 1]);
+        let levels = KnownLevels::from_words(&[1, 1, feature_level::OLDEST_PEER - 1]);
         let welcome = HandshakeOffer::new(Hello { role: Role::Join, levels, ..hello(1, 0, 1) });
         seed.write_all(&encode_offer(FrameKind::Welcome, &welcome).unwrap()).await.unwrap();
         let Err(CallError::Refused(refusal)) = join_thread(caller).await else { panic!("it is not refused") };

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
-use crate::engine::group_table::{Group, GroupTable};
+use crate::engine::groups::group_table::{Group, GroupTable};
 use crate::engine::membership::Membership;
 use crate::engine::snapshot::Meta;
 use crate::engine::GroupId;

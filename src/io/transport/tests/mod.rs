@@ -19,8 +19,8 @@ use tokio::sync::Notify;
 use tokio::time::{timeout, Instant};
 
 use super::*;
-use crate::engine::command::Command;
-use crate::engine::level::{self, KnownLevels};
+use crate::engine::log::command::Command;
+use crate::engine::upgrades::feature_level::{self, KnownLevels};
 use crate::engine::{NodeId, RetryAdvice};
 use crate::messages::handshake::{decode_offer, decode_refusal, encode_confirm, encode_offer, HandshakeOffer};
 use crate::messages::wire::{begin, end, FrameKind, Header, HANDSHAKE_FORMAT, HEADER_LEN, PROTOCOL_VERSION};
@@ -75,7 +75,7 @@ fn hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
         advertise: format!("node-{from}:1"),
         bootstrap: vec![1, 2, 3],
         durable_state: DurableState { term: 4, vote: 5, last_index: 6 },
-        levels: KnownLevels::from_words(&[from, boot, level::OWN]),
+        levels: KnownLevels::from_words(&[from, boot, feature_level::OWN]),
         known_version: 1,
         upgrades: Default::default(),
         ..Hello::default()

@@ -1,4 +1,4 @@
-"""A node is ready only once it has its copies of groups (src/core/node/groups/arrival.rs), and has judged its new types
+"""A node is ready only once it has its copies of groups (src/core/node/groups/placement/arrival.rs), and has judged its new types
 (rules E8, E21).
 """
 

@@ -1,4 +1,4 @@
-"""Gives a worker's client the members that it may use in place of its own node (src/core/client/roaming.rs).
+"""Gives a worker's client the members that it may use in place of its own node (src/core/client/failover.rs).
 
 They come from the node's last `Notice`, so a worker that starts while its node is down has them too. It gets
 them only while the node's `Admission` is valid.

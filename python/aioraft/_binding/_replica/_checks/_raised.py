@@ -178,7 +178,7 @@ class Observer(Protocol):
 class RaisedEntries:
     """The history of one log on this node, and the verdicts about its peers.
 
-    The core calls `begin`, `add` and the methods `on_*` (`bridge/replay.rs`), with plain indexes.
+    The core calls `begin`, `add` and the methods `on_*` (`replay_check.rs`), with plain indexes.
     """
 
     __slots__ = (

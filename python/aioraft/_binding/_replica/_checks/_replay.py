@@ -76,7 +76,7 @@ class CheckedState(Protocol):
 
 
 class ReplayCheck:
-    """Checks the replay of one log. The core calls `begin`, `verify` and the methods `on_*` (`bridge/replay.rs`).
+    """Checks the replay of one log. The core calls `begin`, `verify` and the methods `on_*` (`replay_check.rs`).
 
     Their argument `results` is the sum of a digest of each result that `apply` has given in this run. It stands in for
     the parts of the state that have no digest.

@@ -49,7 +49,7 @@ class _Round:
 
 
 class RowChecks:
-    """The core calls `begin` and `on_restore` (`bridge/replay.rs`). All indexes are plain ones."""
+    """The core calls `begin` and `on_restore` (`replay_check.rs`). All indexes are plain ones."""
 
     def __init__(
         self, comparison: StateComparison, raised: RaisedEntries, scanner: RowScanner, max_entry_bytes: int

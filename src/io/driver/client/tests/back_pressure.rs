@@ -1,8 +1,8 @@
 //! A host that does not answer is sent a bounded amount of each kind of request, and renewals in any case.
 
 use super::*;
-use crate::engine::coordination::CoordinationAction;
-use crate::engine::send_budget::BUDGET_BYTES_MIN;
+use crate::engine::backpressure::BUDGET_BYTES_MIN;
+use crate::engine::locks::CoordinationAction;
 
 const BURST: u64 = 100;
 const REQUEST_BYTES: usize = 10_000;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use prost::Message as _;
 use tokio::sync::Notify;
 
-use crate::engine::coordination::ClaimAnswer;
-use crate::engine::level::{self, KnownLevels};
+use crate::engine::locks::ClaimAnswer;
+use crate::engine::upgrades::feature_level::{self, KnownLevels};
 use crate::engine::NodeId;
 use crate::messages::admin::{ListedPeer, Status};
 use crate::messages::client::answers::{encode_claims, encode_range};
@@ -84,7 +84,11 @@ impl PeerAdmission for ClientsOnlyAdmission {
             durable_state: DurableState { term: self.1.term.get(), ..DurableState::default() },
             keepalive_interval_ms: self.2.as_millis() as u32,
             max_entry_bytes: 0,
-            levels: KnownLevels::from_words(&[self.0, 1, level::OLDEST_PEER - u64::from(self.1.is_too_old.get())]),
+            levels: KnownLevels::from_words(&[
+                self.0,
+                1,
+                feature_level::OLDEST_PEER - u64::from(self.1.is_too_old.get()),
+            ]),
             known_version: 1,
             upgrades: Default::default(),
             process: None,
@@ -208,7 +212,7 @@ impl Host {
     pub fn send_leader(&self) {
         let leader = self.cluster.leader.borrow();
         for connection in self.open.borrow().keys() {
-            let term = crate::engine::epoch::term(self.cluster.epoch.get(), leader.0);
+            let term = crate::engine::log::epoch::term(self.cluster.epoch.get(), leader.0);
             let answer = Reply::Leadership { term, leader: leader.0, address: &leader.1 };
             self.network.borrow().send_to_client(*connection, answer);
         }

@@ -4,7 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::engine::level::{self, KnownLevels};
+use crate::engine::upgrades::feature_level::{self, KnownLevels};
 use crate::messages::client::Reply as Message;
 use crate::messages::handshake::{encode_offer, HandshakeOffer};
 use crate::messages::wire::{begin, end, FrameKind, HANDSHAKE_BYTES_MAX, HEADER_LEN, PROTOCOL_VERSION};
@@ -37,7 +37,7 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
         durable_state: DurableState::default(),
         keepalive_interval_ms: 0,
         max_entry_bytes: 0,
-        levels: KnownLevels::from_words(&[66, 1, level::OWN]),
+        levels: KnownLevels::from_words(&[66, 1, feature_level::OWN]),
         known_version: 1,
         upgrades: Default::default(),
         process: None,

@@ -4,7 +4,6 @@ use std::time::SystemTime;
 
 use raft_engine::LogBatch;
 
-use super::super::places::FileKey;
 use super::super::purge::{Decision, Extent, LogUsage};
 use super::super::reader::DiskReader;
 use super::super::retention::{self, Retained};
@@ -12,6 +11,7 @@ use super::super::stored_entry::{Entries, StoredEntry};
 use super::super::{records, NODE_GROUP};
 use super::{put, put_all_records, retain_after, too_large_error, DiskWriter};
 use crate::ids::GroupId;
+use crate::storage::disk::entry_offsets::FileKey;
 use crate::storage::snapshot::snapshot_name;
 use crate::storage::{EarlyLoss, LogReader, StorageError};
 

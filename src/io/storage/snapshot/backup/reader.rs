@@ -6,15 +6,14 @@ use std::sync::Arc;
 
 use super::contents::{read_exact, BackupContents, MissingGroups};
 use super::section::Section;
-use super::{former, BackupError};
+use super::{compat, BackupError};
 use crate::ids::GroupId;
-use crate::storage::file_error;
 use crate::storage::snapshot::complete_file::CompleteFile;
 use crate::storage::snapshot::folder::Blob;
 use crate::storage::snapshot::format::{self, HEAD_LEN};
 use crate::storage::snapshot::piece_reader::PieceReader;
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm, SnapshotName};
-use crate::storage::StorageError;
+use crate::storage::{file_error, StorageError};
 
 /// An open backup, whose snapshot files were all checked.
 #[derive(Debug)]
@@ -57,7 +56,7 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
         if let Some(tool) = packed_by(blob.as_ref()).map_err(read_error)? {
             return Err(BackupError::new(path, format!("it is compressed with {tool}: unpack it first")));
         }
-        return former::open_plain(path, blob);
+        return compat::open_plain(path, blob);
     };
     let contents = BackupContents::read_end(blob.as_ref()).map_err(read_error)?;
     let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));

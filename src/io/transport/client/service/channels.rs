@@ -7,12 +7,12 @@ use std::rc::Rc;
 use tokio::time::Instant;
 
 use super::{ClientEnd, ServedClient, CLOSING_REASON};
+use crate::app_channel::measures::Limit;
 use crate::messages::client::channels::{encode_credit, ChannelId, NO_CHANNEL};
 use crate::messages::client::{Reply, Requests};
 use crate::messages::handshake::{Refusal, RefusalCode, EXIT_WAIT};
 use crate::messages::wire::{FrameKind, WireError};
 use crate::messages::NetworkEvent;
-use crate::port::measures::Limit;
 use crate::transport::client::pending::{Load, PendingRequests};
 use crate::transport::peer::peers::Peers;
 

@@ -1,0 +1,140 @@
+//! Turns text that releases send or store, in place of an error code, into types.
+//!
+//! The wire and disk formats have no field for these distinctions, and the other side may run an earlier release. So
+//! the phrases are formats: `tests/python/repository/test_matched_texts.py` pins them. No other module of the core
+//! decides by the words of a message.
+
+use crate::engine::{LOCK_LOST_REASON, TERM_ENDED_REASON};
+
+/// Why a host does not serve a group, from the reason in [`Reply::NoGroup`](crate::messages::client::Reply::NoGroup).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GroupUnavailable {
+    /// The host has no replica of the group, or the replica has moved or failed. Waiting does not help.
+    NoUsableReplica,
+    /// The host hangs, starts or closes.
+    Temporarily,
+}
+
+impl GroupUnavailable {
+    pub fn parse(reason: &str) -> Self {
+        let phrases = ["has no copy", "has moved", "has stopped, because"];
+        if phrases.iter().any(|phrase| reason.contains(phrase)) {
+            Self::NoUsableReplica
+        } else {
+            Self::Temporarily
+        }
+    }
+}
+
+/// Why a proposal was refused, from the reason in [`Failure::Refused`](crate::engine::Failure::Refused). A host sends
+/// its clients only that text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RefusalCause {
+    /// The lock or the term by which the proposal was fenced has ended.
+    FenceEnded,
+    /// Any other cause.
+    Other,
+}
+
+impl RefusalCause {
+    /// Classifies the reason of a refusal.
+    pub fn parse(reason: &str) -> Self {
+        match reason {
+            LOCK_LOST_REASON | TERM_ENDED_REASON => Self::FenceEnded,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// Release 0.3.0 writes this phrase too. After a rollback it keeps and shows the reason, but would drop a new field.
+const IN_BATCH: &str = ", for this entry or a later one of its batch";
+const STALLED: &str = " was stalled";
+
+/// What the stored reason of a [`Stop`](crate::engine::apply::replay_record::Stop) says about an entry that was not applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StopReason {
+    /// The state machine has not raised an exception, but has only taken long.
+    pub is_stall: bool,
+    /// Only the batch is known, and not which of its entries is at fault.
+    pub is_in_batch: bool,
+}
+
+impl StopReason {
+    pub fn parse(reason: &str) -> Self {
+        Self { is_stall: reason.contains(STALLED), is_in_batch: reason.contains(IN_BATCH) }
+    }
+
+    /// The text for `method`, which has raised an exception of this `class`.
+    pub fn format_exception(method: &str, class: &str, is_in_batch: bool) -> String {
+        format!("{method} raised {class}{}", batch_suffix(is_in_batch))
+    }
+
+    /// The text for `method`, which is stalled.
+    pub fn format_stall(method: &str, is_in_batch: bool) -> String {
+        format!("{method}{STALLED}{}", batch_suffix(is_in_batch))
+    }
+}
+
+fn batch_suffix(is_in_batch: bool) -> &'static str {
+    if is_in_batch {
+        IN_BATCH
+    } else {
+        ""
+    }
+}
+
+/// Begins the description of a stalled migration.
+pub(crate) const MIGRATION_PREFIX: &str = "migration ";
+
+/// What a stalled member is running, from the description that it sends its peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StalledWork {
+    /// A migration of a `Database`.
+    Migration,
+    /// Any other single entry of the main log.
+    MainLogEntry,
+    /// Anything else, such as an entry of a group, a query or a snapshot.
+    Other,
+}
+
+impl StalledWork {
+    pub fn parse(description: &str) -> Self {
+        if description.starts_with(MIGRATION_PREFIX) {
+            return Self::Migration;
+        }
+        match description.strip_prefix("entry ") {
+            Some(index) if index.parse::<u64>().is_ok() => Self::MainLogEntry,
+            _ => Self::Other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_moved_or_failed_replica_makes_a_group_unavailable_for_good() {
+        let lasting = [
+            "node 2 has no copy of the group",
+            "the group has moved to other nodes",
+            "the node's copy of the group has stopped, because its code raised KeyError",
+        ];
+        for reason in lasting {
+            assert_eq!(GroupUnavailable::parse(reason), GroupUnavailable::NoUsableReplica, "{reason}");
+        }
+        for reason in ["the node's copy of the group has stopped", "the event loop of node 2 hangs"] {
+            assert_eq!(GroupUnavailable::parse(reason), GroupUnavailable::Temporarily, "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_stop_reason_is_parsed_as_it_was_formatted() {
+        for is_in_batch in [false, true] {
+            let exception = StopReason::format_exception("apply", "KeyError", is_in_batch);
+            assert_eq!(StopReason::parse(&exception), StopReason { is_stall: false, is_in_batch });
+            let stall = StopReason::format_stall("apply", is_in_batch);
+            assert_eq!(StopReason::parse(&stall), StopReason { is_stall: true, is_in_batch });
+        }
+    }
+}

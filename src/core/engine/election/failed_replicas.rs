@@ -1,0 +1,104 @@
+//! A replica whose application has failed goes on voting, but should not lead (rule G9). So it informs its leader,
+//! which then does not choose it as a successor. These notices are hints: no safety depends on them.
+
+use std::collections::BTreeSet;
+
+use raft::eraftpb::MessageType;
+
+use crate::engine::{Engine, NodeId};
+
+/// The `Message::context` of an answer to a heartbeat, with which a follower reports that its application has failed.
+/// Older builds ignore it.
+pub(in crate::engine) const FAILED_CONTEXT: &[u8] = b"application: failed";
+/// The context with which it reports that it has an application again.
+pub(in crate::engine) const MENDED_CONTEXT: &[u8] = b"application: mended";
+
+/// Which applications of the group have failed.
+#[derive(Debug, Default)]
+pub(in crate::engine) struct Failures {
+    has_failed: bool,
+    /// Whether this replica has reported the failure of its application to the current leader.
+    is_reported: bool,
+    /// On the leader: the followers that have reported a failure.
+    followers: BTreeSet<NodeId>,
+}
+
+impl Failures {
+    pub fn handle_notice(&mut self, from: NodeId, has_failed: bool) {
+        match has_failed {
+            true => self.followers.insert(from),
+            false => self.followers.remove(&from),
+        };
+    }
+
+    /// The peer may have restarted. If its failure lasts, it reports that again.
+    pub fn handle_disconnected(&mut self, peer: NodeId, is_leader: bool) {
+        self.followers.remove(&peer);
+        self.is_reported &= !is_leader;
+    }
+
+    pub fn handle_leader_change(&mut self) {
+        *self = Self { has_failed: self.has_failed, ..Self::default() };
+    }
+}
+
+impl Engine {
+    /// Records whether this replica's application has failed.
+    pub fn set_application_failed(&mut self, has_failed: bool) {
+        self.failures.has_failed = has_failed;
+        if has_failed {
+            self.upgrades.attempts.reset(self.raw.store().end());
+        }
+        self.report_failure_to(self.raw.raft.leader_id);
+    }
+
+    /// Sends a notice that is due, if `peer` leads. After a new connection this waits for a message of the leader, so
+    /// that the notices of thousands of groups wake none of them.
+    pub(in crate::engine) fn report_failure_to(&mut self, peer: NodeId) {
+        let Failures { has_failed, is_reported, .. } = self.failures;
+        if has_failed != is_reported && peer == self.raw.raft.leader_id && self.peers.connected.contains(&peer) {
+            self.failures.is_reported = has_failed;
+            let context = if has_failed { FAILED_CONTEXT } else { MENDED_CONTEXT };
+            self.send_to(peer, MessageType::MsgHeartbeatResponse, context);
+        }
+    }
+
+    /// Records the nodes whose application hangs, which may include this one (rule G11).
+    pub fn set_hung_nodes(&mut self, nodes: &[NodeId]) {
+        self.peers.hung = nodes.to_vec();
+    }
+
+    /// Records the nodes whose application is stalled, which may include this one (rule H4).
+    pub fn set_stalled_nodes(&mut self, nodes: &[NodeId]) {
+        self.peers.stalled = nodes.to_vec();
+    }
+
+    /// Records whether `peer` lacks this node's state machine. It would stop at the first command, so it is not promoted.
+    pub fn set_peer_lacks_state_machine(&mut self, peer: NodeId, lacks_state_machine: bool) {
+        if lacks_state_machine {
+            self.peers.without_state_machine.insert(peer);
+        } else {
+            self.peers.without_state_machine.remove(&peer);
+        }
+    }
+
+    /// Whether the application of this node is stalled.
+    pub fn is_stalled(&self, node: NodeId) -> bool {
+        self.peers.stalled.contains(&node)
+    }
+
+    /// Whether the application of this node hangs.
+    pub fn hangs(&self, node: NodeId) -> bool {
+        self.peers.hung.contains(&node)
+    }
+
+    /// Whether this peer is connected and stores, and its application is not known to have failed or to hang.
+    pub fn is_healthy_peer(&self, peer: NodeId) -> bool {
+        self.can_store(peer) && !self.failures.followers.contains(&peer) && !self.hangs(peer)
+    }
+
+    /// Whether a snapshot would be due, if there were an application to take it.
+    pub fn needs_compaction(&self) -> bool {
+        self.snapshots.is_compaction_outstanding(self.applied(), self.applier.applied_bytes)
+    }
+}

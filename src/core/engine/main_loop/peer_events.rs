@@ -1,0 +1,110 @@
+//! Input from peers: Raft messages, which are stepped into raft-rs, and changes of their connections.
+
+use raft::eraftpb::{Message, MessageType};
+
+use crate::engine::replication::message_validation::{self, DropReason};
+use crate::engine::snapshots::repair::is_of_repair;
+use crate::engine::upgrades::outcomes::is_upgrade_report;
+use crate::engine::{Engine, NodeId};
+use crate::mutants::{self, Mutant};
+
+impl Engine {
+    /// Handles a Raft message from the authenticated peer `from`.
+    pub fn handle_message(&mut self, from: NodeId, mut message: Message) -> Result<(), DropReason> {
+        if self.applier.state.membership.retired.contains(from) {
+            return Err(DropReason::NotAMember);
+        }
+        message_validation::admit(&self.raw, from, &message)?;
+        if message.msg_type == MessageType::MsgHeartbeatResponse as i32 && is_of_repair(&message) {
+            self.handle_repair_message(from, &message);
+            return Ok(());
+        }
+        if message.msg_type == MessageType::MsgHeartbeatResponse as i32 && is_upgrade_report(&message) {
+            self.handle_upgrade_report(from, &message);
+            return Ok(());
+        }
+        if message.msg_type == MessageType::MsgTimeoutNow as i32 && self.cannot_campaign() {
+            return Err(DropReason::CannotCampaign);
+        }
+        if message.msg_type == MessageType::MsgTimeoutNow as i32 && self.has_unapplied_entries() {
+            self.defer_takeover(message);
+            return Ok(());
+        }
+        // An election is in progress. The answer would leave only after this node's vote, and depose the winner (rule H2).
+        if message.msg_type == MessageType::MsgRequestPreVote as i32 && self.is_storing_vote_slowly() {
+            return Ok(());
+        }
+        self.seek_leader();
+        self.observe_vote_request(&message);
+        self.observe_vote_answer(&message);
+        self.observe_hibernation_request(from, &mut message);
+        if self.is_log_full() && message.msg_type == MessageType::MsgAppend as i32 {
+            return Ok(());
+        }
+        if message.msg_type == MessageType::MsgReadIndex as i32 && self.is_confirmed_by_request(from) {
+            self.answer_read_request(message);
+        } else {
+            self.step_with_time(message);
+        }
+        self.report_failure_to(from);
+        Ok(())
+    }
+
+    /// This peer has reported the longest command that it accepts as the leader.
+    pub fn handle_entry_limit(&mut self, peer: NodeId, max_entry_bytes: u64) {
+        self.peers.entry_limits.insert(peer, max_entry_bytes);
+    }
+
+    /// This peer has connected, perhaps again.
+    pub fn handle_connected(&mut self, peer: NodeId) {
+        self.handle_disconnected(peer);
+        self.peers.connected.insert(peer);
+    }
+
+    /// Messages to this peer take another connection from now on. None is lost, but they may overtake earlier ones.
+    pub fn handle_rerouted(&mut self, peer: NodeId) {
+        self.peers.route_changes.begin(&mut self.raw, peer);
+    }
+
+    /// The connection to this peer has ended. Messages may be lost.
+    pub fn handle_disconnected(&mut self, peer: NodeId) {
+        self.peers.connected.remove(&peer);
+        self.repairs.handle_disconnected(peer);
+        self.upgrades.handle_disconnected(peer);
+        self.failures.handle_disconnected(peer, self.raw.raft.leader_id == peer);
+        if let Some(leading) = &mut self.leader_state {
+            leading.waiting_for_capacity.remove(&peer);
+        }
+        self.calls.proposals.handle_disconnected(peer);
+        self.transfers.handle_disconnected(&mut self.raw, peer);
+        if self.raw.raft.leader_id == peer {
+            self.calls.reads.restart_rounds();
+        }
+        self.handle_unreachable(peer);
+        if mutants::on(Mutant::ForgetLostLeader) {
+            self.handle_peer_process_ended(peer);
+        }
+    }
+
+    /// A message to this peer could not be sent. raft-rs sends the peer no more entries until the peer has answered a
+    /// probe.
+    pub fn handle_unreachable(&mut self, peer: NodeId) {
+        self.raw.report_unreachable(peer);
+    }
+
+    /// A message that the engine sends by itself, outside of a Ready.
+    ///
+    /// It does not wait for the disk, so it carries the last term that is known to be durable (rule P1). A peer that has
+    /// seen a later term would refuse this node after a power loss, as if its directory had been rolled back (rule S2).
+    pub(in crate::engine) fn direct_message(&self, to: NodeId, kind: MessageType, context: &[u8]) -> Message {
+        let is_storing_term = self.writes.term_ready.is_some();
+        let term = if is_storing_term { self.writes.previous_term } else { self.raw.store().hard_state.term };
+        Message { msg_type: kind as i32, from: self.id, to, term, context: context.to_vec(), ..Default::default() }
+    }
+
+    /// Steps a message without checking it, for tests.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn step_unchecked(&mut self, message: Message) {
+        let _ = self.raw.step(message);
+    }
+}

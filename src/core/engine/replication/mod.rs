@@ -1,0 +1,16 @@
+//! Log replication: what a leader sends its followers, and which messages a replica accepts.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `batches` | moves entries into and out of raft-rs, and encodes them once for all followers |
+//! | `flow_control`, `route_changes` | keeps a leader from sending entries twice, or out of order |
+//! | `commit_broadcast` | when a leader sends a new commit index |
+//! | `follower_lag` | which voters lack much of the log |
+//! | `message_validation` | checks each message of a peer before raft-rs gets it |
+
+pub(super) mod batches;
+pub(super) mod commit_broadcast;
+pub(super) mod flow_control;
+pub(super) mod follower_lag;
+pub(super) mod message_validation;
+pub(super) mod route_changes;

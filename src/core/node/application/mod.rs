@@ -1,0 +1,13 @@
+//! Serves the *application* of each group: its state machine and its callers, on Python's event loop.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `calls` | handles the application's calls, and delivers entries to it |
+//! | `channels` | the queues to and from the applications, and the status in them |
+//! | `last_checkpoints` | the snapshots that a closing node takes |
+//! | `versions` | which versions of the state machine the members know |
+
+mod calls;
+pub mod channels;
+pub(super) mod last_checkpoints;
+pub(super) mod versions;

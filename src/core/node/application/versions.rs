@@ -1,0 +1,109 @@
+//! Which versions of the state machine the members know (rules E18, E20).
+//!
+//! A node states the version of its own state machine in the handshake. It learns those of its kinds of groups only
+//! while it runs, so they are in its report about groups. Both statements end with the connection.
+
+use std::collections::BTreeMap;
+
+use crate::engine::groups::group_table::Group;
+use crate::engine::upgrades::versions::{self, Build, Version};
+use crate::engine::{Fault, GroupId, NodeId, BOOTSTRAP, MAIN_LOG};
+use crate::messages::handshake::{MachinePresence, UpgradeFacts};
+use crate::node::{Node, Routes};
+
+impl Node {
+    /// The newest version that the build of `member`, which may be this node, knows for the state machine of `group`.
+    /// `None` if it is not connected: it may return with any build.
+    pub(in crate::node) fn known_version(
+        &self,
+        member: NodeId,
+        group: GroupId,
+        routes: &dyn Routes,
+    ) -> Option<Version> {
+        if member != self.id && !routes.is_connected(member) {
+            return None;
+        }
+        if group == MAIN_LOG {
+            return Some(self.members.borrow().stated_version(member));
+        }
+        let of_kind = |row: &Group| Some(self.builds(member)?.get(&row.kind)?.version);
+        Some(self.replica.engine.groups().get(group).and_then(of_kind).unwrap_or(versions::FIRST))
+    }
+
+    /// What a connected member, or this node, has stated in its report.
+    pub(in crate::node) fn builds(&self, member: NodeId) -> Option<&BTreeMap<String, Build>> {
+        self.groups.status_reports.builds((member != self.id).then_some(member))
+    }
+
+    /// Lets peer admission refuse builds that do not fit the cluster's version or schema, and gives the engine the
+    /// version with which to bootstrap the log.
+    pub(in crate::node) fn share_versions(&mut self) {
+        let (mut members, engine) = (self.members.borrow_mut(), &mut self.replica.engine);
+        members.version_in_effect = engine.versions().newest();
+        members.bootstrap.bootstrap_version = members.record.bootstrap_version;
+        // This node may have gone back to an older build since the cluster was formed.
+        engine.set_bootstrap_version(members.record.bootstrap_version.min(members.known_version));
+        members.upgrades.has_entries = engine.log_end().last_index > BOOTSTRAP.0;
+        if let Some(peer) = members.other_schema_on.take().filter(|_| !members.upgrades.has_entries) {
+            self.fault = Some(Fault::OtherSchema { peer });
+        }
+    }
+
+    /// Release 0.3.0 has let members with other SQL join. Neither side can tell which one is right.
+    pub(in crate::node) fn warn_of_other_schema(&mut self, peer: NodeId, stated: UpgradeFacts) {
+        let own_sql = self.members.borrow().upgrades.first_sql;
+        if !versions::is_same_sql(own_sql, stated.first_sql) && self.may_log(("schema", peer)) {
+            tracing::warn!(
+                node = self.id,
+                peer,
+                "node {peer} has created its database with another schema[1] than this node, so their rows may differ: \
+                 replace the member whose SQL was edited"
+            );
+        }
+    }
+
+    /// Warns of a peer that would stop at this node's commands, and keeps it from being promoted (rule D7).
+    pub(in crate::node) fn check_peer_state_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
+        let own = self.members.borrow().upgrades.presence;
+        let has_state_machine = matches!(own, MachinePresence::Alone | MachinePresence::WithObjects);
+        let lacks_state_machine = has_state_machine && stated.presence == MachinePresence::Absent;
+        self.replica.engine.set_peer_lacks_state_machine(peer, lacks_state_machine);
+        if lacks_state_machine && self.may_log(("no machine", peer)) {
+            tracing::warn!(
+                node = self.id,
+                peer,
+                "node {peer} runs without a state machine, and will stop at the first command for one: start it with \
+                 the same state_machine= as this node"
+            );
+        }
+    }
+
+    /// Logs a new version of a group that was just polled, and why its application waits at an upgrade entry.
+    pub(in crate::node) fn log_upgrades(&mut self, group: GroupId) {
+        let node = self.id;
+        let Some((replica, _)) = self.replica_and_outputs(group) else { return };
+        let version = replica.engine.versions().newest();
+        if std::mem::replace(&mut replica.logged_version, version) < version {
+            tracing::info!(node, group, "the state machine was upgraded to version {version}");
+        }
+        let (outvoted, overdue) = (replica.engine.outvoted_at(), replica.engine.overdue_upgrade());
+        if let Some(index) = outvoted.filter(|_| self.may_log("outvoted")) {
+            tracing::warn!(
+                node,
+                group,
+                index,
+                "the upgrade at entry {index} has succeeded on this node, but has failed in the cluster: this node \
+                 waits for a peer's state. Check that all members have the same build"
+            );
+        }
+        if let Some((index, peers)) = overdue.filter(|_| self.may_log("overdue upgrade")) {
+            tracing::warn!(
+                node,
+                group,
+                index,
+                "the upgrade at entry {index} is still running on nodes {peers:?}, and later entries wait for it. If \
+                 it cannot finish, restart these nodes with a fixed build, or with the previous one"
+            );
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Tracks which of the replicas that the table assigns to this node have arrived. A node's readiness includes them, so
+//! that an orchestrator does not stop the next member while groups still depend on it.
+
+use std::time::Duration;
+
+use crate::engine::groups::group_table::Presence;
+use crate::engine::log::epoch;
+use crate::engine::GroupId;
+use crate::node::Node;
+
+/// For how many election timeouts groups must seem dead before a node is ready without them. All seem so until the node
+/// is connected to their members.
+const DEAD_ELECTION_TIMEOUTS: u32 = 3;
+
+/// The result of the last scan.
+#[derive(Default)]
+pub(in crate::node::groups) struct Arrival {
+    /// See [`Node::replicas_index`].
+    index: u64,
+    is_complete: bool,
+    /// Since when a missing replica has belonged to a dead group.
+    dead_since: Option<Duration>,
+}
+
+impl Node {
+    /// This node has the replicas that the main log has assigned to it through this index, except those of dead groups.
+    pub fn replicas_index(&self) -> u64 {
+        let (engine, status_reports) = (&self.replica.engine, &self.groups.status_reports);
+        match engine.groups().is_empty() || status_reports.arrival.is_complete && !status_reports.is_outdated() {
+            true => engine.applied(),
+            false => status_reports.arrival.index,
+        }
+    }
+
+    /// Finds the missing replicas. The `dead` groups ascend. Returns when the result changes by itself.
+    pub(in crate::node::groups) fn scan_arrivals(&mut self, dead: &[GroupId]) -> Option<Duration> {
+        let (main_log, now) = (&self.replica.engine, self.now.uptime);
+        let mut missing = Vec::new();
+        for (group, local) in &mut self.groups.replicas {
+            // A leader gives a replica its vote only when it has caught up.
+            let engine = &local.replica.engine;
+            let has_arrived = if main_log.is_voter() { engine.is_voter() } else { engine.is_in_configuration() };
+            local.is_arriving = local.presence == Presence::Host && !has_arrived && !local.is_ending();
+            missing.extend(local.is_arriving.then_some(*group));
+        }
+        let (arrival, is_dead) =
+            (&mut self.groups.status_reports.arrival, |group: &GroupId| dead.binary_search(group).is_ok());
+        arrival.dead_since = missing.iter().any(is_dead).then(|| arrival.dead_since.unwrap_or(now));
+        let grace = self.settings.tuning.election_timeout * DEAD_ELECTION_TIMEOUTS;
+        let due_at = arrival.dead_since.map(|since| since + grace).filter(|at| now < *at);
+        let oldest = missing.into_iter().find(|group| due_at.is_some() || !is_dead(group));
+        // A node that has joined by name is about to get its vote, and replicas with it.
+        let own = main_log.membership().members.get(&self.id);
+        let is_joining =
+            own.is_none_or(|it| it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none());
+        arrival.is_complete = oldest.is_none() && !is_joining;
+        // A group's id is the index of its creation, so groups that are created later do not hold a caller up.
+        arrival.index = if is_joining { 0 } else { oldest.map_or(main_log.applied(), |group| epoch::plain(group) - 1) };
+        due_at
+    }
+}

@@ -1,0 +1,149 @@
+//! A drain: a hand-over that an operator begins or cancels, while the node goes on serving (rules V5, V6).
+
+use std::collections::BTreeSet;
+
+use super::handover::{Remainder, Stage};
+use super::seed_shutdown::Linger;
+use super::Roles;
+use crate::app_channel::Completion;
+use crate::engine::membership::policy::{Departure, DRAIN_KEY};
+use crate::engine::membership::{Member, Metadata};
+use crate::engine::{CallEnd, NodeId, Token};
+use crate::messages::admin::Drain;
+use crate::node::{Node, Routes};
+
+/// What an application that passes the drain on to the machine's next node has recorded.
+pub(super) struct DrainRecord {
+    drain: Option<Departure>,
+    /// The call that waits for a change.
+    watch: Option<Token>,
+}
+
+/// Why a node must not stop: the cluster or a group would lose its majority.
+enum StopCost {
+    /// Only until other voters have started and caught up, so the drain waits.
+    ForNow(String),
+    /// Until an operator acts, so the drain fails.
+    Lasting(String),
+}
+
+impl Roles {
+    /// A node whose own `metadata` have a drain continues it. It does not linger, which would take the announcement back.
+    pub(in crate::node) fn new(metadata: Option<&Metadata>) -> Self {
+        let drain = metadata.and_then(|it| Departure::parse(it.get(DRAIN_KEY)?));
+        Self { drain, linger: drain.map(|_| Linger::default()), ..Self::default() }
+    }
+}
+
+impl Node {
+    /// Begins a drain for an operator's tool, unless one has begun, and says how far it is.
+    pub(in crate::node) fn drain(&mut self, leaves: bool, routes: &dyn Routes) -> Drain {
+        let asked = Some(if leaves { Departure::Leaves } else { Departure::Closes });
+        if asked > self.roles.drain {
+            tracing::info!(node = self.id, leaves, "an operator requested a drain of this node");
+            self.change_drain(asked);
+        }
+        match (self.hand_over_stage(routes), self.cost_of_stop(routes)) {
+            (Stage::Waiting(left), _) => self.report_wait(left),
+            (Stage::Impossible(reason), _) if self.leaves() => self.report_end(Err(reason.to_owned())),
+            (_, Some(StopCost::ForNow(detail))) => Drain { node: self.id, detail, ..Drain::default() },
+            (_, Some(StopCost::Lasting(reason))) => self.report_end(Err(reason)),
+            (Stage::Impossible(reason), None) => self.report_end(Ok(reason.to_owned())),
+            (Stage::Finished, None) => self.report_end(Ok(String::new())),
+        }
+    }
+
+    /// Ends the drain, if there is one. That has finished once the log says so.
+    pub(in crate::node) fn cancel_drain(&mut self) -> Drain {
+        if self.roles.drain.is_some() {
+            tracing::info!(node = self.id, "an operator cancelled the drain of this node");
+            self.change_drain(None);
+            if self.roles.closing.is_none() {
+                self.roles.linger = None;
+            }
+        }
+        match self.replica.engine.membership().members.get(&self.id).is_some_and(Member::is_drained) {
+            true => self.report_wait(Remainder::Cluster),
+            false => self.report_end(Ok(String::new())),
+        }
+    }
+
+    /// See [`Request::WatchDrain`](crate::app_channel::Request::WatchDrain).
+    pub(in crate::node) fn watch_drain(&mut self, token: Token, recorded: Option<Departure>) {
+        self.roles.drain_record = Some(DrainRecord { drain: recorded, watch: Some(token) });
+        self.end_outdated_watch();
+    }
+
+    fn change_drain(&mut self, drain: Option<Departure>) {
+        self.roles.drain = drain;
+        self.roles.hand_over.restart();
+        self.end_outdated_watch();
+    }
+
+    fn end_outdated_watch(&mut self) {
+        let drain = self.roles.drain;
+        let outdated = self.roles.drain_record.as_mut().filter(|it| it.drain != drain);
+        if let Some(token) = outdated.and_then(|it| it.watch.take()) {
+            let ids = drain.map(|it| u64::from(it == Departure::Leaves)).into_iter().collect();
+            self.deliver(Completion::Ended(token, CallEnd::Changed { index: 0, ids }));
+        }
+    }
+
+    /// Rule V6: says which majority this node's stop would cost. Only voters that work count (rule H3), and no drained
+    /// ones, which may stop at any time.
+    fn cost_of_stop(&self, routes: &dyn Routes) -> Option<StopCost> {
+        let members = &self.replica.engine.membership().members;
+        let (mut gone_now, mut gone_for_long) = (BTreeSet::new(), BTreeSet::new());
+        for (id, member) in members {
+            let may_stop = *id == self.id || member.departure() == Some(Departure::Closes);
+            let impairment = self.impairment_of(*id, routes);
+            if may_stop || impairment.is_some() {
+                gone_now.insert(*id);
+            }
+            if may_stop || impairment.is_some_and(|impairment| !impairment.is_passing()) {
+                gone_for_long.insert(*id);
+            }
+        }
+        let loser_for_now = self.loser_of_majority(&gone_now)?;
+        let others = members.keys().copied().filter(|id| *id != self.id && self.replica.engine.has_vote(*id));
+        let reasons = self.describe_impairments(others, routes).map_or_else(String::new, |text| format!(" ({text})"));
+        Some(match self.loser_of_majority(&gone_for_long) {
+            None => StopCost::ForNow(format!("for now, stopping it would cost {loser_for_now} the majority{reasons}")),
+            Some(loser) => StopCost::Lasting(format!(
+                "stopping it would cost {loser} the majority, because too few other voters are healthy and not \
+                 drained{reasons}. Start more members, or run `aioraft drain --cancel`"
+            )),
+        })
+    }
+
+    /// Names what needs this node's vote, and would have no majority without the members that are `gone`.
+    fn loser_of_majority(&self, gone: &BTreeSet<NodeId>) -> Option<&'static str> {
+        let engine = &self.replica.engine;
+        let mut groups = self.groups.iter().filter(|it| !self.groups.has_moved_away(it.group));
+        if (engine.is_voter() || self.leaves()) && !engine.has_quorum_without(gone) {
+            Some("the cluster")
+        } else if groups.any(|it| it.engine.is_voter() && !it.engine.has_quorum_without(gone)) {
+            Some("a group")
+        } else {
+            None
+        }
+    }
+
+    fn report_wait(&mut self, left: Remainder) -> Drain {
+        match self.has_stalled(left) {
+            true => self.report_end(Err(self.describe_stall(left))),
+            false => Drain { node: self.id, detail: left.to_string(), ..Drain::default() },
+        }
+    }
+
+    fn report_end(&mut self, end: Result<String, String>) -> Drain {
+        // Rule V5: this process may be killed right after the answer.
+        if end.is_ok() && self.roles.drain_record.as_ref().is_some_and(|it| it.watch.is_none()) {
+            return self.report_wait(Remainder::Record);
+        }
+        self.roles.hand_over.restart();
+        let is_finished = end.is_ok();
+        let (Ok(detail) | Err(detail)) = end;
+        Drain { node: self.id, is_finished, has_failed: !is_finished, detail }
+    }
+}

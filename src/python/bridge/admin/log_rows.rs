@@ -1,0 +1,51 @@
+//! The entries of a log as rows, for `aioraft log`.
+
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
+
+use crate::bridge::convert::payload::to_bytes;
+use crate::engine::log::command::{Command, CommandKind};
+use crate::engine::upgrades::ballot::Decision;
+use crate::engine::NodeId;
+use crate::messages::admin::log::LogPage;
+
+/// An entry, as `AdminClient.entries` returns it.
+pub type EntryRow<'py> = (u64, u64, NodeId, Option<NodeId>, &'static str, bool, Option<Bound<'py, PyBytes>>);
+
+/// Leaves out the entries that raft-rs has made itself. They have no time, no sender, and no effect on any data.
+pub fn rows(py: Python<'_>, mut page: LogPage) -> PyResult<Vec<EntryRow<'_>>> {
+    let commands =
+        std::mem::take(&mut page.entries).into_iter().filter_map(|entry| Some((entry.index, command_in(entry)?)));
+    let row = |(index, command): (u64, Command)| {
+        let header = command.header();
+        let has_payload = header.kind.is_for_objects() || header.kind.is_for_application();
+        let payload = has_payload.then(|| to_bytes(py, command.payload())).transpose()?;
+        let client = header.client_header.map(|it| it.client);
+        let is_decision = header.kind == CommandKind::Upgrade && Decision::of(&command).is_some();
+        let kind = kind_name(if is_decision { CommandKind::Note } else { header.kind });
+        Ok((index, header.wall_ns, header.origin, client, kind, page.is_skipped(index) && !is_decision, payload))
+    };
+    commands.map(row).collect()
+}
+
+fn command_in(entry: Entry) -> Option<Command> {
+    let bytes = match EntryType::from_i32(entry.entry_type)? {
+        EntryType::EntryNormal => entry.data,
+        _ => <ConfChangeV2 as prost::Message>::decode(entry.data.as_slice()).ok()?.context,
+    };
+    Command::from_bytes(bytes).ok()
+}
+
+fn kind_name(kind: CommandKind) -> &'static str {
+    match kind {
+        CommandKind::Application | CommandKind::Keyed | CommandKind::Fenced | CommandKind::FencedKeyed => "proposal",
+        CommandKind::Object | CommandKind::FencedObject => "command",
+        CommandKind::Membership => "members",
+        CommandKind::Coordination => "locks",
+        CommandKind::Note => "note",
+        CommandKind::Client => "sessions",
+        CommandKind::Group => "groups",
+        CommandKind::Upgrade => "rise",
+    }
+}

@@ -1,0 +1,54 @@
+//! `Backlog`: the completions that are left for a later slice.
+
+use std::collections::VecDeque;
+
+use pyo3::prelude::*;
+
+use crate::app_channel::{AppliedCommand, Completion};
+use crate::bridge::state_machine::snapshot_reader::Restoring;
+
+/// Completions, the messages of the driver's thread to the event loop, that were received and are not handled yet.
+#[derive(Default)]
+pub struct Backlog {
+    /// Whether the event loop has had a turn since the next attempt of an upgrade became due.
+    pub has_yielded: bool,
+    /// The completions, in order.
+    pub completions: VecDeque<Completion>,
+    /// The rest of a `Completion::Apply`, if the time slice ended before all its entries were applied.
+    pub batch: Option<UnappliedEntries>,
+    /// The rest of a `Completion::Restore`. Later completions wait for it.
+    pub restoring: Option<Box<Restoring>>,
+    /// Clients' queries that wait until the replay is checked (rule E2).
+    pub deferred_queries: Vec<Completion>,
+}
+
+/// The rest of a `Completion::Apply`.
+pub struct UnappliedEntries {
+    /// The entries, in order.
+    pub entries: std::vec::IntoIter<AppliedCommand>,
+    /// The applied index once they are applied.
+    pub through: u64,
+    /// Their size. It counts as unapplied until all of them are applied.
+    pub bytes: usize,
+    /// Whether the state machine has paused within one of them (rule C8).
+    pub is_midway: bool,
+}
+
+impl Backlog {
+    /// Whether a thread restores the state, so that the completions must wait (rule C9).
+    pub fn awaits_thread(&self, py: Python<'_>) -> bool {
+        self.restoring.as_ref().is_some_and(|restoring| restoring.awaited(py).is_some())
+    }
+
+    /// Puts the deferred queries first. They keep their order: the end of a wait must not overtake its beginning.
+    pub fn resume_deferred_queries(&mut self) {
+        while let Some(query) = self.deferred_queries.pop() {
+            self.completions.push_front(query);
+        }
+    }
+
+    /// Whether all completions are handled, apart from the deferred queries.
+    pub fn is_empty(&self) -> bool {
+        self.batch.is_none() && self.restoring.is_none() && self.completions.is_empty()
+    }
+}

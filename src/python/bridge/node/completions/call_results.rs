@@ -1,0 +1,167 @@
+//! Ends calls with the driver's answer: reads, lock requests, failures, and all others except applied proposals.
+
+use pyo3::prelude::*;
+use pyo3::types::PyList;
+use pyo3::IntoPyObjectExt;
+
+use super::Dispatcher;
+use crate::app_channel::{CallEnd, ClaimAnswer, Completion, Failure, Token, URGENT_TOKEN};
+use crate::bridge::asyncio::task_future::{Resolver, TaskFuture};
+use crate::bridge::calls::pending::{Call, Waiter};
+use crate::bridge::calls::stats::CallOutcome;
+use crate::bridge::convert::errors::{self, Compacted};
+use crate::bridge::node::claims;
+use crate::bridge::node::handle::DriverHandle;
+use crate::bridge::node::state::{CursorResult, CursorWaiter};
+use crate::bridge::state_machine::entry::Entry;
+use crate::engine::upgrades::versions::VersionHistory;
+use crate::messages::client::answers::CommandRange;
+
+impl Dispatcher<'_> {
+    /// Resolves the call of `token`.
+    pub(super) fn end_call<'py>(&self, py: Python<'py>, token: Token, result: impl IntoPyObject<'py>) {
+        let waiter = self.handle.state.lock().calls.take(token);
+        if let Some(waiter) = waiter {
+            self.handle.resolve(py, waiter, result.into_bound_py_any(py));
+        }
+    }
+
+    /// Fails the call of `token` with the exception for its kind.
+    pub(super) fn fail(&self, py: Python<'_>, token: Token, failure: Failure) {
+        if matches!(failure, Failure::Snapshot { .. }) && self.handle.has_stopped_applying() {
+            return; // `DriverHandle::fail_all` fails this call with the real reason: the node has ended
+        }
+        let waiter = match failure {
+            // The call continues in another form, and is counted then.
+            Failure::Declined => self.handle.state.lock().calls.take(token),
+            _ => self.handle.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns),
+        };
+        let Some(waiter) = waiter else { return };
+        let failure = match failure {
+            Failure::AppliedWithoutResult { index } => {
+                Failure::AppliedWithoutResult { index: self.handle.qualify(index) }
+            }
+            failure => failure,
+        };
+        let error = match &waiter {
+            Waiter::Item { .. } | Waiter::Call(_, Call::Proposal(_) | Call::ClaimAnswer) => {
+                errors::of_proposal(failure)
+            }
+            Waiter::Call(_, Call::Barrier(..) | Call::Read | Call::Query(_)) => errors::of_read(failure),
+            Waiter::Call(_, Call::Snapshot) => errors::of_snapshot(failure),
+            Waiter::Call(_, Call::Transfer) => errors::of_transfer(failure),
+            Waiter::Call(_, Call::Change) => errors::of_change(failure),
+        };
+        self.handle.resolve(py, waiter, Err(error));
+    }
+
+    /// Resolves a read barrier with its read `index`, or lets it wait until the application has applied that index.
+    pub(super) fn handle_read_index(&mut self, py: Python<'_>, token: Token, index: u64) {
+        let index = index.max(self.handle.state_machine.versions.unconfirmed());
+        let is_reached = self.app_channel.cursor.applied() >= index;
+        let waiter = self.handle.state.lock().calls.take(token);
+        let Some(Waiter::Call(future, Call::Barrier(deadline_ns, begun_ns))) = waiter else { return };
+        let mut state = self.handle.state.lock();
+        if !is_reached {
+            let waiter = CursorWaiter { future, result: CursorResult::Barrier(index, begun_ns) };
+            return state.cursor_waiters.insert(index, deadline_ns, waiter);
+        }
+        state.stats.record_read(begun_ns, CallOutcome::Done, self.slice.now_ns);
+        drop(state);
+        self.end_in_order(future.into_bound(py), self.handle.qualify(index).into_bound_py_any(py));
+    }
+
+    /// Ends a call, whose task resumes after those of the calls that have ended before.
+    pub(super) fn end_in_order<'py>(&mut self, future: Bound<'py, PyAny>, outcome: PyResult<Bound<'py, PyAny>>) {
+        match outcome {
+            Ok(result) => {
+                let is_task_future = self.resolve_in_order(future, result);
+                self.resolved_count += usize::from(is_task_future);
+            }
+            Err(error) => {
+                self.resolver = Resolver::default();
+                self.handle.futures.fail(future.py(), &future, error);
+            }
+        }
+    }
+
+    /// As [`Self::end_in_order`] for a result, but the call is not counted. Returns whether it had a [`TaskFuture`].
+    #[inline]
+    pub(super) fn resolve_in_order<'py>(&mut self, future: Bound<'py, PyAny>, result: Bound<'py, PyAny>) -> bool {
+        let py = future.py();
+        let Ok(task_future) = future.cast_exact::<TaskFuture>() else {
+            self.resolver = Resolver::default();
+            self.handle.futures.resolve(py, &future, result);
+            return false;
+        };
+        let resolved = self.resolver.resolve(&self.handle.futures, task_future, result);
+        self.reported(py, resolved);
+        true
+    }
+
+    /// Handles the completions of calls whose token has `URGENT_TOKEN`, before other completions can delay them.
+    pub(super) fn handle_urgent(&self, py: Python<'_>) {
+        while let Some(completion) = self.app_channel.completions.pop_urgent() {
+            match completion {
+                Completion::Ended(token, CallEnd::Answered { index, answer }) => {
+                    self.handle_claim_answer(py, token, index, answer)
+                }
+                Completion::Ended(token, CallEnd::Failed(failure)) => self.fail(py, token, failure),
+                _ => (),
+            }
+        }
+    }
+
+    /// Resolves a call about locks, timers or groups. Unless the call is urgent, it first waits until the application
+    /// has applied `index`.
+    pub(super) fn handle_claim_answer(&self, py: Python<'_>, token: Token, index: u64, answer: ClaimAnswer) {
+        let is_reached = token & URGENT_TOKEN != 0 || self.app_channel.cursor.applied() >= index;
+        let mut state = self.handle.state.lock();
+        let Some(waiter) = state.calls.take(token) else { return };
+        match waiter {
+            Waiter::Call(future, Call::ClaimAnswer) if !is_reached => {
+                let waiter = CursorWaiter { future, result: CursorResult::ClaimAnswer(answer) };
+                state.cursor_waiters.insert(index, None, waiter);
+            }
+            waiter => {
+                drop(state);
+                self.handle.resolve(py, waiter, claims::to_python(py, answer));
+            }
+        }
+    }
+
+    /// Resolves a call of `DriverHandle.read_applied`. An `Err` has the index after which the compacted log begins.
+    pub(super) fn handle_range(&self, py: Python<'_>, token: Token, result: CommandRange, versions: &VersionHistory) {
+        let waiter = self.handle.state.lock().calls.take(token);
+        let Some(waiter) = waiter else { return };
+        let answer = match result {
+            Ok((entries, through)) => {
+                let entries: PyResult<Vec<_>> = entries
+                    .iter()
+                    .map(|applied| Entry::from_applied(py, applied, versions.at(applied.index)))
+                    .collect();
+                entries.and_then(|entries| (PyList::new(py, entries)?, through).into_bound_py_any(py))
+            }
+            Err(begin) => {
+                Err(Compacted::new_err((format!("the log now begins after {begin}, or has lost that position"), begin)))
+            }
+        };
+        self.handle.resolve(py, waiter, answer);
+    }
+}
+
+impl DriverHandle {
+    /// Resolves the call of `waiter`.
+    pub(crate) fn resolve<'py>(&self, py: Python<'py>, waiter: Waiter, outcome: PyResult<Bound<'py, PyAny>>) {
+        match waiter {
+            Waiter::Item { list, position, .. } => {
+                let result = outcome.unwrap_or_else(|error| error.into_value(py).into_bound(py).into_any());
+                let finished = self.state.lock().calls.end_item(list, position, &result);
+                if let Some(list) = finished {
+                    self.futures.resolve(py, list.future.bind(py), list.results);
+                }
+            }
+            Waiter::Call(future, _) => self.futures.end(py, future.bind(py), outcome),
+        }
+    }
+}

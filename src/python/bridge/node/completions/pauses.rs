@@ -1,0 +1,95 @@
+//! Which completions are handled while entries must wait, because a thread works on the state machine: for a restore, a
+//! slow write or a checkpoint of its database.
+
+use pyo3::prelude::*;
+
+use super::backlog::Backlog;
+use super::Dispatcher;
+use crate::app_channel::{CallEnd, Completion, Failure, Pause};
+use crate::bridge::node::lifecycle::Phase;
+use crate::bridge::process::clock::instant;
+
+impl Dispatcher<'_> {
+    #[inline]
+    pub(super) fn is_paused(&self) -> bool {
+        self.app_channel.activity.pause().is_some()
+    }
+
+    /// The position of the first completion that need not wait for a [`Pause`] (rule C10). The state is readable
+    /// meanwhile, and a read that needs a waiting entry waits for the applied index.
+    pub(super) fn next_during_pause(&self, backlog: &Backlog) -> Option<usize> {
+        let may_overtake = |completion: &Completion| match completion {
+            Completion::Query { .. } | Completion::Wait { .. } | Completion::Leadership(_) => true,
+            // These listings come from the driver, and not from the state machine.
+            Completion::Locks { .. }
+            | Completion::GroupLocks(..)
+            | Completion::Timers(..)
+            | Completion::Groups { .. } => true,
+            // A graceful shutdown waits for a transfer and a change, before it frees any file descriptor.
+            Completion::Ended(_, CallEnd::Barrier(_) | CallEnd::Transferred(_) | CallEnd::Changed { .. }) => true,
+            // These must stay ahead of the end of the call that has caused them.
+            Completion::GroupAdded { .. } | Completion::GroupRebuilt { .. } | Completion::GroupRemoved { .. } => true,
+            Completion::Ended(_, CallEnd::Failed(failure)) => matches!(
+                failure,
+                Failure::TimedOut
+                    | Failure::TimedOutUnsent { .. }
+                    | Failure::ChangeTimedOut { .. }
+                    | Failure::Transfer { .. }
+                    | Failure::Refused { .. }
+            ),
+            _ => false,
+        };
+        // A repair replaces the state without advancing the applied index, so nothing overtakes a restore.
+        if backlog.restoring.is_some() {
+            return None;
+        }
+        let mut before_restore = backlog.completions.iter().take_while(|it| !matches!(it, Completion::Restore { .. }));
+        before_restore.position(may_overtake)
+    }
+
+    /// While a thread restores the state, only the deadlines of calls overtake it. The end of the node waits too, so
+    /// that no thread writes a state that the next node has opened.
+    pub(super) fn handle_beside_thread(&mut self, py: Python<'_>, backlog: &mut Backlog) {
+        self.receive(backlog);
+        if matches!(backlog.completions.back(), Some(Completion::Stopped { fatal: None })) {
+            self.handle.state.lock().lifecycle.drain_until = Some(instant()); // no call needs the state any more
+        }
+        if let Some(restoring) = &mut backlog.restoring {
+            if self.handle.has_stopped_applying() {
+                restoring.close(); // the thread ends at its next chunk
+            }
+        }
+        for completion in std::mem::take(&mut backlog.completions) {
+            match completion {
+                Completion::Ended(
+                    token,
+                    CallEnd::Failed(late @ (Failure::TimedOut | Failure::TimedOutUnsent { .. })),
+                ) => self.fail(py, token, late),
+                Completion::Ended(token, CallEnd::Barrier(index)) if index > self.app_channel.cursor.applied() => {
+                    self.handle_read_index(py, token, index)
+                }
+                waiting => backlog.completions.push_back(waiting),
+            }
+        }
+    }
+
+    /// Once the driver has ended, a slow write continues only while a graceful shutdown has proposals to answer. Python
+    /// interrupts it when [`DriverHandle::has_stopped_applying`], and it runs again at the next start (rule C12).
+    pub(super) fn abandon_slow_write_if_stopped(&self, backlog: &Backlog) {
+        let Some(Pause::SlowWrite(_)) = self.app_channel.activity.pause() else { return };
+        let Some(Completion::Stopped { fatal }) = backlog.completions.back() else { return };
+        let mut state = self.handle.state.lock();
+        let is_graceful = fatal.is_none() && state.lifecycle.phase() == Phase::Closing;
+        if !is_graceful || state.calls.pending == 0 {
+            state.lifecycle.abandon_entries();
+        }
+    }
+
+    /// Whether clients' reads must wait: for the check of a replay, the decision about an upgrade, or the commit of a
+    /// slow write.
+    pub(super) fn is_state_hidden(&self) -> bool {
+        self.handle.state_machine.replay.is_pending()
+            || self.handle.state_machine.versions.unconfirmed() != 0
+            || self.is_paused() && self.handle.state.lock().is_committing_slow_write
+    }
+}

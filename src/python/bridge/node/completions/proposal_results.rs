@@ -1,0 +1,178 @@
+//! Passes the outcomes of applied entries to the calls that proposed them.
+//!
+//! A slice collects the outcomes, and then ends all their calls under one lock. No task could run in between anyway.
+
+use pyo3::prelude::*;
+
+use super::Dispatcher;
+use crate::app_channel::{ApplicationAnswer, AppliedCommand, Token};
+use crate::bridge::asyncio::futures::Futures;
+use crate::bridge::asyncio::task_future::Resolver;
+use crate::bridge::calls::pending::{self, ProposalList, Waiter};
+use crate::bridge::calls::stats::CallOutcome;
+use crate::bridge::node::handle::DriverHandle;
+use crate::bridge::node::state::State;
+use crate::bridge::state_machine::{self, ApplyOutcome};
+use crate::engine::log::command::ClientHeader;
+use crate::engine::log::epoch;
+
+/// An applied proposal of this process, whose call has not ended yet.
+pub(super) struct AppliedProposal<'py> {
+    token: Token,
+    applied: AppliedCommand,
+    outcome: ApplyOutcome<'py>,
+}
+
+/// What is left to do for an [`AppliedProposal`] once the lock is released.
+enum Caller {
+    /// Nothing: the call has ended before, or it waits for other items of its list.
+    Absent,
+    /// Resolve or fail this call.
+    Waiting(Waiter),
+    /// Resolve this list, whose last item the proposal was.
+    Finished(ProposalList),
+}
+
+impl Dispatcher<'_> {
+    /// Keeps the `outcome` of an entry for its caller: in `proposals` if that is in this process. Logs an exception that
+    /// has no caller. `encoded_result` is the encoded result, if the state machine has encoded it.
+    #[inline(always)]
+    pub(super) fn keep_for_caller<'py>(
+        &mut self,
+        py: Python<'py>,
+        applied: AppliedCommand,
+        outcome: ApplyOutcome<'py>,
+        encoded_result: Option<Bound<'py, PyAny>>,
+        proposals: &mut Vec<AppliedProposal<'py>>,
+    ) {
+        if let (Err(error), None) = (&outcome, applied.token) {
+            self.handle.log_apply_error(py, &applied, error);
+        }
+        if let Some(client) = applied.command.client_header() {
+            return self.keep_for_client(py, client, &applied, &outcome, encoded_result);
+        }
+        let Some(token) = applied.token else { return };
+        let outcome = match outcome {
+            // The next entry may change the result. If it is not encoded here, the caller encodes it.
+            Ok(result) if pending::wants_encoded_result(token) => {
+                let encoded_result =
+                    encoded_result.or_else(|| self.reported(py, self.handle.state_machine.encode_result(&result)));
+                Ok(encoded_result.unwrap_or(result))
+            }
+            outcome => outcome,
+        };
+        proposals.push(AppliedProposal { token, applied, outcome });
+    }
+
+    /// Every node keeps a client's result, because the client may ask any of them for it again.
+    fn keep_for_client<'py>(
+        &mut self,
+        py: Python<'py>,
+        client: ClientHeader,
+        applied: &AppliedCommand,
+        outcome: &ApplyOutcome<'py>,
+        encoded_result: Option<Bound<'py, PyAny>>,
+    ) {
+        // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client gets an
+        // empty answer, which means that its result is lost.
+        let state_machine = &self.handle.state_machine;
+        let encode = || {
+            encoded_result
+                .as_ref()
+                .map_or_else(|| state_machine.encode(py, outcome), |it| state_machine.limit_length(it))
+        };
+        let encoded = encode().or_else(|error| {
+            self.report_error(py, error);
+            encode()
+        });
+        let index = applied.index;
+        self.app_channel.results.insert(client, index, encoded.unwrap_or_default());
+        self.client_answers.extend(applied.token.map(|token| ApplicationAnswer { token, index, answer: None }));
+    }
+
+    /// Ends the calls of these proposals, in order.
+    pub(super) fn answer_callers<'py>(&mut self, py: Python<'py>, proposals: Vec<AppliedProposal<'py>>) {
+        if proposals.is_empty() {
+            return;
+        }
+        let mut state = self.handle.state.lock();
+        let callers = proposals.iter().map(|proposal| take_caller(&mut state, proposal, self.slice.now_ns));
+        let callers = callers.collect::<Vec<_>>();
+        drop(state);
+
+        self.resolved_count += proposals.len();
+        for (AppliedProposal { applied, outcome, .. }, caller) in proposals.into_iter().zip(callers) {
+            match (caller, outcome) {
+                (Caller::Absent, Ok(_)) => {}
+                (Caller::Absent, Err(error)) => self.handle.log_apply_error(py, &applied, &error),
+                (Caller::Finished(list), _) => {
+                    self.resolver = Resolver::default();
+                    self.handle.futures.resolve(py, list.future.bind(py), list.results);
+                }
+                (Caller::Waiting(Waiter::Call(future, _)), Ok(result)) => {
+                    self.resolve_in_order(future.into_bound(py), result);
+                }
+                (Caller::Waiting(waiter), outcome) => self.fail_proposal(py, waiter, &applied, outcome),
+            }
+        }
+    }
+
+    #[cold]
+    fn fail_proposal<'py>(
+        &mut self,
+        py: Python<'py>,
+        waiter: Waiter,
+        applied: &AppliedCommand,
+        outcome: ApplyOutcome<'py>,
+    ) {
+        let outcome = outcome.map_err(|error| {
+            if self.handle.is_cancelled(py, &waiter) {
+                self.handle.log_apply_error(py, applied, &error);
+            }
+            state_machine::apply_error(py, epoch::qualify(applied.index, applied.term), error)
+        });
+        self.resolver = Resolver::default();
+        self.handle.resolve(py, waiter, outcome);
+    }
+}
+
+/// Removes and counts the call of a proposal. It runs under the lock, so it must drop no Python object.
+#[inline]
+fn take_caller(state: &mut State, proposal: &AppliedProposal<'_>, now_ns: u64) -> Caller {
+    let call_outcome = if proposal.outcome.is_ok() { CallOutcome::Done } else { CallOutcome::Raised };
+    match (state.end_waiter(proposal.token, call_outcome, now_ns), &proposal.outcome) {
+        (None, _) => Caller::Absent,
+        (Some(Waiter::Item { list, position, .. }), Ok(result)) => {
+            state.calls.end_item(list, position, result).map_or(Caller::Absent, Caller::Finished)
+        }
+        (Some(waiter), _) => Caller::Waiting(waiter),
+    }
+}
+
+impl DriverHandle {
+    /// Logs that `apply` raised for an entry whose result no caller on this node receives, unless that is a declared
+    /// refusal.
+    fn log_apply_error(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
+        if self.state_machine.is_refusal(py, applied, error) {
+            return;
+        }
+        let index = applied.index;
+        if let Ok(summary) = error.get_type(py).call_method1("__sql_error_summary__", (error.value(py),)) {
+            let message = "the SQL of the entry at index %d has failed (%s), and has changed nothing: `aioraft log \
+                           --sql` shows it";
+            return self.logs.loggers.error(py, "apply", (message, index, summary), ("index", index), None);
+        }
+        let message =
+            "apply raised for the entry at index %d; the entry counts as applied. If this exception is meant to \
+             reject the command, declare its class with raises=, and it is not logged";
+        self.logs.loggers.error(py, "apply", (message, index), ("index", index), Some(error));
+    }
+
+    fn is_cancelled(&self, py: Python<'_>, waiter: &Waiter) -> bool {
+        if let Waiter::Item { list, .. } = waiter {
+            let future = self.state.lock().calls.lists.get_mut(*list).map(|list| list.future.clone_ref(py));
+            return future.is_none_or(|future| Futures::is_done(py, &future));
+        }
+        waiter.future().is_none_or(|future| Futures::is_done(py, future))
+    }
+}

@@ -1,0 +1,92 @@
+//! Takes snapshots of the user's state machine, and restores it from snapshots.
+
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+
+use super::Dispatcher;
+use crate::app_channel::capture::Capture;
+use crate::app_channel::{ReplayRequest, Request, Work};
+use crate::bridge::node::handle::DriverHandle;
+use crate::bridge::state_machine::snapshot_reader::Restoring;
+use crate::bridge::state_machine::ApplyFailed;
+
+impl Dispatcher<'_> {
+    /// Takes a snapshot before the state machine applies another entry (rules C2, C3).
+    pub(super) fn capture(
+        &mut self,
+        this: &Bound<'_, DriverHandle>,
+        capture: Arc<dyn Capture>,
+    ) -> Result<(), ApplyFailed> {
+        if self.handle.has_stopped_applying() {
+            return Ok(());
+        }
+        self.handle.state_machine.replay.on_capture(this.py(), capture.index())?;
+        capture.set_extra_meta(self.app_channel.results.encode_for_snapshot());
+        capture.set_extra_meta(self.handle.state_machine.versions.encode_for_snapshot(capture.index()));
+        let apply_guard = self.enter_apply(Work::Snapshot);
+        let taken = self.handle.state_machine.capture(this.as_any(), capture);
+        drop(apply_guard);
+        if let Err(error) = taken {
+            self.loop_error = Some(error);
+            self.slice.is_over = true;
+        }
+        self.slice.read_clock();
+        Ok(())
+    }
+
+    /// Takes one step of a restore, and returns the rest. The state and the applied index change together, in the last
+    /// step.
+    pub(super) fn restore(
+        &mut self,
+        this: &Bound<'_, DriverHandle>,
+        mut rest: Box<Restoring>,
+    ) -> Result<Option<Box<Restoring>>, ApplyFailed> {
+        let py = this.py();
+        if self.handle.has_stopped_applying() {
+            return Ok(None);
+        }
+        let apply_guard = self.enter_apply(Work::Restore);
+        let is_restored = self.handle.state_machine.restore(py, &mut rest)?;
+        drop(apply_guard);
+        self.slice.read_clock();
+        if let Some(thread) = rest.awaited(py) {
+            self.slice.is_over = true;
+            let resumes =
+                this.getattr("_resume").and_then(|resume| thread.call_method1("add_done_callback", (resume,)));
+            self.reported(py, resumes);
+        }
+        if !is_restored {
+            return Ok(Some(rest));
+        }
+        let head = rest.file.head();
+        self.app_channel.results.restore(&head.meta);
+        self.handle.state.lock().begin_stretch();
+        self.fresh_entries = None;
+        self.app_channel.cursor.set_applied(head.index);
+        if rest.tail.is_some() {
+            let reports =
+                self.handle.state_machine.versions.report_after_tail().into_iter().chain([ReplayRequest::TailApplied]);
+            reports.for_each(|report| self.app_channel.inbox.request(Request::Replay(report)));
+        }
+        self.handle.state_machine.replay.on_restore(py, head.index, rest.source)?;
+        self.app_channel.inbox.request(Request::Replay(ReplayRequest::Restored(*rest.file.name())));
+        Ok(None)
+    }
+}
+
+impl DriverHandle {
+    /// Resolves the calls of `DriverHandle.wait_capture_space` whose snapshot has buffer space again.
+    pub(crate) fn resume_captures(&self, py: Python<'_>) {
+        let mut state = self.state.lock();
+        if state.capture_space_waiters.is_empty() {
+            return;
+        }
+        let waiting = std::mem::take(&mut state.capture_space_waiters);
+        let (ready, rest): (Vec<_>, Vec<_>) =
+            waiting.into_iter().partition(|(capture, _)| capture.get().inner.has_capacity());
+        state.capture_space_waiters = rest;
+        drop(state);
+        self.futures.resolve_all(py, ready.into_iter().map(|(_, future)| future));
+    }
+}

@@ -1,0 +1,84 @@
+//! The state machine's version, and the builds and releases that the peers run.
+
+use pyo3::prelude::*;
+
+use super::DriverHandle;
+use crate::app_channel::PeerStatus;
+use crate::engine::upgrades::versions;
+use crate::ids::NodeId;
+
+#[pymethods]
+impl DriverHandle {
+    /// For nodes: the version of the state machine, as of `applied`.
+    #[getter]
+    fn version(&self) -> PyResult<u64> {
+        self.check_owner()?;
+        Ok(self.state_machine.versions.current())
+    }
+
+    /// For each peer: its id, whether it votes, and the newest version that it knows of the node's own state machine,
+    /// or of those of the groups of this `kind`. The version is None unless the peer is connected. Never waits.
+    #[pyo3(signature = (kind: "str | None"))]
+    fn peers_versions(&self, kind: Option<&str>) -> PyResult<Vec<(NodeId, bool, Option<u64>)>> {
+        self.check_process()?;
+        let row = |peer: &PeerStatus| {
+            let of_kind = kind.map(|kind| peer.builds.get(kind).map_or(versions::FIRST, |build| build.version));
+            (peer.id, peer.votes, peer.known_version.map(|of_node| of_kind.unwrap_or(of_node)))
+        };
+        Ok(self.last_status().peers.iter().map(row).collect())
+    }
+
+    /// For each node that has connected to this run: its id, and the `MachinePresence` that it has stated last. Never
+    /// waits.
+    fn stated_machines(&self) -> PyResult<Vec<(NodeId, u64)>> {
+        self.check_process()?;
+        let Some(app_channel) = self.app_channel.get() else { return Ok(Vec::new()) };
+        let status = app_channel.status.lock();
+        Ok(status.stated_machines.iter().map(|(peer, presence)| (*peer, *presence as u64)).collect())
+    }
+
+    /// For each connected peer: its id, and the digests of its `upgrade` and of each version's SQL, as for
+    /// `peers_versions`. The first digest is None until the peer has stated its build.
+    #[pyo3(signature = (kind: "str | None"))]
+    #[allow(clippy::type_complexity)]
+    fn peers_upgrade_digests(&self, kind: Option<&str>) -> PyResult<Vec<(NodeId, Option<u64>, Vec<u64>)>> {
+        self.check_process()?;
+        let row = |peer: &PeerStatus| match peer.builds.get(kind.unwrap_or("")) {
+            Some(build) => (peer.id, Some(build.upgrade_digest), build.sql.clone()),
+            None => (peer.id, None, Vec::new()),
+        };
+        Ok(self.last_status().peers.iter().filter(|peer| peer.known_version.is_some()).map(row).collect())
+    }
+
+    /// Whether `upgrade` has changed the state, and the cluster has yet to confirm that. It must not be shown meanwhile.
+    #[getter]
+    fn has_unconfirmed_upgrade(&self) -> bool {
+        self.state_machine.versions.unconfirmed() != 0
+    }
+
+    /// Whether a connected peer has stated that it is ready with other `types` for the groups of this kind. A release
+    /// that states nothing counts while it works. Never waits.
+    #[pyo3(signature = (kind: "str", types: "int"))]
+    fn has_ready_peer_with_other_types(&self, kind: &str, types: u64) -> PyResult<bool> {
+        self.check_process()?;
+        let has_others = |peer: &PeerStatus| match peer.builds.get(kind) {
+            Some(build) => ![0, types].contains(&build.ready_types),
+            None => peer.level < crate::engine::upgrades::feature_level::VERSIONS && peer.impairment.is_none(),
+        };
+        Ok(self.last_status().peers.iter().filter(|peer| peer.connected).any(has_others))
+    }
+
+    /// For nodes: whether `upgrade` has raised since the present version has taken effect, also in an earlier run.
+    #[getter]
+    fn has_failed_upgrade(&self) -> PyResult<bool> {
+        self.check_owner()?;
+        Ok(self.state_machine.versions.has_failed())
+    }
+
+    /// The peers that are not known to run a release of this level or a higher one.
+    #[pyo3(signature = (level: "int"))]
+    fn peers_below(&self, level: u64) -> PyResult<Vec<NodeId>> {
+        self.check_process()?;
+        Ok(self.last_status().peers.iter().filter(|peer| peer.level < level).map(|peer| peer.id).collect())
+    }
+}

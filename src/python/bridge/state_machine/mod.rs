@@ -1,0 +1,690 @@
+//! Calls the user's state machine.
+
+pub mod backup_tail;
+pub mod batch_progress;
+pub mod entry;
+pub mod query_caller;
+pub mod replay_check;
+pub mod result_encoder;
+pub mod snapshot_reader;
+pub mod snapshot_writer;
+pub mod sqlite_callback;
+pub mod unchecked;
+mod upgrades;
+
+use std::any::Any;
+use std::borrow::Cow;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+
+use pyo3::exceptions::{
+    PyBaseException, PyBaseExceptionGroup, PyException, PyMemoryError, PyOSError, PyRecursionError, PyTypeError,
+};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyList};
+use pyo3::{ffi, IntoPyObjectExt, PyTraverseError};
+
+use self::backup_tail::Tail;
+use self::entry::Entry;
+use self::query_caller::QueryCaller;
+use self::replay_check::Replay;
+use self::result_encoder::ResultEncoder;
+use self::snapshot_reader::Restoring;
+use self::snapshot_writer::Capture;
+use self::unchecked::ReusableEntry;
+use self::upgrades::Versions;
+use super::convert::errors::{refuses_build, ApplyError, FailedAfterCommit, UnreadableResultError};
+use super::convert::long_answer::LongAnswer;
+use super::convert::payload::to_bytes;
+use crate::app_channel::{capture, AppliedCommand};
+use crate::engine::apply::replay_record::Stop;
+use crate::engine::log::command::CommandKind;
+use crate::engine::log::epoch;
+use crate::messages::client::ANSWER_BYTES_MAX;
+use crate::once::{intern, FirstValue};
+
+/// The maximum number of entries in one call of `apply_batch`: enough to spread the cost of a transaction, few enough
+/// not to block the event loop for long.
+pub const BATCH: usize = 256;
+
+/// A call of `apply_batch` gets no further entry once it has this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// The attribute by which a class asks for calls of [`APPLY_STEP`].
+const APPLIES_IN_STEPS: &str = "_APPLIES_IN_STEPS";
+
+/// The method that may take the place of `apply_batch`. It reads the clock, and may return the results of only
+/// the first entries. With no result it has paused within an entry, and must get the same ones again (rule C8).
+const APPLY_STEP: &str = "_apply_step";
+
+/// The first of `entries`, up to the one with which they reach [`BATCH_BYTES`].
+pub fn within_batch_bytes(entries: &[AppliedCommand]) -> &[AppliedCommand] {
+    let mut bytes = 0;
+    let last = entries.iter().position(|applied| {
+        bytes += applied.command.payload().len();
+        bytes >= BATCH_BYTES
+    });
+    last.map_or(entries, |last| &entries[..=last])
+}
+
+/// The entries of the running batch that may have raised its exception.
+fn suspects_in(batch: &[AppliedCommand]) -> &[AppliedCommand] {
+    let current = batch_progress::current_entry();
+    batch.iter().find(|applied| Some(applied.index) == current).map_or(batch, std::slice::from_ref)
+}
+
+/// The user's state machine.
+pub struct PyStateMachine {
+    object: Py<PyAny>,
+    // `apply`, `apply_batch`, or if `takes_steps`, `APPLY_STEP`.
+    apply_method: Py<PyAny>,
+    takes_steps: bool,
+    fast_path: Option<FastPath>,
+    /// Whether the state machine has `scheduled_command`.
+    pub has_schedule: bool,
+    /// Whether one call applies several entries.
+    pub is_batch: bool,
+    // `aioraft._binding._replica._snapshots`
+    snapshots: Py<PyModule>,
+    // `aioraft._binding._wire._outcomes`
+    outcomes: Py<PyModule>,
+    // `collections.abc.Coroutine`
+    coroutine: Py<PyAny>,
+    /// Set if the user's state machine is one part of `object`, beside replicated objects.
+    pub result_encoder: Option<ResultEncoder>,
+    /// `Replica.is_fault`, if the state machine has exceptions of its own that are no results.
+    is_fault: Option<Py<PyAny>>,
+    /// `Replica.keep_outcome`, if the state machine keeps the outcomes of keyed commands.
+    keep_outcome: Option<Py<PyAny>>,
+    /// `Replica.on_exception`, if the application has a state machine.
+    on_exception: Option<Py<PyAny>>,
+    /// `Replica.on_end`, if the state machine has a directory.
+    on_end: Option<Py<PyAny>>,
+    /// The version of the state, and the one that this build knows.
+    pub versions: Versions,
+    /// Checks the state that a replay gives.
+    pub replay: Replay,
+    /// The name of the group whose state this is; `None` for the state of the node itself.
+    pub group: Option<String>,
+}
+
+/// None in MessagePack. It is the result of most commands.
+const ENCODED_NONE: &[u8] = &[0xc0];
+
+/// Begins an answer to a client that is a result, and no error: `_RESULT` in `_wire/_outcomes.py`.
+const RESULT_MARK: u8 = 0;
+
+/// On a client: the index and the still encoded result of a call of an object. `None` for an error, and for the result of
+/// a state machine. The session's `ResultDecoder` decodes those.
+pub fn encoded_result<'py>(py: Python<'py>, answer: &AppliedCommand) -> Option<Bound<'py, PyAny>> {
+    let result = answer.command.payload().strip_prefix(&[RESULT_MARK])?;
+    if answer.command.header().kind.bare() == CommandKind::Application {
+        return None;
+    }
+    (epoch::qualify(answer.index, answer.term), to_bytes(py, result).ok()?).into_bound_py_any(py).ok()
+}
+
+/// Saves a Python call if `PyStateMachine::object` is a `ComparedMachine`, the wrapper with which nodes periodically compare
+/// their states. Until the next comparison is due, the wrapper only forwards the entries of `Node.propose`. So these
+/// entries go directly to the user's own `apply`.
+struct FastPath {
+    apply: Py<PyAny>,
+    /// A copy of `ComparedMachine.copies.due_ns`, which changes only in the wrapper's `apply` and `restore`.
+    due_ns: AtomicU64,
+}
+
+/// The result of `apply` for one entry: its return value, or the exception that it raised.
+pub type ApplyOutcome<'py> = Result<Bound<'py, PyAny>, PyErr>;
+
+/// The state machine has failed. The current entry is not applied, and this node or its group replica must stop.
+pub struct ApplyFailed {
+    /// The message for `FatalError`.
+    pub message: String,
+    /// The exception, if there was one.
+    pub cause: Option<PyErr>,
+    /// What `aioraft inspect` shows, if the failure is at a known entry.
+    pub stop: Option<Box<Stop>>,
+}
+
+impl PyStateMachine {
+    /// Calls `object.apply`, or `object.apply_batch` if `is_batch`.
+    pub fn new(object: &Bound<'_, PyAny>, is_batch: bool) -> PyResult<Self> {
+        // Only the object's own class counts: a subclass may override `apply_batch`.
+        let takes_steps = object.get_type().getattr("__dict__")?.contains(APPLIES_IN_STEPS)?;
+        let batch_method = if takes_steps { APPLY_STEP } else { "apply_batch" };
+        let apply_method = object.getattr(if is_batch { batch_method } else { "apply" })?.unbind();
+        let coroutine = object.py().import("collections.abc")?.getattr("Coroutine")?.unbind();
+        let snapshots = object.py().import("aioraft._binding._replica._snapshots")?.unbind();
+        let outcomes = object.py().import("aioraft._binding._wire._outcomes")?.unbind();
+        let apply = if is_batch { None } else { object.getattr_opt("own_apply")? };
+        let fast_path = apply.map(|apply| FastPath { apply: apply.unbind(), due_ns: AtomicU64::new(0) });
+        let replica = optional_attribute(object, "route")?;
+        let of_replica = |name| match &replica {
+            Some(replica) => PyResult::Ok(optional_attribute(replica, name)?.map(Bound::unbind)),
+            None => Ok(None),
+        };
+        Ok(Self {
+            versions: Versions::new(object.py(), of_replica("upgrades")?)?,
+            result_encoder: ResultEncoder::of(object)?,
+            has_schedule: of_replica("schedule")?.is_some(),
+            is_fault: of_replica("is_fault")?,
+            keep_outcome: of_replica("keep_outcome")?,
+            on_exception: of_replica("on_exception")?,
+            on_end: of_replica("on_end")?,
+            object: object.clone().unbind(),
+            apply_method,
+            takes_steps,
+            fast_path,
+            is_batch,
+            snapshots,
+            outcomes,
+            coroutine,
+            replay: Replay::new(object)?,
+            group: None,
+        })
+    }
+
+    /// Encodes a result for a caller on this node that has named its type.
+    pub fn encode_result<'py>(&self, result: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        self.outcomes.bind(result.py()).call_method1(intern!(result.py(), "copy_result"), (result,))
+    }
+
+    /// Whether [`Self::keep_outcome`] encodes anything.
+    pub fn keeps_outcomes(&self) -> bool {
+        self.keep_outcome.is_some()
+    }
+
+    /// Encodes the outcome of a keyed command for its retries; `None` if it is not to be kept, or cannot be.
+    pub fn keep_outcome(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> PyResult<Option<Box<[u8]>>> {
+        let Some(keep) = &self.keep_outcome else { return Ok(None) };
+        let kept = match outcome {
+            Ok(result) => keep.bind(py).call1((result, true))?,
+            Err(error) => keep.bind(py).call1((error.value(py), false))?,
+        };
+        Ok(kept.cast::<PyBytes>().ok().map(|kept| kept.as_bytes().into()))
+    }
+
+    /// Encodes a result for a client.
+    pub fn encode(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> PyResult<Vec<u8>> {
+        match outcome.as_ref().map(|value| self.encode_directly(value)) {
+            Ok(Ok(encoded)) if encoded.len() <= ANSWER_BYTES_MAX => return Ok(encoded),
+            Ok(Err(error)) if !error.is_instance_of::<PyException>(py) => return Err(error),
+            // In all other cases use `aioraft._binding._wire._outcomes` below, which turns a failure into an error for the client.
+            _ => {}
+        }
+        let (method, value) = match outcome {
+            Ok(value) => (intern!(py, "of_result"), value.clone()),
+            Err(error) => (intern!(py, "of_error"), error.value(py).clone().into_any()),
+        };
+        self.limit_length(&self.outcomes.bind(py).call_method1(method, (value,))?)
+    }
+
+    /// Does what `_outcomes.of_result` does if the value can be encoded, without running Python code. Speed matters
+    /// here, because every node encodes the result of each command of a client.
+    fn encode_directly(&self, value: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+        static ENCODER: FirstValue<(Vec<u8>, Py<PyAny>)> = FirstValue::new();
+        let py = value.py();
+        let (prefix, encode) = ENCODER.get_or_try_init(py, || {
+            let outcomes = self.outcomes.bind(py);
+            PyResult::Ok((outcomes.getattr("_RESULT")?.extract()?, outcomes.call_method0("_encoder")?.unbind()))
+        })?;
+        if value.is_none() {
+            return Ok([prefix, ENCODED_NONE].concat());
+        }
+        Ok([prefix, encode.bind(py).call1((value,))?.cast::<PyBytes>()?.as_bytes()].concat())
+    }
+
+    /// The encoded answer, or an encoded error if it is too long.
+    pub fn limit_length(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+        let bytes = match encoded.cast::<PyBytes>() {
+            Ok(bytes) => Cow::Borrowed(bytes.as_bytes()),
+            Err(_) => Cow::Owned(std::mem::take(&mut encoded.cast::<LongAnswer>()?.try_borrow_mut()?.0)),
+        };
+        if bytes.len() <= ANSWER_BYTES_MAX {
+            return Ok(bytes.into_owned());
+        }
+        let encoded = self.outcomes.bind(encoded.py()).call_method1("too_long", (bytes.len(), ANSWER_BYTES_MAX))?;
+        Ok(encoded.cast::<PyBytes>()?.as_bytes().to_vec())
+    }
+
+    /// Two phrases for an error message: what the failure has stopped, and what the user must start again. A failure in
+    /// a group stops only that group.
+    fn stop_phrases(&self) -> (String, &'static str) {
+        match &self.group {
+            Some(group) => (
+                format!("this node's replica of {group} has stopped"),
+                "the node again, unless this replica is rebuilt from a healthy one",
+            ),
+            None => ("this node has stopped".into(), "it again"),
+        }
+    }
+
+    /// `method` has raised for one of `entries`.
+    #[cold]
+    fn not_applied_error(&self, py: Python<'_>, method: &str, entries: &[AppliedCommand], error: PyErr) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
+        if error.is_instance_of::<FailedAfterCommit>(py) {
+            let message = format!("{}, so {stopped}: remove the cause and start {to_restart}", error.value(py));
+            return ApplyFailed { message, cause: error.cause(py), stop: None };
+        }
+        let index = entries.first().map_or(0, |applied| applied.index);
+        let is_by_command = error.is_instance_of::<PyException>(py);
+        let way_out = match entries.len() {
+            _ if !is_by_command => String::new(),
+            1 => format!(
+                ". If it stops every node, and its code cannot be fixed, skip it: `aioraft replay DATA_DIR --skip \
+                 {index}`"
+            ),
+            count => format!(". The cause may be any of {count} entries from there: the next start names it"),
+        };
+        let kind = error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string());
+        // The system's own errors have a number. One without it comes from a `raise`, which may be meant as a refusal.
+        let has_number = error.value(py).getattr("errno").is_ok_and(|number| !number.is_none());
+        let for_refusals = if error.is_instance_of::<PyOSError>(py) && !has_number {
+            format!(
+                ". Every OSError, including {kind}, counts as a fault of one machine. To reject a command, raise a \
+                 ValueError instead, or a custom class that is not an OSError"
+            )
+        } else {
+            String::new()
+        };
+        let message = if refuses_build(py, &error) {
+            error.value(py).to_string()
+        } else {
+            format!(
+                "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied \
+                 here and {stopped}: remove the cause and start {to_restart}{for_refusals}{way_out}",
+                describe(py, &error)
+            )
+        };
+        // Only the exception's type is stored: its text may quote the command.
+        let last = entries.last().map_or(index, |applied| applied.index);
+        let stop = is_by_command.then(|| Stop::raised(method, &kind, index, last));
+        ApplyFailed { message, cause: Some(error), stop: stop.map(Box::new) }
+    }
+
+    /// The code of this extension has panicked on the event loop, perhaps half-way through an entry.
+    pub fn panic_error(&self, panic: &(dyn Any + Send)) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
+        let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+        let message = format!(
+            "a panic ({}) has interrupted the applying of entries, so the state in memory may be incomplete, and \
+             {stopped}. Its files are intact: start {to_restart}, and report this as a defect of aioraft",
+            text.unwrap_or("no reason given")
+        );
+        ApplyFailed { message, cause: None, stop: None }
+    }
+
+    /// Whether the application has declared `error` with `raises=`, as a possible result of this entry.
+    pub fn is_refusal(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
+        let ask = |entry| self.object.bind(py).call_method1(intern!(py, "_is_refusal"), (entry, error.value(py)));
+        self.entry(py, applied).and_then(ask).and_then(|answer| answer.is_truthy()).unwrap_or(false)
+    }
+
+    /// Lets the node's status count `error`, which is the result of this entry.
+    #[cold]
+    pub fn count_exception(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> PyResult<()> {
+        let header = applied.command.header();
+        let Some(on_exception) = &self.on_exception else { return Ok(()) };
+        if header.kind.is_for_application() {
+            on_exception.call1(py, (error.value(py), applied.index, header.wall_ns))?;
+        }
+        Ok(())
+    }
+
+    /// A command as `apply` gets it, as a Python object. It may take the place of the `previous` one.
+    #[inline]
+    pub fn entry_object<'py>(
+        &self,
+        py: Python<'py>,
+        applied: &AppliedCommand,
+        previous: Option<ReusableEntry<'py>>,
+    ) -> Result<ReusableEntry<'py>, ApplyFailed> {
+        let entry = self.entry(py, applied).and_then(|entry| unchecked::reuse_or_create(py, previous, entry));
+        entry.map_err(|error| self.not_converted_error(applied.index, error))
+    }
+
+    #[inline]
+    fn entry(&self, py: Python<'_>, applied: &AppliedCommand) -> PyResult<Entry> {
+        Entry::from_applied(py, applied, self.versions.current())
+    }
+
+    #[cold]
+    fn not_converted_error(&self, index: u64, error: PyErr) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
+        let message = format!(
+            "the entry at index {index} could not be converted for apply, so {stopped}: see the cause, and start \
+             {to_restart}"
+        );
+        ApplyFailed { message, cause: Some(error), stop: None }
+    }
+
+    /// Answers a client's query. If the application raises a BaseException that is not an Exception, the node stops, as
+    /// for `apply`. Returns `None` if a thread finishes the query: Python then calls `DriverHandle.answer_wait`.
+    pub fn query(
+        &self,
+        py: Python<'_>,
+        kind: CommandKind,
+        query: &[u8],
+        caller: QueryCaller,
+    ) -> Result<Option<Vec<u8>>, ApplyFailed> {
+        let answer = match to_bytes(py, query) {
+            Ok(query) => {
+                self.outcomes.bind(py).call_method1(intern!(py, "ask"), (&self.object, kind as u8, query, caller))
+            }
+            Err(error) => self.outcomes.bind(py).call_method1(intern!(py, "of_error"), (error.value(py),)),
+        };
+        let answer = answer.and_then(|answer| (!answer.is_none()).then(|| self.limit_length(&answer)).transpose());
+        answer.map_err(|cause| self.query_error(py, cause))
+    }
+
+    /// Whether all these commands of a client may be proposed.
+    pub fn admits(&self, py: Python<'_>, payloads: Vec<Vec<u8>>) -> Result<bool, ApplyFailed> {
+        let payloads: PyResult<Vec<_>> = payloads.into_iter().map(|payload| to_bytes(py, &payload)).collect();
+        let Ok(payloads) = payloads else { return Ok(false) };
+        let answer = self.outcomes.bind(py).call_method1(intern!(py, "admits"), (&self.object, payloads));
+        answer.and_then(|answer| answer.is_truthy()).map_err(|cause| self.query_error(py, cause))
+    }
+
+    /// Begins a client's wait, or ends it if there is no `query`. Python calls `DriverHandle.answer_wait` later.
+    pub fn wait(
+        &self,
+        handle: &Bound<'_, PyAny>,
+        caller: QueryCaller,
+        query: Option<Vec<u8>>,
+    ) -> Result<(), ApplyFailed> {
+        let py = handle.py();
+        let begun = self.outcomes.bind(py).call_method1(intern!(py, "wait"), (&self.object, handle, caller, query));
+        begun.map(drop).map_err(|cause| self.query_error(py, cause))
+    }
+
+    fn query_error(&self, py: Python<'_>, cause: PyErr) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
+        let message =
+            format!("a query raised {}, so {stopped}: remove the cause and start {to_restart}", describe(py, &cause));
+        ApplyFailed { message, cause: Some(cause), stop: None }
+    }
+
+    /// Applies one entry.
+    ///
+    /// If `apply` raises an `Exception`, that is the entry's result, because it is the same on every replica. Some
+    /// exceptions leave the entry unapplied instead: those that depend on the replica (no memory, no stack, a failed
+    /// system call, a fault of its database, or an exception group with one of these), and those not meant for `apply`
+    /// (KeyboardInterrupt). If `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
+    pub fn apply<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<ApplyOutcome<'py>, ApplyFailed> {
+        self.apply_entry(applied, self.entry_object(py, applied, None)?.object())
+    }
+
+    /// As [`Self::apply`], with the command's [`Self::entry_object`].
+    #[inline]
+    pub fn apply_entry<'py>(
+        &self,
+        applied: &AppliedCommand,
+        entry: &Bound<'py, Entry>,
+    ) -> Result<ApplyOutcome<'py>, ApplyFailed> {
+        let py = entry.py();
+        let may_bypass =
+            |fast_path: &&FastPath| entry.get().is_application_entry_before(fast_path.due_ns.load(Ordering::Relaxed));
+        let returned = match self.fast_path.as_ref().filter(may_bypass) {
+            Some(fast_path) => {
+                let returned = unchecked::call_with_one(fast_path.apply.bind(py), entry);
+                if let Err(error) = &returned {
+                    self.replay.on_raised(py, applied.index, Some(error))?;
+                }
+                returned
+            }
+            None => {
+                let returned = unchecked::call_with_one(self.apply_method.bind(py), entry);
+                self.refresh_due_time(py);
+                returned
+            }
+        };
+        match returned {
+            Ok(value) if is_awaitable(&value) => Ok(Err(self.refuse_awaitable("apply", &value))),
+            Ok(value) => Ok(Ok(value)),
+            Err(error) if self.is_result(py, applied, &error) => Ok(Err(error)),
+            Err(error) => Err(self.not_applied_error(py, "apply", std::slice::from_ref(applied), error)),
+        }
+    }
+
+    /// Whether every replica gets `error` for this entry, as far as this one can tell. If it cannot tell, it must stop.
+    fn is_result(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
+        let is_fault = |ask: &Py<PyAny>| ask.bind(py).call1((error.value(py),))?.is_truthy();
+        let kind = applied.command.header().kind;
+        if !is_deterministic(py, error) {
+            return false;
+        }
+        match &self.is_fault {
+            Some(ask) if kind.is_for_application() || kind == CommandKind::Upgrade => {
+                matches!(is_fault(ask), Ok(false))
+            }
+            _ => true,
+        }
+    }
+
+    /// Reads when the next comparison is due. After an error, no entry takes the fast path until this is called again.
+    fn refresh_due_time(&self, py: Python<'_>) {
+        if let Some(FastPath { due_ns, .. }) = &self.fast_path {
+            let read = self.object.bind(py).getattr(intern!(py, "copies"));
+            let read = read.and_then(|copies| copies.getattr(intern!(py, "due_ns"))?.extract());
+            due_ns.store(read.unwrap_or(0), Ordering::Relaxed);
+        }
+    }
+
+    /// Applies several entries. Returns one result for each, except as [`APPLY_STEP`] says.
+    pub fn apply_batch<'py>(
+        &self,
+        py: Python<'py>,
+        batch: &[AppliedCommand],
+    ) -> Result<Vec<ApplyOutcome<'py>>, ApplyFailed> {
+        let first = batch.first().map_or(0, |applied| applied.index);
+        let entries: PyResult<Vec<_>> = batch.iter().map(|applied| self.entry(py, applied)).collect();
+        let entries = entries
+            .and_then(|entries| PyList::new(py, entries))
+            .map_err(|error| self.not_converted_error(first, error))?;
+        let returned = self
+            .apply_method
+            .bind(py)
+            .call1((entries,))
+            .map_err(|error| self.not_applied_error(py, "apply_batch", suspects_in(batch), error))?;
+        if is_awaitable(&returned) {
+            let error = self.refuse_awaitable("apply_batch", &returned);
+            return Err(self.not_applied_error(py, "apply_batch", batch, error));
+        }
+        let outcomes = returned.try_iter().and_then(Iterator::collect::<PyResult<Vec<_>>>);
+        let outcomes = outcomes.map_err(|error| self.not_applied_error(py, "apply_batch", batch, error))?;
+        if outcomes.len() != batch.len() && !self.takes_steps {
+            let found = outcomes.len();
+            let expected = batch.len();
+            let (stopped, to_restart) = self.stop_phrases();
+            let message = format!(
+                "apply_batch returned {found} results for {expected} entries from index {first}, so it is unknown to \
+                 which entries they belong, and {stopped}: make it return one result or exception for each entry, and \
+                 start {to_restart}"
+            );
+            return Err(ApplyFailed { message, cause: None, stop: None });
+        }
+        let mut results = Vec::with_capacity(outcomes.len());
+        for (outcome, applied) in outcomes.into_iter().zip(batch) {
+            results.push(if outcome.is_instance_of::<PyBaseException>() {
+                let error = PyErr::from_value(outcome);
+                if !self.is_result(py, applied, &error) {
+                    return Err(self.not_applied_error(py, "apply_batch", std::slice::from_ref(applied), error));
+                }
+                Err(error)
+            } else if is_awaitable(&outcome) {
+                Err(self.refuse_awaitable("apply_batch", &outcome))
+            } else {
+                Ok(outcome)
+            });
+        }
+        Ok(results)
+    }
+
+    /// Takes a snapshot of the applied state. `capture` gets the snapshot, or the reason why it failed. Returns only
+    /// errors that the event loop must raise, such as KeyboardInterrupt.
+    pub fn capture(&self, handle: &Bound<'_, PyAny>, capture: Arc<dyn capture::Capture>) -> PyResult<()> {
+        let py = handle.py();
+        let capture = Bound::new(py, Capture::new(capture))?;
+        self.snapshots.bind(py).call_method1("take", (handle, &self.object, capture)).map(drop)
+    }
+
+    /// Takes the next step in replacing the state with a snapshot. Returns whether the state is replaced now; until
+    /// then it is unchanged, unless the snapshot has a tail, or a thread restores it (rule C9). If a step fails, the node must stop.
+    pub fn restore(&self, py: Python<'_>, restoring: &mut Restoring) -> Result<bool, ApplyFailed> {
+        if let Some(tail) = &mut restoring.tail {
+            return self.apply_tail(py, tail);
+        }
+        let index = restoring.file.head().index;
+        // `restore` must not get the state of a version that it does not know.
+        self.check_snapshot_version(restoring.versions.newest())?;
+        let error = match restoring.step(self.snapshots.bind(py), &self.object) {
+            Ok(false) => return Ok(false),
+            ended => ended.err(),
+        };
+        let restored = (error, restoring.close());
+        self.refresh_due_time(py);
+        let (stopped, to_restart) = self.stop_phrases();
+        let (message, cause) = match restored {
+            (None, None) => {
+                self.versions.continue_with(&restoring.versions, restoring.versions.newest(), 0);
+                restoring.tail = Tail::of(&restoring.file);
+                return Ok(restoring.tail.is_none());
+            }
+            (cause, Some(read_error)) => {
+                (format!("the snapshot of index {index} cannot be restored, so {stopped}: {read_error}"), cause)
+            }
+            (Some(error), None) if refuses_build(py, &error) => (error.value(py).to_string(), Some(error)),
+            (Some(error), None) => {
+                let message = format!(
+                    "restore raised {} for the snapshot of index {index}, and without that state {stopped}: remove the \
+                     cause and start {to_restart}",
+                    describe(py, &error)
+                );
+                (message, Some(error))
+            }
+        };
+        Err(ApplyFailed { message, cause, stop: None })
+    }
+
+    /// Applies the next commands of a snapshot's tail, whose results no caller waits for. Returns whether none were
+    /// left.
+    ///
+    /// Only the first start of a restored node has a tail, and that shows no state until its snapshot is restored.
+    fn apply_tail(&self, py: Python<'_>, tail: &mut Tail) -> Result<bool, ApplyFailed> {
+        let (stopped, _) = self.stop_phrases();
+        let commands = tail.peek().map_err(|error| {
+            let message = format!("the restored backup cannot be read, so {stopped}: {error}");
+            ApplyFailed { message, cause: None, stop: None }
+        })?;
+        let Some(first) = commands.first() else { return Ok(true) };
+        let before_upgrade = commands.iter().take(BATCH).take_while(|applied| !applied.is_upgrade()).count();
+        let applied_count = if first.is_upgrade() {
+            self.apply_upgrade_of_tail(py, first).map(|()| 1)
+        } else if self.is_batch {
+            self.apply_batch(py, within_batch_bytes(&commands[..before_upgrade])).map(|outcomes| outcomes.len())
+        } else {
+            self.apply(py, first).map(|_| 1)
+        };
+        // The usual remedies are for entries in the log, which these are not.
+        let applied_count = applied_count.map_err(|failed| {
+            let problem = failed.cause.as_ref().map_or(failed.message, |cause| describe(py, cause));
+            let message = format!(
+                "entry {} of the restored backup, or a later one, cannot be applied ({problem}), so {stopped}: start \
+                 it with the build that ran at the backup's point in time, or restore to an earlier point in time",
+                first.index
+            );
+            ApplyFailed { message, cause: failed.cause, stop: None }
+        })?;
+        tail.advance(applied_count);
+        Ok(false)
+    }
+
+    /// The result of an entry for which `method` returned an awaitable. Closes a coroutine, because it is never
+    /// awaited.
+    fn refuse_awaitable(&self, method: &str, value: &Bound<'_, PyAny>) -> PyErr {
+        let is_coroutine = value.is_instance(self.coroutine.bind(value.py())).unwrap_or(false);
+        if let (true, Err(error)) = (is_coroutine, value.call_method0("close")) {
+            error.write_unraisable(value.py(), Some(value));
+        }
+        let kind = value.get_type().name().map_or_else(|_| "an awaitable".to_owned(), |name| name.to_string());
+        PyTypeError::new_err(format!(
+            "{method} returned an awaitable ({kind}), which no replica awaits: use a plain def, return the result \
+             itself, and do async work after `propose` returns"
+        ))
+    }
+
+    /// The node has ended, and calls the state machine no more.
+    pub fn end(&self, py: Python<'_>) {
+        if let Some(Err(error)) = self.on_end.as_ref().map(|on_end| on_end.call0(py)) {
+            error.write_unraisable(py, None);
+        }
+    }
+
+    /// For the garbage collector.
+    pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.object)?;
+        self.replay.traverse(&visit)?;
+        visit.call(self.fast_path.as_ref().map(|fast_path| &fast_path.apply))?;
+        self.result_encoder.iter().try_for_each(|encoder| encoder.traverse(&visit))?;
+        visit.call(&self.is_fault)?;
+        visit.call(&self.versions.upgrades)?;
+        visit.call(&self.keep_outcome)?;
+        visit.call(&self.on_exception)?;
+        visit.call(&self.on_end)?;
+        visit.call(&self.apply_method)
+    }
+}
+
+/// The attribute `name` of `object`, unless it is missing or None.
+pub fn optional_attribute<'py>(object: &Bound<'py, PyAny>, name: &str) -> PyResult<Option<Bound<'py, PyAny>>> {
+    Ok(object.getattr_opt(name)?.filter(|value| !value.is_none()))
+}
+
+/// The exception of a proposal for which `apply` raised.
+pub fn apply_error(py: Python<'_>, index: u64, cause: PyErr) -> PyErr {
+    // A client's result decoder raises this for a command that has succeeded.
+    if cause.is_instance_of::<UnreadableResultError>(py) {
+        return cause;
+    }
+    let message =
+        format!("apply raised {} for the entry at index {index}; the entry counts as applied", describe(py, &cause));
+    let error = ApplyError::new_err((message, index));
+    error.set_cause(py, Some(cause));
+    error
+}
+
+/// The exception as text, such as "ValueError('no such sku')". Never fails.
+fn describe(py: Python<'_>, error: &PyErr) -> String {
+    match error.value(py).repr() {
+        Ok(text) => text.to_string(),
+        Err(_) => error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string()),
+    }
+}
+
+/// Whether `error` is the same on every replica. For an exception group, this must hold for all exceptions in it.
+fn is_deterministic(py: Python<'_>, error: &PyErr) -> bool {
+    let mut to_check = vec![error.value(py).clone().into_any()];
+    while let Some(error) = to_check.pop() {
+        if !error.is_instance_of::<PyException>()
+            || error.is_instance_of::<PyOSError>()
+            || error.is_instance_of::<PyMemoryError>()
+            || error.is_instance_of::<PyRecursionError>()
+        {
+            return false;
+        }
+        if error.is_instance_of::<PyBaseExceptionGroup>() {
+            let inner = error.getattr("exceptions").and_then(|inner| inner.try_iter()?.collect::<PyResult<Vec<_>>>());
+            let Ok(inner) = inner else { return false };
+            to_check.extend(inner);
+        }
+    }
+    true
+}
+
+fn is_awaitable(value: &Bound<'_, PyAny>) -> bool {
+    let kind = value.get_type();
+    // SAFETY: `kind` is a type and lives until the end of this function; the slot is only compared.
+    let slot = unsafe { ffi::PyType_GetSlot(kind.as_type_ptr(), ffi::Py_am_await) };
+    !slot.is_null()
+}

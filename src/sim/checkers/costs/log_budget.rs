@@ -1,0 +1,35 @@
+//! Once the cluster has recovered, the logs of a node's groups are together within its budget (rule P5).
+
+use std::collections::BTreeMap;
+
+use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::{Checker, EventContext, Verdict};
+use crate::engine::MAIN_LOG;
+use crate::plan::Plan;
+
+pub struct LogBudget {
+    allowed: u64,
+}
+
+impl LogBudget {
+    pub fn new(plan: &Plan) -> Self {
+        Self { allowed: plan.tuning.log_bytes / 2 }
+    }
+}
+
+impl Checker for LogBudget {
+    fn on_event(&mut self, _: &EventContext, _: &MachineEvent) -> Verdict {
+        Ok(())
+    }
+
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        let (allowed, mut sums) = (self.allowed, BTreeMap::<_, u64>::new());
+        for log in ending.logs.iter().filter(|log| ending.must_recover && log.group != MAIN_LOG) {
+            *sums.entry(log.machine).or_default() +=
+                if log.is_taking_snapshot { 0 } else { log.bytes_with_trail.saturating_sub(log.allowance) };
+        }
+        sums.into_iter().find(|(_, bytes)| *bytes > allowed).map_or(Ok(()), |(machine, bytes)| {
+            Err(format!("machine {machine} keeps {bytes} bytes in the logs of its groups, but {allowed} are allowed"))
+        })
+    }
+}

@@ -1,0 +1,47 @@
+//! Once the cluster has recovered, the log of every group is as short as `snapshot_bytes` promises.
+
+use std::collections::BTreeMap;
+
+use crate::checkers::event::{FinalClusterState, FinalLog, MachineEvent};
+use crate::checkers::{Checker, EventContext, Verdict};
+use crate::plan::Plan;
+use crate::world::network::MachineId;
+
+pub struct LogBytes {
+    /// A snapshot is due after this many bytes of commands, and the log is then compacted, except for the trail.
+    snapshot_bytes: u64,
+    /// Whether nodes take checkpoints. These do not compact the log, and after a restart the bytes count from the
+    /// checkpoint on. So each start of a node may add `snapshot_bytes`.
+    has_checkpoints: bool,
+    starts: BTreeMap<MachineId, u64>,
+}
+
+impl LogBytes {
+    pub fn new(plan: &Plan) -> Self {
+        let snapshot_bytes = if plan.takes_snapshots { plan.tuning.snapshot_bytes } else { u64::MAX };
+        Self { snapshot_bytes, has_checkpoints: plan.checks_replays, starts: BTreeMap::new() }
+    }
+}
+
+impl Checker for LogBytes {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+        if let MachineEvent::Started { .. } = event {
+            *self.starts.entry(context.machine).or_default() += 1;
+        }
+        Ok(())
+    }
+
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        for FinalLog { machine, group, bytes, allowance, .. } in ending.logs.iter().filter(|_| ending.must_recover) {
+            let starts = self.starts.get(machine).copied().filter(|_| self.has_checkpoints).unwrap_or(1);
+            // One more snapshot may be in progress, or its compaction may have waited for a follower.
+            let allowed = self.snapshot_bytes.max(*allowance).saturating_mul(starts + 1);
+            if *bytes > allowed {
+                return Err(format!(
+                    "machine {machine} keeps {bytes} bytes of group {group} beyond the trail, but {allowed} are allowed"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,29 @@
+//! If every machine that is shut down permanently hands over first, each group keeps its majority (rules V2, V3).
+
+use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::{Checker, EventContext, Verdict};
+use crate::plan::{Fault, Plan};
+
+pub struct Stranded {
+    are_stops_clean: bool,
+}
+
+impl Stranded {
+    pub fn new(plan: &Plan) -> Self {
+        let has_losses = plan.faults.iter().any(|it| matches!(it.fault, Fault::ScaleIn { departure: None, .. }));
+        Self { are_stops_clean: plan.scaling.is_some() && !has_losses }
+    }
+}
+
+impl Checker for Stranded {
+    fn on_event(&mut self, _: &EventContext, _: &MachineEvent) -> Verdict {
+        Ok(())
+    }
+
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        match self.are_stops_clean && ending.must_recover && !ending.lost_groups.is_empty() {
+            true => Err(format!("the groups {:?} have lost their majority", ending.lost_groups)),
+            false => Ok(()),
+        }
+    }
+}

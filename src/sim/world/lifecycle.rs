@@ -1,0 +1,394 @@
+//! Starts and ends the simulated processes of nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::clock::{Time, MS, SECOND};
+use super::machine::{Application, ApplicationQueues, Persister, PlannedEnd, Process, ProcessNetwork, ReportedState};
+use super::network::{MachineId, PeerConnections, ProcessId};
+use super::{ScheduledEvent, World};
+use crate::app_channel::results::Results;
+use crate::app_channel::{Cursor, Exclusion};
+use crate::checkers::event::{MachineEvent, StopReason};
+use crate::driver::options::JoinOptions;
+use crate::driver::persister::{batch_tasks, PersistReport};
+use crate::driver::start::{resume, Resumed};
+use crate::driver::{Listen, NodeOptions};
+use crate::engine::membership::bootstrap::BootstrapStage;
+use crate::engine::{Origin, BOOTSTRAP, MAIN_LOG};
+use crate::faults::membership::KnownVoters;
+use crate::messages::handshake::EXIT_WAIT;
+use crate::messages::{Hello, NetworkEvent, PeerAdmission as _};
+use crate::node::identity::node_record::{self, NodeRecord, StartNonces};
+use crate::node::identity::peer_admission::PeerAdmission;
+use crate::node::{AdminFrom, Node, NodeSettings, Replica};
+use crate::plan::{Crash, HEALED_AT};
+use crate::storage::{LogReader, LogWriter, StorageError};
+use crate::workloads::application_state::ApplicationState;
+use crate::workloads::groups::ProcessGroups;
+
+impl Process {
+    /// A process that has just opened its log.
+    pub(crate) fn new(
+        pid: ProcessId,
+        options: &NodeOptions,
+        node: Node,
+        (writer, reader): (Box<dyn LogWriter>, Arc<dyn LogReader>),
+        cursor: Arc<Cursor>,
+        results: Arc<Results>,
+    ) -> Self {
+        let addresses = node.members.borrow().peers_to_dial(&options.members);
+        let peer_admission = PeerAdmission::new(node.members.clone(), || (), AdminFrom::Localhost);
+        Self {
+            pid,
+            id: options.id,
+            name: options.joins.as_ref().map(|joins| joins.name.clone()),
+            node,
+            network: ProcessNetwork {
+                receives_until: 0,
+                snapshot_bytes: 0,
+                peer_admission,
+                addresses,
+                peers: BTreeMap::new(),
+                events: Vec::new(),
+                outbox: Vec::new(),
+                tool_answers: Vec::new(),
+            },
+            persister: Persister {
+                writer,
+                reader,
+                tasks: Vec::new(),
+                queue: Vec::new(),
+                writing: None,
+                answer: PersistReport::default(),
+            },
+            listed: options.members.clone(),
+            queues: ApplicationQueues {
+                inbox: Default::default(),
+                completions: Vec::new(),
+                captured: Vec::new(),
+                cursor,
+                results,
+            },
+            reported: ReportedState::default(),
+            planned_end: PlannedEnd { crash: None, down: SECOND },
+            application: Application::default(),
+            hosted: None,
+            groups: ProcessGroups::default(),
+            rounds: 0,
+        }
+    }
+}
+
+impl World {
+    /// Starts a process, unless one runs already or the start was postponed.
+    pub(crate) fn start(&mut self, machine: MachineId) {
+        let machine_state = &mut self.machines[machine];
+        if machine_state.process.is_some()
+            || !machine_state.should_run
+            || machine_state.starts_at.is_none_or(|time| time > self.now)
+        {
+            return;
+        }
+        machine_state.starts_at = None;
+        machine_state.faults.is_off = false;
+        machine_state.start_count += 1;
+        self.figures.starts += 1;
+        let pid = ProcessId { machine, start_number: machine_state.start_count };
+        // A fault may give this process a wrong list of members. The list matters only until the cluster is formed.
+        // After that, the log contains the members.
+        let wrong_list = machine_state.launch.wrong_members.take();
+        let is_wrong = wrong_list.is_some();
+        match self.resume(pid, wrong_list) {
+            Ok(mut process) => {
+                self.dial_peers(&mut process);
+                let at = self.now + self.rng.u64(0..SECOND);
+                self.schedule(at, ScheduledEvent::Read(pid));
+                if self.plan.lock_ttl.is_some() && machine < self.plan.machines() {
+                    self.schedule(at, ScheduledEvent::Locks(pid));
+                }
+                self.machines[machine].process = Some(process);
+                if let Some(guest) = &mut self.guest {
+                    guest.start(self.now, machine);
+                }
+                self.wake(machine, self.now);
+            }
+            Err(_) if is_wrong => {
+                self.report_process_end(machine, &StopReason::WrongMembers);
+                self.start_again(machine, SECOND);
+            }
+            Err(reason) => self.report_process_end(machine, &StopReason::Unexpected(reason)),
+        }
+    }
+
+    /// A new process begins to dial.
+    pub(crate) fn dial_peers(&mut self, process: &mut Process) {
+        for peer in process.network.addresses.keys().copied().collect::<Vec<_>>() {
+            process.network.peers.entry(peer).or_default().is_dialling = true;
+            let at = self.now + self.rng.u64(0..10 * MS);
+            self.schedule(at, ScheduledEvent::Dial(process.pid, peer));
+        }
+    }
+
+    fn resume(&mut self, pid: ProcessId, wrong_list: Option<BTreeMap<u64, String>>) -> Result<Box<Process>, String> {
+        let (machine, id) = (pid.machine, self.machines[pid.machine].node);
+        let kept = self.machines[machine].storage.saved_state.clone();
+        let mut opened =
+            self.machines[machine].storage.disk.open(self.plan.tuning.retention).map_err(|error| error.to_string())?;
+        let launch = &mut self.machines[machine].launch;
+        let more_members = std::mem::take(&mut launch.listed_if_formed);
+        let record = opened.node_records.get(node_record::KEY).and_then(|record| NodeRecord::read(record).ok());
+        if record.is_some_and(|record| matches!(record.stage, BootstrapStage::Formed(_))) {
+            launch.listed = more_members.into_iter().chain(std::mem::take(&mut launch.listed)).collect();
+        }
+        let listed = wrong_list.unwrap_or_else(|| launch.listed.clone());
+        opened.snapshots = self.machines[machine].storage.snapshots.clone();
+        let mut nonces = StartNonces { identity: self.rng.u128(..), nonce: self.rng.u64(..), seed: self.rng.u64(..) };
+        // An existing data directory keeps its identity.
+        let is_new = !opened.node_records.contains_key(node_record::KEY);
+        let joins = self.machines[machine].launch.joins.clone();
+        let joins =
+            joins.map(|JoinOptions { name, identity }| JoinOptions { name, identity: identity.filter(|_| is_new) });
+        nonces.identity = joins.as_ref().and_then(|joins| joins.identity).unwrap_or(nonces.identity);
+        let mut tuning = self.plan.tuning.clone();
+        tuning.max_entry_bytes = self.plan.entry_limits.get(&machine).copied().unwrap_or(tuning.max_entry_bytes);
+        let options = NodeOptions {
+            id,
+            members: listed,
+            cluster: "simulated".into(),
+            data_dir: None,
+            listen: Listen::Address(String::new()),
+            advertise: None,
+            tuning,
+            tls: None,
+            takes_snapshots: self.plan.takes_snapshots && self.guest.is_none(),
+            has_objects: false,
+            client_socket: None,
+            durable_applied: kept.as_ref().map(|kept| kept.through),
+            has_durable_state: self.plan.has_durable_state,
+            takes_metadata_snapshots: self.plan.takes_metadata_snapshots,
+            known_version: crate::engine::upgrades::versions::FIRST,
+            sql: Vec::new(),
+            machine_presence: Default::default(),
+            checks_replays: self.plan.checks_replays,
+            logger: slog::Logger::root(slog::Discard, slog::o!()),
+            dispatch: tracing::Dispatch::none(),
+            metadata: self.plan.scaling.as_ref().map(|scaling| scaling.metadata(machine)),
+            joins,
+            faults: None,
+        };
+        let group = opened.groups.get(&MAIN_LOG);
+        let (begin, end) = group.map_or((BOOTSTRAP, 0), |state| (state.truncated, state.last_index));
+        let log = opened.reader.entries(MAIN_LOG, begin.0 + 1, end + 1, u64::MAX);
+        let log = log.map_err(|error| error.to_string())?;
+        let reader = Arc::clone(&opened.reader);
+        let Resumed { mut engine, groups, writer, members, .. } =
+            resume(&options, opened, &nonces).map_err(|error| error.to_string())?;
+        if self.plan.applies_in_steps {
+            engine.apply_in_steps_of(256);
+        }
+        let (state, applied) =
+            kept.map_or((ApplicationState::default(), BOOTSTRAP.0), |kept| (kept.state, kept.through.0));
+        let application = Application { state, applied, read_through: BOOTSTRAP.0, ..Application::default() };
+        let boot = members.borrow().record.boot;
+        self.trace.note(self.now, &[9, machine as u64, boot, end], || {
+            format!("node {id} starts on machine {machine}: boot {boot}, log through {end}")
+        });
+        self.report(machine, &MachineEvent::Started { begin, log: &log, application: applied });
+        let results = Arc::<Results>::default();
+        let replica = Replica::new(engine, results.clone(), self.plan.batch_bytes);
+        let (session_ttl_min, load_warm_up) = (Duration::ZERO, Duration::from_secs(3));
+        let settings = NodeSettings { session_ttl_min, load_warm_up, turns_at_once: 2, ..options.node_settings() };
+        let cursor = Arc::new(Cursor::at(applied));
+        let mut node = Node::new(settings, replica, cursor.clone(), groups, members, self.clock_reading(machine));
+        node.handle_disk_usage(0, if self.plan.has_spare_disks { u64::MAX } else { 0 });
+        if self.has_sound_build(machine) {
+            node.handle_application_accepted();
+        }
+        Ok(Box::new(Process { application, ..Process::new(pid, &options, node, (writer, reader), cursor, results) }))
+    }
+
+    /// A batch was written, or the write failed.
+    pub(super) fn handle_written(&mut self, pid: ProcessId) {
+        self.with_process(pid, |world, process| {
+            world.finish_write(pid.machine, process);
+            world.begin_write(pid.machine, process);
+        });
+        self.wake_soon(pid.machine);
+    }
+
+    fn finish_write(&mut self, machine: MachineId, process: &mut Process) {
+        let Some(gathered) = process.persister.writing.take() else { return };
+        let persister = &mut process.persister;
+        if persister.answer.failure.is_some() {
+            return;
+        }
+        let written = match self.machines[machine].faults.disk_fails {
+            true => Err(StorageError::Failed { reason: "the schedule says so".into() }),
+            false => persister.writer.write(gathered.batch),
+        };
+        let maintains = self.rng.u32(0..4) == 0;
+        let written = written.and_then(|()| if maintains { persister.writer.maintain().map(drop) } else { Ok(()) });
+        let answer = &mut persister.answer;
+        match written {
+            Ok(()) => answer.durable.merge(gathered.durable),
+            Err(error) => answer.failure = Some(error),
+        }
+    }
+
+    /// A process crashes between two steps.
+    pub(crate) fn crash(&mut self, machine: MachineId, mut process: Box<Process>, kind: Crash) {
+        // The messages of the interrupted round may have been sent already: a real node that has many messages sends
+        // them before the round ends.
+        if self.rng.bool() {
+            self.flush(&mut process);
+        }
+        self.crash_disk(machine, &mut process, kind == Crash::PowerLoss);
+        if kind == Crash::PowerLoss {
+            self.machines[machine].clock.reboot(&mut self.rng);
+            self.machines[machine].faults.is_off = true;
+            if self.plan.takes_metadata_snapshots && self.rng.bool() {
+                let storage = &mut self.machines[machine].storage;
+                storage.saved_state.clone_from(&storage.synced_state);
+            }
+        }
+        self.remove_process(machine, process, kind == Crash::PowerLoss, &StopReason::Crashed);
+    }
+
+    fn crash_disk(&mut self, machine: MachineId, process: &mut Process, power_fails: bool) {
+        let persister = &mut process.persister;
+        let writing = persister.writing.take().map(|gathered| gathered.batch);
+        self.machines[machine].storage.disk.crash(persister.writer.as_mut(), writing, power_fails, &mut self.rng);
+    }
+
+    /// A node stops because its engine or its disk has failed.
+    pub(super) fn stop(&mut self, machine: MachineId, mut process: Box<Process>, why: &StopReason) {
+        process.node.finish(false);
+        self.carry_out_last(machine, &mut process);
+        // A node is right to stop if it detects that its disk was wiped, rolled back or copied.
+        let has_detected_bad_disk = self.machines[machine].is_written_off && matches!(why, StopReason::Unexpected(_));
+        self.remove_process(machine, process, false, if has_detected_bad_disk { &StopReason::BadDisk } else { why });
+    }
+
+    /// A node's disk has failed: the node answers no more calls, and does not touch its files.
+    pub(super) fn stop_on_disk_failure(&mut self, machine: MachineId, mut process: Box<Process>) {
+        let was_scheduled = std::mem::take(&mut self.machines[machine].faults.disk_fails);
+        self.crash_disk(machine, &mut process, true);
+        let why = if was_scheduled { StopReason::DiskFailed } else { StopReason::Unexpected("its log failed".into()) };
+        self.stop(machine, process, &why);
+    }
+
+    /// A node stops because its application has closed it.
+    pub(super) fn close_gracefully(&mut self, machine: MachineId, mut process: Box<Process>) {
+        let (node, routes) = process.node_and_routes();
+        node.close(&routes);
+        let is_poisoned = process.application.is_poisoned;
+        self.end_gracefully(machine, process, if is_poisoned { &StopReason::Crashed } else { &StopReason::Closed });
+    }
+
+    /// A node stops because it was removed, or because the cluster was recovered without it. Half of these nodes are
+    /// started again, to test such a start.
+    pub(super) fn stop_permanently(&mut self, machine: MachineId, mut process: Box<Process>, ended: Exclusion) {
+        let (node, routes) = process.node_and_routes();
+        node.handle_exclusion(ended, &routes);
+        let why = match ended {
+            Exclusion::Removed => StopReason::Removed(process.id),
+            Exclusion::Superseded => StopReason::Superseded(process.id),
+        };
+        self.machines[machine].should_run = self.rng.bool();
+        self.end_gracefully(machine, process, &why);
+    }
+
+    fn end_gracefully(&mut self, machine: MachineId, mut process: Box<Process>, why: &StopReason) {
+        process.node.finish(true);
+        process.node.write_final_record();
+        self.carry_out_last(machine, &mut process);
+        self.flush(&mut process);
+        // The persist thread writes everything that it has received before it ends.
+        self.finish_write(machine, &mut process);
+        process.persister.queue.append(&mut process.persister.tasks);
+        let remaining = batch_tasks(std::mem::take(&mut process.persister.queue));
+        let disk = &self.machines[machine].storage.disk;
+        disk.begin(&remaining.batch);
+        if process.persister.answer.failure.is_none() && !self.machines[machine].faults.disk_fails {
+            // If this write fails, the next start notices.
+            let _ = process.persister.writer.write(remaining.batch);
+        }
+        self.remove_process(machine, process, false, why);
+    }
+
+    /// A process has ended. It starts again after a while.
+    fn remove_process(&mut self, machine: MachineId, process: Box<Process>, silently: bool, why: &StopReason) {
+        self.drop_connections(&process, silently);
+        self.drop_remote_connections(process.pid, silently);
+        if process.hosted.is_some() {
+            return self.end_hosted(*process, why);
+        }
+        if self.plan.sees_exits && !silently {
+            self.report_exit(&process);
+        }
+        self.machines[machine].last_voters = KnownVoters::of(&process);
+        let down = process.planned_end.down;
+        drop(process);
+        self.report_process_end(machine, why);
+        self.start_again(machine, down);
+    }
+
+    /// The other nodes learn that a process has exited (rule L3): some at once, and some so late that the node may have
+    /// restarted.
+    fn report_exit(&mut self, process: &Process) {
+        let Hello { boot, nonce, .. } = process.network.peer_admission.hello(0);
+        let start = Origin { id: process.id, boot, nonce };
+        let others = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        for pid in others.filter(|other| other.id != start.id).map(|other| other.pid).collect::<Vec<_>>() {
+            let delay_max = if self.rng.bool() { 5 * MS } else { EXIT_WAIT.as_nanos() as Time };
+            let at = self.now + self.rng.u64(0..delay_max);
+            self.schedule(at, ScheduledEvent::Arrival(pid, Box::new(NetworkEvent::ProcessExited { start })));
+        }
+    }
+
+    /// Carries out the last outputs of a node, and lets its application handle them. A scheduled crash is cancelled.
+    fn carry_out_last(&mut self, machine: MachineId, process: &mut Process) {
+        process.planned_end.crash = None;
+        // `carry_out` fails only at a scheduled crash, and that was just cancelled.
+        let _ = self.carry_out(machine, process);
+        self.pass_completions(process);
+        if self.machines[machine].faults.blocked_until > self.now {
+            // A fault has blocked the application's event loop, so its calls end only now, perhaps after their
+            // deadlines. With this event, the checkers do not count that delay against the node.
+            self.report(machine, &MachineEvent::Resumed);
+        }
+        self.dispatch_completions(machine, process);
+        let is_excluded = process.node.exclusion().is_some();
+        for (caller, answer) in std::mem::take(&mut process.network.tool_answers) {
+            self.handle_tool_answer(caller, answer, is_excluded);
+        }
+    }
+
+    pub(crate) fn start_again(&mut self, machine: MachineId, down: Time) {
+        let healed = HEALED_AT + self.rng.u64(0..SECOND);
+        let at = if self.now >= HEALED_AT { self.now + down.min(SECOND) } else { (self.now + down).min(healed) };
+        self.start_at(machine, at);
+    }
+
+    /// The operating system closes the connections of a process that has ended. A machine without power sends nothing.
+    fn drop_connections(&mut self, process: &Process, silently: bool) {
+        let ids = process.network.peers.values().flat_map(PeerConnections::connections).collect::<Vec<_>>();
+        for id in ids {
+            let Some(connection) = self.network.connections.get_mut(&id) else { continue };
+            let end = connection.end_of(process.pid);
+            if !silently {
+                self.hang_up(id, end);
+                continue;
+            }
+            connection.open[end] = false;
+            if connection.open[1 - end] {
+                let at = self.now + self.rng.u64(SECOND..5 * SECOND);
+                self.schedule(at, ScheduledEvent::Closed(id, 1 - end));
+            } else {
+                self.network.connections.remove(&id);
+            }
+        }
+    }
+}
