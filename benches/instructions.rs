@@ -53,7 +53,7 @@ const PATHS: [HotPath; 6] = [
         let mut engines = Engines::new(3);
         count(|| engines.propose_value(ENTRIES, &[0x5a; 2 << 10]));
     }),
-    ("drain", "through the bridge's two queues, without Python", || {
+    ("queues", "through the bridge's two queues, without Python", || {
         let mut queues = Queues::new();
         count(|| black_box(queues.round_trip(ENTRIES)));
     }),

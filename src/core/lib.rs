@@ -10,11 +10,11 @@
 //! | [`client`] | one client, which is a process without a replica: its session, its calls, and which node serves it |
 //! | [`caller`] | what an application decides on its event loop: claim numbers, leases, routes to groups |
 //! | [`messages`] | what nodes, clients and operators' tools send each other |
-//! | [`port`] | a *port* is the set of queues between the application and its node or client; also the status |
+//! | [`app_channel`] | the queues between the application and its node or client; also the status |
 //! | [`storage`] | the traits and names of the log and of the snapshot files |
-//! | [`former`] | what only old data, or the clients and tools of earlier releases, need |
+//! | [`compat`] | what only old data, or the clients and tools of earlier releases, need |
 //! | [`ids`] | ids that all of these share |
-//! | [`backoff`] | the pauses between attempts to connect |
+//! | [`backoff`] | exponential backoff between connection attempts |
 //! | [`log_limiter`] | limits how often the same message is logged |
 //! | [`spans`] | what is timed for the log |
 //! | [`mutants`] | deliberate bugs, which the simulator must find |

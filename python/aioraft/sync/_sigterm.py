@@ -1,4 +1,4 @@
-"""Closes all nodes and clients before SIGTERM ends a process that has no handler for it (`bridge/process/sigterm.rs`)."""
+"""Closes all nodes and clients before SIGTERM ends a process that has no handler for it (`process/sigterm.rs`)."""
 
 from __future__ import annotations
 

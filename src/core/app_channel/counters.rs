@@ -54,7 +54,7 @@ macro_rules! define_counters {
 
 counter_table!(define_counters {});
 
-/// Defines a protobuf message that has a field for each counter. The former release reads them there, not in a nested
+/// Defines a protobuf message that has a field for each counter. The previous release reads them there, not in a nested
 /// message.
 macro_rules! message_with_counters {
     (

@@ -394,7 +394,8 @@ impl Wake for GroupWaker {
 }
 
 /// The longest time that a closing leader may take to transfer its leadership, in nanoseconds; `None` if there is no
-/// time. It is half of `close_timeout`, the time limit for closing: the rest is for calls that wait for the next leader.
+/// time. It is half of `close_timeout`, the time limit for closing: the rest is for calls that wait for the next
+/// leader.
 pub fn transfer_timeout_ns(close_timeout: Duration) -> Option<u64> {
     let half_ns = u64::try_from((close_timeout / 2).as_nanos()).unwrap_or(u64::MAX);
     (half_ns > 0).then_some(half_ns)

@@ -3,9 +3,9 @@
 //!
 //! | file | what it decides |
 //! |---|---|
-//! | `claim_numbers` | the numbers of claims, and which claims the next copy of a group must release |
+//! | `claim_numbers` | the numbers of claims, and which claims the next replica of a group must release |
 //! | [`lease`] | how long a holder relies on its lock, and when it renews it |
-//! | `group_routes` | whether calls to a group go to this node's copy, or to a host |
+//! | `group_routes` | whether calls to a group go to this node's replica, or to a host |
 //! | [`shards`] | which shards a process takes, and which it gives up |
 
 mod claim_numbers;

@@ -126,7 +126,8 @@ pub struct Calls {
     waits: BTreeMap<Token, u64>,
     /// The same for the watches of holders.
     holder_watches: BTreeMap<Token, u64>,
-    /// Whether the host is reached over a local socket. Otherwise a [`ReadRequest::LocalQuery`] waits for the next host.
+    /// Whether the host is reached over a local socket. Otherwise a [`ReadRequest::LocalQuery`] waits for the next
+    /// host.
     pub has_local_host: bool,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,

@@ -24,7 +24,8 @@ impl<C: Connection> Link<C> {
 }
 
 impl<C: Connection> Client<C> {
-    /// Updates [`Status::leader_absence`](crate::app_channel::Status::leader_absence). A client without a host knows no leader.
+    /// Updates [`Status::leader_absence`](crate::app_channel::Status::leader_absence). A client without a host knows no
+    /// leader.
     pub(super) fn watch_leader(&mut self) {
         let knows_leader = self.links.host.as_ref().is_some_and(|link| link.host.is_open && !link.host.knows_no_leader);
         if self.settings.group.is_none() && self.leader_watch.note(knows_leader, self.now_ns) {

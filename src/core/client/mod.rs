@@ -10,10 +10,10 @@
 //! | `settings`, `status` | the client's settings, and its status |
 //! | `session` | [`Client`], and the rounds of its loop |
 //! | `answers` | handles the host's answers |
-//! | `rest` | ends the session of an unused group, and opens the next one |
-//! | `roaming` | a worker uses other members while its own node cannot serve it |
+//! | `hibernation` | ends the session of an unused group, and opens the next one |
+//! | `failover` | a worker uses other members while its own node cannot serve it |
 //! | `running_queries` | stays at the host that is running one of this client's queries |
-//! | `leaderless` | holds proposals back while the host knows no leader |
+//! | `leaderless` | defers proposals while the host knows no leader |
 //! | `sessionless` | stale queries while there is no session |
 //! | `deliveries` | the results and other completions for the application |
 //! | `link` | connections to hosts |

@@ -1,6 +1,6 @@
 //! Backward compatibility: code that only old data, or the clients and tools of earlier releases, need. It must stay:
-//! what users have stored opens in every later release, and a client or tool states no release. [`level`] says what a
-//! release can read.
+//! what users have stored opens in every later release, and a client or tool states no release. [`feature_level`] says
+//! what a release can read, and [`phrases`] parses the messages that are formats.
 
 pub mod phrases;
 

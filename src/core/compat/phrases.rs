@@ -50,7 +50,8 @@ impl RefusalCause {
 const IN_BATCH: &str = ", for this entry or a later one of its batch";
 const STALLED: &str = " was stalled";
 
-/// What the stored reason of a [`Stop`](crate::engine::apply::replay_record::Stop) says about an entry that was not applied.
+/// What the stored reason of a [`Stop`](crate::engine::apply::replay_record::Stop) says about an entry that was not
+/// applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StopReason {
     /// The state machine has not raised an exception, but has only taken long.

@@ -5,29 +5,21 @@
 //! [`Engine::poll`] and runs the returned [`Effect`]s in order. Comments name rules, such as P1: they are listed in
 //! docs/internals.md.
 //!
-//! | file | what it is |
+//! | module | what it is |
 //! |---|---|
-//! | `core` | the engine's loop, and its parts: elections, proposals, snapshots, members, waiting calls |
-//! | `batches` | moves entries into and out of raft-rs without copying them |
-//! | `persist`, `log_view` | the order in which Readies become durable, and the log as raft-rs reads it |
-//! | `applier`, `application_queue` | applies committed entries, and queues the commands for the application |
-//! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the timestamps of entries |
-//! | `carried_time` | how the time of these timestamps passes from one leader to the next |
-//! | [`membership`], [`policy`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
-//! | [`command`], [`level`] | the header of every command in the log, and which releases can read a command |
-//! | [`epoch`] | indexes that are never used again, also after a recovery |
-//! | [`tokens`] | fencing tokens that only grow, also after a restore |
-//! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
-//! | [`send_budget`] | how many bytes of commands may be in flight |
-//! | `flow_control`, `route_changes` | what a leader sends while it waits for a follower's response |
-//! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up`, `lag` | the state of a leader |
-//! | `election_timeout`, `succession`, `slow_votes`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
-//! | `snapshots`, `snapshot_phase` | when a snapshot is taken, and which one the node uses |
-//! | [`replay`] | what a node remembers to check its next replay, and an operator's orders for it |
-//! | [`versions`] | the versions of the application's state machine, and the entries that upgrade it |
-//! | [`upgrade_ballot`] | how the replicas agree on the outcome of an upgrade |
-//! | [`formation`] | forming a cluster |
-//! | `admission` | checks the messages of peers |
+//! | `main_loop` | the loop around raft-rs: messages in, Readies handled, effects out |
+//! | `election` | campaigns, fast failover and leadership transfer |
+//! | `replication` | batches of entries, flow control, and checks of the peers' messages |
+//! | `log` | the log as raft-rs reads it, the order of fsyncs, and the format of commands |
+//! | `proposals` | appends, forwards and retries commands, with backpressure |
+//! | `reads` | linearizable reads by ReadIndex |
+//! | `apply` | applies committed entries; the replicated state and cluster time |
+//! | `sessions` | exactly-once semantics: sessions and idempotency keys |
+//! | `snapshots` | snapshots, log compaction and repair |
+//! | `membership` | bootstrap, and membership changes by joint consensus |
+//! | `upgrades` | rolling upgrades of aioraft, and version upgrades of the state machine |
+//! | `locks` | locks, the application's elections, timers and fencing tokens |
+//! | `groups` | multi-Raft: the table of groups, and hibernation |
 
 pub mod apply;
 mod election;
@@ -109,8 +101,8 @@ pub mod snapshot {
 /// [`groups::group_table::GroupStart`].
 pub const BOOTSTRAP: (u64, u64) = (1, 1);
 
-/// A write *hangs* once it has taken this many election timeouts. A follower then no longer answers heartbeats before it
-/// ends, and a leader hands over (rule H1).
+/// A write *hangs* once it has taken this many election timeouts. A follower then no longer answers heartbeats before
+/// it ends, and a leader hands over (rule H1).
 pub const HUNG_WRITE_ELECTION_TIMEOUTS: usize = 10;
 
 /// What the disk has, and which Readies are not durable yet.

@@ -504,7 +504,8 @@ crate::counter_table!(message_with_counters {
         /// why peers cannot reach this node, or what to do about its certificates.
         #[prost(string, optional, tag = "8")]
         pub trouble: Option<String>,
-        /// The name of its [`Impairment`](crate::node::health::impairments::Impairment); `None` if it works, and from older builds.
+        /// The name of its [`Impairment`](crate::node::health::impairments::Impairment); `None` if it works, and from
+        /// older builds.
         #[prost(string, optional, tag = "44")]
         pub impairment: Option<String>,
         /// What its application is running, if it is stalled.
@@ -516,7 +517,7 @@ crate::counter_table!(message_with_counters {
         /// Only in the answer to a client's heartbeat: a query that the application is running now (rule H5).
         #[prost(oneof = "RunningQuery", tags = "55, 56")]
         pub running_query: Option<RunningQuery>,
-        /// See [`port::Status::writes`](crate::app_channel::Status::writes).
+        /// See [`app_channel::Status::writes`](crate::app_channel::Status::writes).
         #[prost(uint64, optional, tag = "57")]
         pub writes: Option<u64>,
         /// Which voters do not count although they are connected, and why.
@@ -555,10 +556,10 @@ crate::counter_table!(message_with_counters {
         /// For how long entries are to be retained; 0 without a retention, and from older builds.
         #[prost(uint64, tag = "50")]
         pub retention_ns: u64,
-        /// See [`port::Status::history_since_ns`](crate::app_channel::Status::history_since_ns).
+        /// See [`app_channel::Status::history_since_ns`](crate::app_channel::Status::history_since_ns).
         #[prost(uint64, optional, tag = "51")]
         pub history_since_ns: Option<u64>,
-        /// See [`port::Status::sole_history_until_ns`](crate::app_channel::Status::sole_history_until_ns).
+        /// See [`app_channel::Status::sole_history_until_ns`](crate::app_channel::Status::sole_history_until_ns).
         #[prost(uint64, optional, tag = "52")]
         pub sole_history_until_ns: Option<u64>,
         /// Last index in the log.

@@ -14,7 +14,8 @@ use crate::messages::admin::AdminRequest;
 use crate::messages::client::Requests;
 use crate::storage::snapshot::SnapshotFile;
 
-/// An event. If it names a peer as the sender, the [`PeerAdmission`](super::PeerAdmission) has accepted that peer's handshake.
+/// An event. If it names a peer as the sender, the [`PeerAdmission`](super::PeerAdmission) has accepted that peer's
+/// handshake.
 #[derive(Debug)]
 pub enum NetworkEvent {
     /// `peer` is connected, and was not before.

@@ -7,7 +7,7 @@
 //! | [`client`] | calls of clients, and their answers |
 //! | [`admin`] | requests of operators' tools, and their answers |
 //! | [`addresses`] | the known addresses of a peer |
-//! | `memory`, `machine` | what a node reports about its memory, and about its state machines |
+//! | `memory`, `state_machine` | what a node reports about its memory, and about its state machines |
 //! | `group_report` | what a node reports about its replicas |
 //! | `events` | what the network reports to a node |
 

@@ -40,8 +40,8 @@ pub use crate::transport::client::dialer::ClientDialer;
 const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Starts a client on a new thread. When the client has a session, the application gets
-/// [`Listening`](crate::app_channel::Completion::Listening). Until then the client continues to try. It stops by itself only
-/// if all nodes refuse its first session because the client is misconfigured, or if its group was removed
+/// [`Listening`](crate::app_channel::Completion::Listening). Until then the client continues to try. It stops by itself
+/// only if all nodes refuse its first session because the client is misconfigured, or if its group was removed
 /// ([`Stopped`](crate::app_channel::Completion::Stopped)).
 ///
 /// # Errors

@@ -262,8 +262,8 @@ impl Report {
 }
 
 /// Runs an engine that applies all entries known to be committed, and returns the replicated state. The engine gets no
-/// ticks and no messages, and its effects are ignored, so it does nothing but apply. `initial_members` are the first voters of
-/// the group. The engine is that of the node with this id, whose last run had this boot number.
+/// ticks and no messages, and its effects are ignored, so it does nothing but apply. `initial_members` are the first
+/// voters of the group. The engine is that of the node with this id, whose last run had this boot number.
 pub(crate) fn replay_committed(
     (id, last_boot): (NodeId, u64),
     initial_members: &Identities,

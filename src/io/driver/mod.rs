@@ -13,11 +13,11 @@
 //! | [`captures`] | the threads that write snapshots |
 //! | `work_mark` | whether the process of an earlier run still works under locks |
 //! | [`inspect`] | reports what a data directory contains, without a node |
-//! | [`machine_traces`] | finds what a state machine has left in a data directory |
+//! | [`state_machine_traces`] | finds what a state machine has left in a data directory |
 //! | [`recover`] | continues a cluster that has lost its majority for good, from one data directory |
 //! | [`replay`] | stores an operator's order for the next replay in a data directory |
 //! | [`restore`] | starts a new cluster with the state in a backup |
-//! | [`moment`] | writes a backup of an earlier moment, from a backup before it and a node's log |
+//! | [`point_in_time`] | writes a point-in-time backup, from an earlier backup and a node's log |
 
 pub mod captures;
 pub mod client;

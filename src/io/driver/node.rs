@@ -434,7 +434,7 @@ impl Driver {
 
     /// Warns of a slow disk. If an fsync takes a large part of the election timeout, a cluster can lose its leader
     /// (rule P4). An fsync that hangs is reported before it ends. `verb` precedes the duration in the warning: "took",
-    /// or "has been under way for".
+    /// or "has been in progress for".
     fn warn_if_disk_is_slow(&mut self, took: Duration, verb: &str) {
         let slow = took > self.options.tuning.election_timeout / 2;
         if slow && self.may_log("slow disk") {

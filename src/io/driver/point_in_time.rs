@@ -7,7 +7,7 @@
 //! | file | what it is |
 //! |---|---|
 //! | this one | which groups the new backup has, and which member sends the log of each |
-//! | [`cut`] | where a group's log is cut, its replicated state there, and its snapshot |
+//! | [`roll_forward`] | the cutoff of a group's log, its replicated state there, and its snapshot |
 
 pub mod roll_forward;
 

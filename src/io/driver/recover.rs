@@ -4,7 +4,7 @@
 //! which this node is the only voter that stays, and the second leaves it. They are ordinary entries, so every node
 //! that applies them later gets the same members. They also increase the cluster's incarnation, a counter of removals
 //! and recoveries. A former member that returns learns from this number that it no longer belongs to the cluster. Their
-//! term is the first of a new [`epoch`]. An entry before them raises the fencing [`tokens`].
+//! term is the first of a new [`epoch`]. An entry before them raises the fencing [`fencing_tokens`].
 //!
 //! This describes the main log. All other Raft groups are recovered in the same way, in the same atomic write.
 

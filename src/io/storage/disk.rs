@@ -9,7 +9,7 @@
 //! | `guard` | the tail guard, which records what was durable (`disk/guard.rs`) |
 //! | `reserve` | disk space for when the disk is full; created with the log's second file (`disk/reserve.rs`) |
 //! | `log/*.raftlog` | raft-engine's append queue. A file takes a quarter of `Config.log_bytes`, or less on a small volume |
-//! | `log/*.rewrite` | raft-engine's rewrite queue: live data that a former release has copied from old append files. The next purge empties it |
+//! | `log/*.rewrite` | raft-engine's rewrite queue: live data that an earlier release has copied from old append files. The next purge empties it |
 //! | `log/LOCK` | raft-engine's lock |
 //! | `snapshots/*.snapshot` | complete snapshots. One is in use once a record in the log names it (rule D1) |
 //! | `snapshots/*.part` | incomplete snapshots (`snapshot/file_name.rs`) |
@@ -54,7 +54,7 @@
 //!     raft-engine writes one of an older version, so both versions are valid.
 //! 11. When it opens a log, it checks the end of each batch, but not its entries. If power loss has torn a batch in its
 //!     middle, reading it later fails. `disk/torn_batch.rs` searches the newest file for such a batch.
-//! 12. To read one entry, it reads those of all groups in that batch. `disk/entry_offsets.rs` knows where each entry is.
+//! 12. To read one entry, it reads those of all groups in that batch. `disk/entry_offsets.rs` has the place of each.
 //! 13. If entries of the rewrite queue were replaced by fewer, and all of those were compacted, the rest of the old ones
 //!     reappears when the log is opened. The group's bounds count, and `DiskWriter::start` removes these entries.
 //! 14. When it begins a new file, it opens the directory itself, and panics if no file descriptor is free.

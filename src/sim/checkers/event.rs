@@ -166,7 +166,7 @@ pub enum MachineEvent<'a> {
     /// The application no longer holds the lock or waits for it.
     LeavesLock { name: u64 },
     /// The application did not get a lock at once, although no other application requested that lock
-    /// (`lockers::FIRST_SINGLE_USE_LOCK`).
+    /// (`workloads::locks::FIRST_SINGLE_USE_LOCK`).
     RefusedLock { name: u64 },
     /// The application keeps only this many shards, because it sees so many members.
     GivesUpShards { kept: usize, members: usize },

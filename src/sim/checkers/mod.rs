@@ -3,24 +3,16 @@
 //! Section numbers are those of the Raft paper (Ongaro, Ousterhout: In Search of an Understandable Consensus Algorithm,
 //! figure 3).
 //!
-//! | files | what they check |
+//! | module | what it is |
 //! |---|---|
-//! | `election`, `append_only`, `matching`, `completeness`, `safety` | the five properties of figure 3 |
-//! | `followers`, `voters`, `deposed` | the leader's record of its followers, majorities, and needless elections |
-//! | `exactly_once`, `outcomes`, `acknowledged`, `awaits` | a call ends, acts at most once, and reports its outcome |
-//! | `linearizability`, `linearizable` | the history of each object, and the search for a linearization of it |
-//! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and the timestamps of entries |
-//! | `pace` | those timestamps are neither early nor late |
-//! | `members`, `incarnations`, `sessions` | membership changes, `aioraft recover`, and clients' sessions after it |
-//! | `one_cluster` | founders on empty disks form no second cluster |
-//! | `locks`, `fences`, `groups` | locks and timers, commands under them, and the Raft groups besides the cluster's own log |
-//! | `shards` | every process is present, and runs its part of the shards |
-//! | `backups` | a backup has everything that was applied before its request |
-//! | `entries`, `catch_up`, `drain`, `idle`, `log_bytes`, `log_budget` | costs: of a command, a catch-up, an overload, idle groups and the log |
-//! | `progress` | commands commit beside machines that half work, and the status says truly how many may stop |
-//! | `stalls` | leadership leaves a stalled application, if another one runs |
-//! | `twins` | members that have admitted different copies of one node say so |
-//! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
+//! | `consensus` | the safety properties of Raft |
+//! | `calls` | linearizability, exactly-once semantics, and the outcomes of calls |
+//! | `state` | equal replicas, backups, and cluster time |
+//! | `locks` | mutual exclusion, fences and shards |
+//! | `membership` | bootstrap, membership changes and recovery |
+//! | `liveness` | progress despite faults, and after them |
+//! | `costs` | bounded memory, logs and work |
+//! | `event` | the events that the checkers see |
 //!
 //! `logs` checks nothing: it is the model of all logs that the checkers read.
 

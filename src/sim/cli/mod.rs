@@ -1,4 +1,9 @@
 //! The command line of `make sim` and `make sim-mutants`, and the check of histories for `make chaos`.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `shrink` | the search for a shorter schedule of faults that still fails |
+//! | `recorded_history` | histories that real clients have recorded, for the linearizability check |
 
 #[cfg(feature = "mutants")]
 pub(super) mod recorded_history;
@@ -314,7 +319,7 @@ impl std::fmt::Display for RunFigures {
              ({transferred} handed over, {leader_ends_detected} times a follower detected its leader's exit), \
              {changes} changes of the members \
              ({joined} joined, {joined_by_name} by name), {recovered} recovered ({lost_in_recovery} entries lost), \
-             {released} locks released by force, {backups} backups, {point_in_time_backups} of earlier moments, \
+             {released} locks released by force, {backups} backups, {point_in_time_backups} point-in-time backups, \
              {refused} connections refused, {lost} packets lost, {late} late, {duplicated} repeated, \
              {snapshots} snapshots ({installed} installed, {restored} restored, {compacted} reads of compacted \
              entries), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by \

@@ -1,6 +1,7 @@
 //! Cloned nodes that different peers admit (rule M9). While one member, the *observer*, is down, a machine's disk is
 //! copied, and its node restarts. Later the clone runs where only the observer reaches it. Two of five are no majority,
-//! so no logs diverge, and all checkers still hold. `checkers::twins` checks that the members notice once they meet.
+//! so no logs diverge, and all checkers still hold. `checkers::membership::clones` checks that the members notice once
+//! they meet.
 
 use fastrand::Rng;
 

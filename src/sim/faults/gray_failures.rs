@@ -1,7 +1,8 @@
 //! Partial failures: disks that hang permanently or are all slow, a node that takes long to catch up, a build that is
 //! going to be refused, and a partial network partition. Once such a fault has lasted for a while, an operator trusts
-//! the status of some node, and stops as many healthy machines as it tolerates. `checkers::progress` checks that
-//! commands commit nevertheless. In other runs, applications stall, and `checkers::stalls` checks who leads.
+//! the status of some node, and stops as many healthy machines as it tolerates. `checkers::liveness::progress` checks
+//! that commands commit nevertheless. In other runs, applications stall, and `checkers::liveness::stalls` checks who
+//! leads.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ const COMMIT_WITHIN: Time = 25 * ELECTION_TIMEOUT;
 /// voters takes six, and the next one, with the first command, six more.
 const WRITES_PER_FAILOVER: Time = 12;
 
-/// When slow snapshots arrive. The leader keeps its log until then, which `checkers::bounds` allows only for a while.
+/// When slow snapshots arrive. The leader keeps its log until then, which `checkers::costs::memory` allows only for a
+/// while.
 pub const SLOW_SNAPSHOTS_ARRIVE: Time = FAULTS_BEGIN + 17 * SECOND;
 
 /// The time of a write on a disk that hangs permanently.

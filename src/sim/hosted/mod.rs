@@ -5,7 +5,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `nodes`, `clients` | how they start and end, and what passes through their ports |
+//! | `nodes`, `clients` | how they start and end, and what passes through their application channels |
 //! | `captures` | the snapshots that applications write |
 //! | `keepalives` | the clocks and the memory that nodes report to each other |
 //! | `requests` | the requests with which nodes join |

@@ -1,6 +1,6 @@
 //! Logs that retain compacted entries, and point-in-time backups (rules A1 to A3). An operator keeps some snapshots as
-//! bases, and rolls one of them forward to a random point in time with the log of a random node. `checkers::digests`
-//! compares the result with the state that the replicas had there.
+//! bases, and rolls one of them forward to a random point in time with the log of a random node.
+//! `checkers::state::replica_agreement` compares the result with the state that the replicas had there.
 
 use std::sync::Arc;
 use std::time::Duration;

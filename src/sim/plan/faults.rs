@@ -91,7 +91,7 @@ pub enum Fault {
     ScaleIn { machine: usize, departure: Option<Departure> },
     /// A seed that was shut down starts again: with its disk, or as an initial member on an empty one.
     SeedReturns { machine: usize, has_disk: bool },
-    /// The application moves replicated time, as `aioraft.testing.advance` does. Only a leader's may succeed.
+    /// The application moves cluster time, as `aioraft.testing.advance` does. Only a leader's may succeed.
     SkipTime { target: Target, by: Time },
     /// The process is suspended (SIGSTOP).
     Pause { target: Target, lasts: Time },

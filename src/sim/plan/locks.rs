@@ -42,9 +42,9 @@ impl Plan {
         }
     }
 
-    /// Draws idle periods that are longer than an unrenewed lease. At the end of each, the leader is partitioned. It then
-    /// has entries that the other nodes lack, with timestamps much later than those of all earlier entries. Soon that
-    /// node leads again.
+    /// Draws idle periods that are longer than an unrenewed lease. At the end of each, the leader is partitioned. It
+    /// then has entries that the other nodes lack, with timestamps much later than those of all earlier entries. Soon
+    /// that node leads again.
     pub(super) fn draw_gaps(&mut self, rng: &mut Rng, ttl: Time) {
         let mut from = rng.u64(5..10) * SECOND;
         while from < HEALED_AT - 16 * SECOND {

@@ -169,7 +169,7 @@ pub struct Plan {
     pub scaling: Option<Scaling>,
     /// How much longer the snapshot of a group takes to arrive while machines are shut down.
     pub move_time: Time,
-    /// Whether the snapshots that are sent after the first fault take many seconds to arrive (`health`).
+    /// Whether the snapshots that are sent after the first fault take many seconds to arrive (`faults::gray_failures`).
     pub has_slow_snapshots: bool,
     /// Set if a majority can always store and talk: the longest time in which no command may commit.
     pub commit_within: Option<Time>,

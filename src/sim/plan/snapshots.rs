@@ -86,8 +86,8 @@ impl Plan {
     }
 
     /// Isolates the leader until the last fault ends, with pending calls that have no deadline. When its links work
-    /// again, the other nodes have compacted their logs. So the previous leader receives no entry that shows that its own
-    /// entries are lost, not even from a later leader.
+    /// again, the other nodes have compacted their logs. So the previous leader receives no entry that shows that its
+    /// own entries are lost, not even from a later leader.
     pub(super) fn draw_long_isolated_leader(&mut self, rng: &mut Rng) {
         self.has_install_faults = true;
         (self.clients, self.think_time) = (3, 50 * MS);

@@ -1,5 +1,5 @@
 //! The calls of a *remote client*, a process without a replica, to a Raft group other than the main log. The rest of a
-//! remote client's workload is in `remotes`.
+//! remote client's workload is in `remote_clients`.
 
 use super::RemoteCall;
 use crate::checkers::event::MachineEvent;

@@ -1,5 +1,11 @@
 //! The workload of *remote clients*: processes without a replica, which use the cluster through the real client. Their
 //! applications propose, query, hold locks, block their event loops, and close their clients with calls pending.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `round` | runs the real client in such a process |
+//! | `connections` | its connections to nodes, and their faults |
+//! | `groups`, `node_sessions` | calls to other groups, by a remote client and by a node without a replica |
 
 mod connections;
 mod groups;

@@ -3,7 +3,7 @@
 //! In most runs a disk holds write batches. After a crash the disk holds a batch completely or not at all, and never
 //! without those before it. `GroupState::apply` computes the log from the batches, as it does for a real disk. In the
 //! other runs (feature `mutants`) a disk is a directory of files with the real log, and a power loss tears every write
-//! that was not synced (`storage::disk::power`).
+//! that was not synced (`storage::disk::power_loss`).
 
 use std::collections::BTreeMap;
 #[cfg(feature = "mutants")]

@@ -1,4 +1,14 @@
 //! The simulated world: virtual time, and what happens in it, one thing after the other.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `event_queue`, `clock` | the schedule of a run; clocks that drift and jump |
+//! | `machine`, `lifecycle` | a machine, its process and its application; how processes start, crash and close |
+//! | `round` | one round of a process: its node handles events, and the simulator carries out the outputs |
+//! | `network`, `connections`, `snapshot_transfer` | ordered connections that break; dialling and the handshake; snapshots in transit |
+//! | `disk` | disks that keep what was synced |
+//! | `costs` | the bandwidth of disks and links, runs under load, and idle runs |
+//! | `trace` | the hash and the transcript of a run |
 
 pub(super) mod clock;
 mod connections;

@@ -12,7 +12,7 @@ from typing import Final, cast
 from .._runtime import runtime
 
 _STOPPED: Final = "%s has stopped: %s"
-"""The message of `log_stop` in src/python/bridge/node/lifecycle.rs. Its arguments are the node or copy, and the reason."""
+"""The message of `log_stop` in src/python/bridge/node/lifecycle.rs. Its arguments: the node or copy, and the reason."""
 
 _SAME_FAILURE_S: Final = 60.0
 """Several times the longest pause between two starts. A reason that comes back later than this is a new failure."""

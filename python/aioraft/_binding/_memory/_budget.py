@@ -60,7 +60,7 @@ _ALLOWANCE_BYTES: Final = 4 << 20
 """Small commands may take this much before the figures are renewed."""
 
 _IDLE_INTERVAL_S: Final = 1.0
-"""The core also takes the reports as heartbeats of the event loop (health/app_heartbeat_watchdog.rs and stalls.rs in src/core/node)."""
+"""The core also takes the reports as heartbeats of the event loop (the watchdogs in src/core/node/health)."""
 _BUSY_INTERVAL_S: Final = 0.2
 """The time between two reports; the shorter one while the state changes, or a voter is short of memory."""
 

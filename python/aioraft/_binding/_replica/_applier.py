@@ -39,7 +39,7 @@ class Applier(abc.ABC):
 
     @abc.abstractmethod
     def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> object:
-        """Return the object whose `apply`, `snapshot` and `restore` the core calls (src/python/bridge/state_machine/mod.rs)."""
+        """Return the object whose `apply`, `snapshot` and `restore` the core calls (`bridge/state_machine`)."""
 
     def attach(self, site: CopySite) -> None:  # noqa: B027 - a state machine needs nothing of its node
         """The core runs."""

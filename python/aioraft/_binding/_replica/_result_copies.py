@@ -2,7 +2,8 @@
 
 A result may be a part of the state, which the next command changes. The core therefore encodes a result before it
 applies the next entry. Beside objects it gets the results of many entries at once, which is too late. So it says before
-each such step which results it will encode, and takes those from here (src/python/bridge/state_machine/result_encoder.rs).
+each such step which results it will encode, and takes those from here
+(src/python/bridge/state_machine/result_encoder.rs).
 """
 
 from __future__ import annotations

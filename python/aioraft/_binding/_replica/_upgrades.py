@@ -1,8 +1,8 @@
 """`Upgrades`: a replica's part in the upgrades of its state machine.
 
 It says whether the members allow an upgrade (rule E18), calls `upgrade` for the core
-(src/python/bridge/state_machine/upgrades.rs), and keeps the backoff after a failure (rule E22). `VersionGate` requests the
-upgrades, and the engine decides their outcomes (rule E19).
+(src/python/bridge/state_machine/upgrades.rs), and keeps the backoff after a failure (rule E22). `VersionGate` requests
+the upgrades, and the engine decides their outcomes (rule E19).
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """`FirstCall`: what a node knows of the first command with an idempotency key, for the repeats of that command.
 
-The core remembers these (src/python/bridge/calls/idempotency_cache.rs), and calls `keep` if the state machine keeps its results.
+The core remembers these (src/python/bridge/calls/idempotency_cache.rs), and calls `keep` if the state machine keeps
+its results.
 """
 
 from __future__ import annotations

@@ -116,7 +116,7 @@ def outcome_of(value: object) -> bytes:
 
 
 def of_result(value: object) -> bytes:
-    """Encode a result. `Machine::encode_directly` in src/python/bridge/state_machine/mod.rs does so, if there is no error."""
+    """Encode a result. `PyStateMachine::encode_directly` in the bridge does so, if there is no error."""
     try:
         return _RESULT + encode_result(value)
     except Exception as error:

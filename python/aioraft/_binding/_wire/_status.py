@@ -1,6 +1,7 @@
 """`Status`: the role, indexes and counters of a node. `GroupInfo`: a row in the list of a cluster's groups.
 
-A field of `Status` is also in src/core/app_channel/status.rs, src/core/node/application/channels/status.rs and src/python/bridge/node/status.rs.
+A field of `Status` is also in src/core/app_channel/status.rs,
+src/core/node/application/channels/status.rs and src/python/bridge/node/status.rs.
 A field of `Metrics` is in src/python/bridge/node/metrics.rs, `_metrics` and `prometheus` as well.
 """
 

@@ -42,7 +42,7 @@ class VersionReport(NamedTuple):
 
 
 def encode_upgrade(version: int) -> bytes:
-    """Return the data of the entry that makes `version` follow the one before it (src/core/engine/upgrades/versions.rs)."""
+    """Return the data of the entry that makes `version` follow the one before it (`upgrades/versions.rs`)."""
     return version.to_bytes(8, "little")
 
 

@@ -32,7 +32,8 @@ const VERSION_OF_METADATA_SNAPSHOTS: u32 = 9;
 pub struct ReplicatedState {
     /// Index of the last entry that this state contains. The index is part of a snapshot's name, so it is not encoded.
     pub index: u64,
-    /// Voters and learners. In a running node raft-rs holds them, and [`crate::engine::Engine::replicated`] fills them in.
+    /// Voters and learners. In a running node raft-rs holds them, and [`crate::engine::Engine::replicated`] fills them
+    /// in.
     pub conf_state: ConfState,
     /// The sessions of nodes: which commands of each node were applied, so that duplicates are skipped.
     pub sessions: Sessions,
@@ -51,11 +52,12 @@ pub struct ReplicatedState {
     pub keys: Keys,
     /// The table of all other Raft groups. Only the main log stores it: in the state of any other group it is empty.
     pub groups: GroupTable,
-    /// What a fencing token adds to the index, if [`tokens`](crate::engine::locks::fencing_tokens) are dated; otherwise 0.
+    /// What a fencing token adds to the index, if [`fencing_tokens`](crate::engine::locks::fencing_tokens) are dated;
+    /// otherwise 0.
     pub dated_offset: u64,
-    /// The highest level that an applied upgrade or [gate entry](feature_level::of_gate_entry) has needed; 0 without one. A node
-    /// that gets this state in a snapshot never sees that entry (rule R3). f1f607db ignores this field, and does not
-    /// store it.
+    /// The highest level that an applied upgrade or [gate entry](feature_level::of_gate_entry) has needed; 0 without
+    /// one. A node that gets this state in a snapshot never sees that entry (rule R3). f1f607db ignores this field, and
+    /// does not store it.
     pub gate_level: Level,
     /// The versions of the application's state in a snapshot. Only the application can keep them up to date, so it
     /// replaces this field in each snapshot that it takes.

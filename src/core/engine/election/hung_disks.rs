@@ -2,7 +2,7 @@
 //!
 //! A leader whose disk hangs still commits with its followers, and they see nothing wrong. But it applies nothing that
 //! it has not stored. So it never frees its limit of uncommitted bytes, and never completes a membership change: it has
-//! to hand over. The node finds out whose disk hangs (`node::disk_watch`).
+//! to hand over. The node finds out whose disk hangs (`node::health::disk_watchdog`).
 
 use raft::StateRole;
 

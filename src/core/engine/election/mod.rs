@@ -16,5 +16,4 @@ mod hung_disks;
 pub(super) mod leader_state;
 pub(super) mod leadership_transfer;
 mod slow_votes;
-pub(super) mod timeout;
 mod transfer_calls;

@@ -12,6 +12,13 @@
 //! Each holder has a fencing token, which is higher than those of all earlier holders. Holders that get a name at the
 //! same entry share a token. The protected resource should refuse lower ones: the process of a previous holder may be
 //! suspended, and act as a holder when it continues.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `calls`, `watches` | the engine's calls about locks; those that wait for a change of the holders |
+//! | `fencing_tokens` | tokens that only grow, even after a restore |
+//! | `orphans` | locks that nothing renews any more |
+//! | `encoding` | the commands in the log, and the state in snapshots |
 
 mod calls;
 mod encoding;

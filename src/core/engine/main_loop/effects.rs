@@ -18,14 +18,16 @@ pub enum Effect {
     /// [`Engine::handle_unreachable`](crate::engine::Engine::handle_unreachable).
     Send(Box<OutgoingMessage>),
     /// Send this snapshot and the message to `message.to`. Once the file is durable there, that peer calls
-    /// [`Engine::handle_snapshot`](crate::engine::Engine::handle_snapshot). Call [`Engine::handle_snapshot_sent`](crate::engine::Engine::handle_snapshot_sent) with the outcome.
+    /// [`Engine::handle_snapshot`](crate::engine::Engine::handle_snapshot). Call
+    /// [`Engine::handle_snapshot_sent`](crate::engine::Engine::handle_snapshot_sent) with the outcome.
     SendSnapshot {
         /// The snapshot.
         name: SnapshotName,
         /// The Raft message that belongs to it.
         message: Box<Message>,
     },
-    /// Write this to the log, after all earlier writes. Then call [`Engine::handle_persisted`](crate::engine::Engine::handle_persisted).
+    /// Write this to the log, after all earlier writes. Then call
+    /// [`Engine::handle_persisted`](crate::engine::Engine::handle_persisted).
     Persist(PersistRequest),
     /// Send this command to the leader.
     Forward {
@@ -51,12 +53,14 @@ pub enum Effect {
         token: Token,
         /// The proposal was applied at this index or before.
         index: u64,
-        /// Deadline of the call, in nanoseconds on the monotonic clock ([`Now::boottime_ns`](crate::engine::Now::boottime_ns)).
+        /// Deadline of the call, in nanoseconds on the monotonic clock
+        /// ([`Now::boottime_ns`](crate::engine::Now::boottime_ns)).
         deadline_ns: u64,
     },
     /// The members have changed. [`Engine::membership`](crate::engine::Engine::membership) returns them.
     Membership,
-    /// These groups were created, removed or moved to other members. [`Engine::groups`](crate::engine::Engine::groups) returns all that exist.
+    /// These groups were created, removed or moved to other members. [`Engine::groups`](crate::engine::Engine::groups)
+    /// returns all that exist.
     Groups(Vec<GroupId>),
     /// The term or the leader has changed, or this node has become able to act as leader.
     Leadership(Leadership),
@@ -141,8 +145,8 @@ pub enum RetryAdvice {
     Later,
     /// When the leader has capacity again, and sends [`RetryAdvice::Now`].
     WhenCapacity,
-    /// Now: the leader has capacity again for commands that it refused with [`RetryAdvice::WhenCapacity`]. A [`Rejection`] with
-    /// this advice lists no commands.
+    /// Now: the leader has capacity again for commands that it refused with [`RetryAdvice::WhenCapacity`]. A
+    /// [`Rejection`] with this advice lists no commands.
     Now,
     /// Never: the leader refuses the command for good, because it is too long, for example.
     Never,
@@ -294,7 +298,8 @@ pub enum Fault {
         /// Index of the entry.
         index: u64,
     },
-    /// raft-rs installs a snapshot that did not come through [`Engine::handle_snapshot`](crate::engine::Engine::handle_snapshot).
+    /// raft-rs installs a snapshot that did not come through
+    /// [`Engine::handle_snapshot`](crate::engine::Engine::handle_snapshot).
     #[error("raft-rs installs a snapshot of index {index} that this node has not received: please report this")]
     StraySnapshot {
         /// Index of the snapshot.

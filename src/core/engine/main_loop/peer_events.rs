@@ -30,7 +30,8 @@ impl Engine {
             self.defer_takeover(message);
             return Ok(());
         }
-        // An election is in progress. The answer would leave only after this node's vote, and depose the winner (rule H2).
+        // An election is in progress. The answer would leave only after this node's vote, and depose the winner (rule
+        // H2).
         if message.msg_type == MessageType::MsgRequestPreVote as i32 && self.is_storing_vote_slowly() {
             return Ok(());
         }
@@ -94,8 +95,9 @@ impl Engine {
 
     /// A message that the engine sends by itself, outside of a Ready.
     ///
-    /// It does not wait for the disk, so it carries the last term that is known to be durable (rule P1). A peer that has
-    /// seen a later term would refuse this node after a power loss, as if its directory had been rolled back (rule S2).
+    /// It does not wait for the disk, so it carries the last term that is known to be durable (rule P1). A peer that
+    /// has seen a later term would refuse this node after a power loss, as if its directory had been rolled back (rule
+    /// S2).
     pub(in crate::engine) fn direct_message(&self, to: NodeId, kind: MessageType, context: &[u8]) -> Message {
         let is_storing_term = self.writes.term_ready.is_some();
         let term = if is_storing_term { self.writes.previous_term } else { self.raw.store().hard_state.term };

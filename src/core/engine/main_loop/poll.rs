@@ -126,8 +126,8 @@ impl Engine {
     }
 
     /// When the next timer of this replica is due, in nanoseconds of boottime, or `u64::MAX`. There are timers for a
-    /// campaign before the election timeout, for a broadcast of the commit index, for a read round, and for a time entry
-    /// (an entry that only brings the leader's time to the replicas, for example so that a lease expires).
+    /// campaign before the election timeout, for a broadcast of the commit index, for a read round, and for a time
+    /// entry (an entry that only brings the leader's time to the replicas, for example so that a lease expires).
     pub(in crate::engine) fn next_timer_ns(&self) -> u64 {
         let leader_due_ns = match &self.leader_state {
             Some(leading) if self.raw.raft.state == StateRole::Leader => {

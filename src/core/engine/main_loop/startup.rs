@@ -11,9 +11,8 @@ use crate::engine::apply::applier::{Applier, Origin};
 use crate::engine::apply::cluster_time::carried_time::ClusterClock;
 use crate::engine::apply::replay_record::ReplayRecord;
 use crate::engine::apply::replicated_state::ReplicatedState;
-use crate::engine::election::campaign::Elections;
+use crate::engine::election::campaign::{Elections, RAFT_TIMEOUT_RANGE_END};
 use crate::engine::election::leadership_transfer::Transfers;
-use crate::engine::election::timeout;
 use crate::engine::groups::group_table::GroupStart;
 use crate::engine::groups::hibernation::Hibernation;
 use crate::engine::log::view::LogView;
@@ -127,7 +126,7 @@ impl Engine {
             id: settings.id,
             election_tick: settings.election_ticks,
             min_election_tick: settings.election_ticks,
-            max_election_tick: timeout::RAFT_TIMEOUT_RANGE_END,
+            max_election_tick: RAFT_TIMEOUT_RANGE_END,
             heartbeat_tick: settings.heartbeat_ticks,
             // raft-rs starts with the snapshot's members, and replays the entries after this index (rule C4).
             applied,

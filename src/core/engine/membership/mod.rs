@@ -4,6 +4,14 @@
 //! address and its metadata. A change is a command, so it takes effect once, however often it is sent (rules S1, S3).
 //! [`Membership::plan`] decides its effect from the replicated state alone. The leader calls it before it appends a
 //! change, and every replica when it applies the change.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `bootstrap` | how the initial members form a cluster |
+//! | `conf_changes`, `pending_changes` | proposes and applies changes by joint consensus; the changes that wait at the leader |
+//! | `quorum`, `working_majority` | whether a majority is reachable; refuses a change that would lose it |
+//! | `policy` | the voters, zones and priorities that members request |
+//! | `quorum_recovery` | continues a group that has permanently lost its majority |
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,6 +6,14 @@
 //! may still be committed. Commands beyond the [`SendBudget`] wait here, except for urgent ones.
 //!
 //! `term_fence` has the commands that get no second attempt, because they belong to one term of this node.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `append_or_forward` | a leader appends commands, and other nodes forward them to it |
+//! | `window`, `retransmit`, `abandoned` | the pending commands by number; which to send again; those whose calls have ended |
+//! | `backpressure` | how many bytes of commands may be in flight |
+//! | `forward_dedup` | a leader appends a forwarded command once |
+//! | `deferred`, `term_fence` | commands that may not be proposed yet; commands that take effect only in one term |
 
 use std::collections::VecDeque;
 
@@ -218,7 +226,8 @@ impl Proposals {
     }
 
     /// An attempt can be lost, for example on a connection that was replaced. An unanswered attempt is overdue after
-    /// two election timeouts, then after four, and so on. [`Retransmitter`] chooses which overdue commands are sent again.
+    /// two election timeouts, then after four, and so on. [`Retransmitter`] chooses which overdue commands are sent
+    /// again.
     fn resend_overdue(&mut self) {
         let now = self.ticks;
         let mut lost = Vec::new();

@@ -1,8 +1,8 @@
 //! Idempotency keys: of all commands with the same key, only the first takes effect.
 //!
-//! Sessions ([`super::deduplication`]) recognise commands that a node itself sends again. But an application that retries a
-//! call, because the answer was lost or the process restarted, makes a new command, perhaps at another node. Only a key
-//! that the application gives to both commands shows that they are the same.
+//! Sessions ([`super::deduplication`]) recognise commands that a node itself sends again. But an application that
+//! retries a call, because the answer was lost or the process restarted, makes a new command, perhaps at another node.
+//! Only a key that the application gives to both commands shows that they are the same.
 //!
 //! Keys expire in cluster time. So every replica forgets a key at the same entry.
 

@@ -1,9 +1,9 @@
 //! Followers that were sent a snapshot and have yet to catch up with the log.
 //!
 //! While a large snapshot is sent, the log can grow by more than its trail, the entries that a compaction keeps
-//! ([`crate::engine::snapshots`]). If the leader compacted the log meanwhile, the follower would need the next snapshot, and so
-//! on without end. So the leader keeps the log from that snapshot on, as long as the follower answers and makes
-//! progress.
+//! ([`crate::engine::snapshots`]). If the leader compacted the log meanwhile, the follower would need the next
+//! snapshot, and so on without end. So the leader keeps the log from that snapshot on, as long as the follower answers
+//! and makes progress.
 
 use std::collections::BTreeMap;
 

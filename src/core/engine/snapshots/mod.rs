@@ -4,6 +4,14 @@
 //! writes its file, and the node reports the outcome with [`super::Engine::handle_captured`]. Then the log is compacted
 //! up to the snapshot, except for some last entries, the *trail*: followers that are a little behind need them. A
 //! record in the log *names* the snapshot with which a restart begins (rule D1).
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `install_and_compact` | takes, receives and installs snapshots, and compacts the log |
+//! | `stagger` | lets the nodes of a cluster take their snapshots at different times |
+//! | `catch_up` | followers that were sent a snapshot, and have yet to catch up |
+//! | `metadata_snapshot`, `exports` | snapshots without the state of a durable state machine; that state, for peers and backups |
+//! | `repair` | replaces the application's state by that of another node |
 
 mod catch_up;
 pub(super) mod exports;

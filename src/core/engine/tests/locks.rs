@@ -1,5 +1,5 @@
 //! Locks in the engine: the answers to calls, and entries that only advance cluster time, by which locks expire. A
-//! claim is a request to hold a lock. `coordination` has tests of its own.
+//! claim is a request to hold a lock. `engine::locks` has tests of its own.
 
 use super::*;
 use crate::engine::locks::{ClaimAnswer, CoordinationAction};

@@ -4,12 +4,12 @@
 //! | file | what it is |
 //! |---|---|
 //! | this one | the pending calls of tools, and their answers |
-//! | `groups` | requests that any group can get, the first one too: snapshots, transfers, repairs |
-//! | `release` | the release of a lock by force |
-//! | `revival` | continues a group that has lost its majority |
-//! | `members` | changes of the members, joins by name, and the lists of members and clients |
+//! | `groups` | requests that any group can get, the main log too: snapshots, transfers, repairs |
+//! | `lock_release` | the release of a lock by force |
+//! | `quorum_recovery` | continues a group that has lost its majority |
+//! | `members` | membership changes, joins by name, and the lists of members and clients |
 //! | `backup` | which snapshot a backup gets |
-//! | `log` | the committed entries of a log, for listings and for backups of an earlier moment |
+//! | `log` | the committed entries of a log, for listings and for point-in-time backups |
 
 mod backup;
 mod groups;

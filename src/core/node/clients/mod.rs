@@ -1,5 +1,12 @@
 //! What a node does for the clients of a group, which are processes without a replica: it proposes commands on their
 //! behalf, and sends them the results.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `group_routing` | which group each client uses |
+//! | `checks`, `waits` | commands that the application checks first; queries that wait for a change |
+//! | `readers` | clients without a session |
+//! | `replies` | completes messages to clients with results and addresses |
 
 mod checks;
 pub(super) mod group_routing;

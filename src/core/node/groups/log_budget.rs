@@ -11,8 +11,8 @@
 //! While the disk has free space, a log counts only as far as it is larger than its group's snapshot. Otherwise large
 //! states would be written again and again for a few entries.
 //!
-//! Commands can come faster than snapshots are written. Then the longer logs stop growing briefly ([`LogCapacity`]), but
-//! only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
+//! Commands can come faster than snapshots are written. Then the longer logs stop growing briefly ([`LogCapacity`]),
+//! but only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,24 +1,18 @@
 //! This node's replicas of all Raft groups other than the main log. A table in the main log's state says which other
-//! groups there are, and on which members ([`crate::engine::groups::group_table`]). The leader of each group adapts the group's
-//! members to the table.
+//! groups there are, and on which members ([`crate::engine::groups::group_table`]). The leader of each group adapts the
+//! group's members to the table.
 //!
-//! | file | what it is |
+//! | module | what it is |
 //! |---|---|
 //! | this one | which replicas get ticks or have work |
 //! | `store` | makes a replica from its log |
 //! | `table` | adds and removes replicas when the table changes |
 //! | `removal` | seals a group that is being removed, and then removes it from the table |
-//! | `arrival` | which copies have yet to arrive before the node is ready |
-//! | `leaving` | keeps a replica that moves away until its calls and locks have ended |
-//! | `failed` | hands over and rebuilds a replica whose application has failed |
-//! | `upkeep` | what a node does for its groups by itself, at each tick |
-//! | `turns` | wakes resting groups a few at a time, when a peer comes or goes |
-//! | `log_budget` | shortens logs when all of them together are too long |
-//! | `changes` | the next membership changes of a group |
-//! | `load`, `balance` | the load of a replica; which leader moves to a node with less load |
-//! | `list` | the groups as operators see them |
-//! | `survey`, `health` | what nodes report to each other about their replicas; the verdict on all groups |
-//! | `locks` | the holders of locks in all groups |
+//! | `placement` | moves replicas and leaders between nodes |
+//! | `failed_replicas` | hands over and rebuilds a replica whose application has failed |
+//! | `staggered_wakeup` | wakes hibernating groups a few at a time, when a peer comes or goes |
+//! | `log_budget` | forces the compaction of logs when all of them together are too long |
+//! | `status` | what nodes report to each other, and to operators, about their groups |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

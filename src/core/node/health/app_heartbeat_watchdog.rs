@@ -1,7 +1,7 @@
 //! The heartbeat watchdog, which detects a hung application. A node whose application hangs stays connected, and goes
 //! on voting. It reports the hang to its peers, so that no other node waits for it, and it gets no new vote, group,
 //! leadership or client (rule G11). If the hang lasts, and the application makes no progress, it becomes a stall
-//! (`stalls`).
+//! (`app_progress_watchdog`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -246,7 +246,8 @@ impl Node {
         }
     }
 
-    /// Wakes the idle groups that a stalled node leads once a peer can take them over. `groups::upkeep` transfers them.
+    /// Wakes the idle groups that a stalled node leads once a peer can take them over. `groups::placement::maintenance`
+    /// transfers them.
     fn wake_groups_for_successors(&mut self) {
         let is_stalled = self.progress_watchdog.of(self.id).is_some();
         let mut peers =

@@ -1,9 +1,9 @@
 //! Detects that two members have admitted different *clones*: runs of one member from two copies of its data directory
 //! (rule M9).
 //!
-//! Each node decides by itself which starts of a peer it admits (`gate`). So a member that was off while a directory
-//! was copied may admit the copy, and the others the original. That member then has two votes, and the logs may
-//! diverge. To prevent that, a restart would need all members. So the members only compare which starts they have
+//! Each node decides by itself which starts of a peer it admits (`peer_admission`). So a member that was off while a
+//! directory was copied may admit the copy, and the others the original. That member then has two votes, and the logs
+//! may diverge. To prevent that, a restart would need all members. So the members only compare which starts they have
 //! admitted, and report an error.
 
 use super::peer_record::PeerRecord;

@@ -30,7 +30,8 @@ pub struct Members {
     pub advertise: String,
     /// The largest payload that this node accepts as the leader, which peers learn in the handshake.
     pub max_entry_bytes: u64,
-    /// [`Tuning::keepalive_interval`](crate::node::Tuning::keepalive_interval), which peers and clients learn in the handshake.
+    /// [`Tuning::keepalive_interval`](crate::node::Tuning::keepalive_interval), which peers and clients learn in the
+    /// handshake.
     pub keepalive_interval: std::time::Duration,
     /// The Raft groups of which this node has a replica.
     pub groups: BTreeSet<GroupId>,

@@ -194,8 +194,8 @@ impl Node {
             }
             // The network has logged refusals.
             NetworkEvent::Refused { .. } | NetworkEvent::Raft { .. } => {}
-            // This does not occur: `PeerAdmission`, which admits connections, refuses all snapshots before the cluster is
-            // formed.
+            // This does not occur: `PeerAdmission`, which admits connections, refuses all snapshots before the cluster
+            // is formed.
             NetworkEvent::SnapshotReceived { .. } => {}
             NetworkEvent::ClientRequests { connection, requests } => {
                 self.handle_client_requests(connection, &requests, routes)

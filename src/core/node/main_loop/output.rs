@@ -19,7 +19,8 @@ use crate::storage::snapshot::SnapshotName;
 /// An action for the environment. Actions are carried out in order, and the process may end between any two.
 #[derive(Debug)]
 pub enum Output {
-    /// Make this durable after all earlier tasks, then call [`Node::handle_durable`](crate::node::Node::handle_durable).
+    /// Make this durable after all earlier tasks, then call
+    /// [`Node::handle_durable`](crate::node::Node::handle_durable).
     Write(WriteTask),
     /// Send this packet. Packets to one peer keep their order. If there is no connection, call
     /// [`Node::handle_unsent`](crate::node::Node::handle_unsent).
@@ -214,8 +215,8 @@ pub enum Packet {
 }
 
 /// A message to a client: a [`crate::messages::client::Reply`], whose variants are documented there. It
-/// lacks the results of the application and the addresses of nodes, which [`Node::with_reply`](crate::node::Node::with_reply)
-/// adds.
+/// lacks the results of the application and the addresses of nodes, which
+/// [`Node::with_reply`](crate::node::Node::with_reply) adds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "`Reply` documents them")]
 pub enum ToClient {

@@ -1,5 +1,11 @@
 //! Reacts to membership changes: decides which peers to dial, and which to inform. Also requests the automatic
 //! membership changes.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `bootstrap` | whether this node may bootstrap a cluster |
+//! | `auto_changes` | the membership changes that a node requests by itself |
+//! | `voter_selection` | which members vote, lead and are removed, if the cluster chooses that; draining and handover |
 
 pub mod auto_changes;
 mod bootstrap;

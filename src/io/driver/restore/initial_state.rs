@@ -2,7 +2,7 @@
 //!
 //! Entries after the backup are lost. But programs and durable state machines may have stored their indexes, terms and
 //! fencing tokens, to compare them with later ones. So the log starts at an index and a term that the original cluster
-//! cannot have reached ([`start_position`]), and so do its fencing [`tokens`]. This also holds if one backup is
+//! cannot have reached ([`start_position`]), and so do its [`fencing_tokens`]. This also holds if one backup is
 //! restored twice.
 
 use std::path::Path;

@@ -14,8 +14,8 @@ use crate::storage::{EarlyLoss, GroupState, Retention};
 /// The key of the record in [`GroupState::records`]. Its value is the index and the term before the first retained entry.
 pub(super) const KEY: &[u8] = b"retained";
 
-/// The memory that one entry takes at most: raft-engine's index and `entry_offsets.rs` know where it is, and their queues grow
-/// by doubling.
+/// The memory that one entry takes at most: raft-engine's index and `entry_offsets.rs` know where it is, and their
+/// queues grow by doubling.
 const ENTRY_MEMORY_BYTES: u64 = 128;
 
 /// The index and term of the entry before the first one that a group has, retained ones included.

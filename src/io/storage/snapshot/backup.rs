@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `writer` | writes a backup |
 //! | `reader` | opens a backup, and checks it |
-//! | `former` | opens the backups of former releases, which have no name |
+//! | `compat` | opens the backups of earlier releases, which have no name |
 //! | `bare_state` | presents an application's own file as a backup |
 //! | [`contents`] | the end of a backup |
 //! | `section` | one of the snapshot files in a backup |

@@ -122,7 +122,8 @@ impl FolderStore {
     }
 
     /// The newest complete snapshot of a directory with only one group. A real node reads the name of its snapshot from
-    /// its log. The echo driver of tests and benchmarks (`src/python/bridge/test_doubles/echo_driver.rs`) has no log, so it calls this.
+    /// its log. The echo driver of tests and benchmarks (`src/python/bridge/test_doubles/echo_driver.rs`) has no log,
+    /// so it calls this.
     pub fn newest(&self) -> Option<SnapshotName> {
         let files = self.files(&mut self.0.pinned.lock()).ok()?;
         let complete = files.into_iter().filter_map(|(file, _)| match file {

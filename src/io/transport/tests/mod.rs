@@ -1,7 +1,7 @@
 //! Networks on loopback, several in one runtime. No test sleeps: each waits for an event, with a deadline.
 //!
-//! A `PeerAdmission` decides which connections a node admits. A peer's *route* is the connection on which the node sends to it.
-//! The tests play the driver, the thread that takes a network's events.
+//! A `PeerAdmission` decides which connections a node admits. A peer's *route* is the connection on which the node
+//! sends to it. The tests play the driver, the thread that takes a network's events.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};

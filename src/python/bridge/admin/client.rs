@@ -246,8 +246,8 @@ impl AdminClient {
         }
     }
 
-    /// Return at most `most` holders of locks as `DriverHandle.locks` does, and whether there may be more. If `name` is not
-    /// empty, return only the holders of that lock.
+    /// Return at most `most` holders of locks as `DriverHandle.locks` does, and whether there may be more. If `name` is
+    /// not empty, return only the holders of that lock.
     #[pyo3(signature = (most: "int", name: "str", timeout: "float", group: "tuple[str, str] | None" = None))]
     fn locks(
         &self,
@@ -339,7 +339,7 @@ impl AdminClient {
             AdminOperation::RecoverGroupQuorum(RecoverGroupQuorum { kind, name, is_confirmed: confirmed }),
             timeout,
         )? {
-            Answer::QuorumRecovery(revival) => Ok(AnyDict(AsDict(revival).into_pyobject(py)?)),
+            Answer::QuorumRecovery(recovery) => Ok(AnyDict(AsDict(recovery).into_pyobject(py)?)),
             _ => Err(wrong_answer_error()),
         }
     }

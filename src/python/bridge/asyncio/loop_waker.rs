@@ -19,11 +19,12 @@ pub type WokenGroups = Mutex<BTreeSet<u64>>;
 /// The simulated descriptors that have become readable.
 pub type Readable = Arc<Mutex<Vec<i32>>>;
 
-/// Has an event loop handle the completions of a node or client soon. Any thread may call it. The arguments are the node
-/// or client, and its loop.
+/// Has an event loop handle the completions of a node or client soon. Any thread may call it. The arguments are the
+/// node or client, and its loop.
 pub type ScheduleThreadsafe = fn(&Bound<'_, PyAny>, &Bound<'_, PyAny>) -> PyResult<()>;
 
-/// Makes the event loop call `DriverHandle._dispatch`, which handles the node's completions: committed entries and call results.
+/// Makes the event loop call `DriverHandle._dispatch`, which handles the node's completions: committed entries and call
+/// results.
 ///
 /// Loops without `add_reader` get a thread that calls `call_soon_threadsafe`. Only that thread takes the GIL, so
 /// the callers of [`Self::wake`] do not need it.
@@ -37,8 +38,8 @@ enum Target {
     Descriptor(Descriptor),
     /// The same in a simulated process. Its loop calls the reader once for each time that it is added to the list.
     Simulated(i32, Readable),
-    /// For a group: the number of its `DriverHandle`, and the node's waker and set of woken groups. The node's `_dispatch` handles
-    /// the completions of the groups in that set.
+    /// For a group: the number of its `DriverHandle`, and the node's waker and set of woken groups. The node's
+    /// `_dispatch` handles the completions of the groups in that set.
     OfGroup(u64, Arc<LoopWaker>, Arc<WokenGroups>),
 }
 
@@ -174,12 +175,13 @@ impl WakerThread {
 
 fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>, schedule: ScheduleThreadsafe) {
     while thread.wait() {
-        // This is `None` if the interpreter is exiting, and an error if the loop was closed or the `DriverHandle` is gone.
-        // The thread ends in both cases.
+        // This is `None` if the interpreter is exiting, and an error if the loop was closed or the `DriverHandle` is
+        // gone. The thread ends in both cases.
         let is_closed = attach(|py| -> PyResult<bool> {
             let target = target.bind(py).call0()?;
             schedule(&target, event_loop.bind(py))?;
-            // A loop that closes during that call may keep the callback, and so this thread would keep the `DriverHandle`.
+            // A loop that closes during that call may keep the callback, and so this thread would keep the
+            // `DriverHandle`.
             event_loop.bind(py).call_method0(intern!(py, "is_closed"))?.is_truthy()
         });
         if !matches!(is_closed, Some(Ok(false))) {

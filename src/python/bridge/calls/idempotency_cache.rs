@@ -1,7 +1,9 @@
-//! `IdempotencyCache`: caches the outcomes of the commands with an idempotency key that this node has applied (rule S6).
+//! `IdempotencyCache`: caches the outcomes of the commands with an idempotency key that this node has applied (rule
+//! S6).
 //!
-//! The replicated state only knows that a key is used ([`crate::engine::sessions::idempotency_keys`]). The outcome of `apply` for the command
-//! is known to each node that has applied it, and stays in that node's memory: no log or snapshot has it.
+//! The replicated state only knows that a key is used ([`crate::engine::sessions::idempotency_keys`]). The outcome of
+//! `apply` for the command is known to each node that has applied it, and stays in that node's memory: no log or
+//! snapshot has it.
 
 use std::collections::{BTreeMap, VecDeque};
 

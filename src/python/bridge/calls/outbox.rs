@@ -1,9 +1,9 @@
 //! Collects calls that are made together, so that the driver (the node's main loop) gets them as one batch.
 //!
 //! A proposal that is sent by itself wakes the driver, which costs more than the rest of `propose`. It also needs its
-//! own append, fsync and message to each peer. `DriverHandle._dispatch` resolves the futures of finished calls. If it has resolved
-//! several, their tasks are likely to propose next. So the outbox keeps their proposals until the event loop has run
-//! all these tasks and calls `DriverHandle._flush`. A single proposal is sent immediately.
+//! own append, fsync and message to each peer. `DriverHandle._dispatch` resolves the futures of finished calls. If it
+//! has resolved several, their tasks are likely to propose next. So the outbox keeps their proposals until the event
+//! loop has run all these tasks and calls `DriverHandle._flush`. A single proposal is sent immediately.
 //!
 //! Reads have an outbox of their own, because a batch of them shares its messages and its ReadIndex round.
 
@@ -49,8 +49,8 @@ impl<T> Outbox<T> {
                 OutboxAction::SendAll(std::mem::take(&mut self.batch))
             };
         }
-        // The first call since the last `DriverHandle._dispatch` may be the only one, so it is sent at once. A second call
-        // starts a batch.
+        // The first call since the last `DriverHandle._dispatch` may be the only one, so it is sent at once. A second
+        // call starts a batch.
         if !std::mem::replace(&mut self.has_sent_one, true) {
             return OutboxAction::Send(call);
         }
@@ -69,8 +69,8 @@ impl<T> Outbox<T> {
         None
     }
 
-    /// Called at the end of `DriverHandle._dispatch`. `expects_more` is true if it has resolved several futures. Returns
-    /// whether the caller must schedule a flush.
+    /// Called at the end of `DriverHandle._dispatch`. `expects_more` is true if it has resolved several futures.
+    /// Returns whether the caller must schedule a flush.
     pub fn after_dispatch(&mut self, expects_more: bool) -> bool {
         self.has_sent_one = false;
         expects_more && !std::mem::replace(&mut self.is_batching, true)

@@ -57,8 +57,8 @@ pub struct CallStats {
     pub unanswered: u64,
     /// From the call to the answer, for answered reads.
     pub read_latency: Histogram,
-    /// How long each slice blocked the event loop. A slice is one run of [`crate::bridge::node::completions`], which applies entries and
-    /// resolves futures.
+    /// How long each slice blocked the event loop. A slice is one run of [`crate::bridge::node::completions`], which
+    /// applies entries and resolves futures.
     pub drain: Histogram,
     /// The longest of these slices.
     pub longest_drain_ns: u64,

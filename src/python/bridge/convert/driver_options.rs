@@ -3,8 +3,8 @@
 use crate::app_channel::AppChannel;
 use crate::driver::{client, NodeOptions};
 
-/// The driver that a `DriverHandle` runs. The options are boxed to keep `DriverHandle` small: each further Raft group has a `DriverHandle` too,
-/// which starts no driver and needs no options.
+/// The driver that a `DriverHandle` runs. The options are boxed to keep `DriverHandle` small: each further Raft group
+/// has a `DriverHandle` too, which starts no driver and needs no options.
 pub enum Start {
     /// A node of a cluster.
     Node(Box<NodeOptions>),

@@ -2,6 +2,11 @@
 //!
 //! Any thread may log. A record below Python's level costs one atomic load. All other records wait in a bounded queue
 //! until the event loop's thread passes them to the logger `aioraft.<subsystem>`.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `stall_log` | logs while the event loop is blocked |
+//! | `slow_commands` | warns of commands that block the loop for long |
 
 pub mod slow_commands;
 pub mod stall_log;

@@ -134,8 +134,8 @@ impl Claims {
     }
 
     /// Wait until the fencing tokens of the holders of `name`, as this node knows them, differ from `seen`. With None,
-    /// do not wait. Return a number for `DriverHandle.cancel_wait`, and a future that resolves with (node, fencing token) for
-    /// each holder.
+    /// do not wait. Return a number for `DriverHandle.cancel_wait`, and a future that resolves with (node, fencing
+    /// token) for each holder.
     #[pyo3(signature = (name: "str", seen: "list[int] | None"))]
     fn wait_holders<'py>(
         &self,

@@ -1,6 +1,6 @@
-//! `Groups`: all Raft groups of a node except the main log. Each group has its own `DriverHandle`, the Python object that takes
-//! its calls and handles its completions (committed entries and results of calls). The event loop calls only the node's
-//! `DriverHandle`, which then lets the groups' `DriverHandle`s handle their completions.
+//! `Groups`: all Raft groups of a node except the main log. Each group has its own `DriverHandle`, the Python object
+//! that takes its calls and handles its completions (committed entries and results of calls). The event loop calls only
+//! the node's `DriverHandle`, which then lets the groups' `DriverHandle`s handle their completions.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -42,8 +42,8 @@ pub struct GroupHandles {
     pub stats: Arc<Mutex<CallStats>>,
     woken: Arc<WokenGroups>,
     handles: Mutex<BTreeMap<u64, Py<DriverHandle>>>,
-    /// The number of the `DriverHandle` that was served last. The next number is served first, so that a busy group delays no
-    /// other for long.
+    /// The number of the `DriverHandle` that was served last. The next number is served first, so that a busy group
+    /// delays no other for long.
     last_served: AtomicU64,
     /// The callback of `Groups.follow`, for created and removed groups.
     on_change: OnceLock<Py<PyAny>>,
@@ -107,8 +107,8 @@ impl GroupHandles {
     }
 }
 
-/// A new number for the `DriverHandle` of a group. It is not the group's id: if a replica moves away and back, its new `DriverHandle`
-/// can exist before the old one has stopped.
+/// A new number for the `DriverHandle` of a group. It is not the group's id: if a replica moves away and back, its new
+/// `DriverHandle` can exist before the old one has stopped.
 pub fn next_number() -> u64 {
     static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
     NEXT_NUMBER.fetch_add(1, Ordering::Relaxed)
@@ -140,7 +140,8 @@ pub fn dispatch(this: &Bound<'_, DriverHandle>, length: Duration) -> PyResult<()
         }
     }
     if has_node_stopped {
-        // Some groups remain in `handles` if the driver ended before it opened them, or if an error ended the loop above.
+        // Some groups remain in `handles` if the driver ended before it opened them, or if an error ended the loop
+        // above.
         let reason = handle.state.lock().lifecycle.failure.as_ref().map(|(reason, _)| reason.clone());
         let remaining = std::mem::take(&mut *groups.handles.lock());
         for group in remaining.into_values() {
@@ -280,9 +281,9 @@ impl Groups {
         handle.call(py, Call::Read, |token| app_channel.inbox.list_groups(Listing::Timers(token, most)))
     }
 
-    /// Let `state_machine` apply the entries of a group, and return the `DriverHandle` for calls to it. `name` is the group's
-    /// name in errors. Call this once each time this node gets a replica of the group. The group's `DriverHandle` ends with
-    /// that of the node.
+    /// Let `state_machine` apply the entries of a group, and return the `DriverHandle` for calls to it. `name` is the
+    /// group's name in errors. Call this once each time this node gets a replica of the group. The group's
+    /// `DriverHandle` ends with that of the node.
     #[pyo3(signature = (
         group: "int", name: "str", state_machine, batch: "bool" = false, snapshots: "bool" = false
     ))]

@@ -43,8 +43,8 @@ pub enum Phase {
 #[derive(Default)]
 pub struct Lifecycle {
     phase: Phase,
-    /// Set permanently once the node may stop applying entries. The `DriverHandle` reads it before each entry, without the
-    /// lock.
+    /// Set permanently once the node may stop applying entries. The `DriverHandle` reads it before each entry, without
+    /// the lock.
     is_ending: Arc<AtomicBool>,
     /// The options of the driver, until `start` takes them.
     pub options: Option<Start>,
@@ -138,14 +138,15 @@ impl DriverHandle {
         self.is_ending.load(Ordering::Acquire) && self.state.lock().lifecycle.has_stopped_applying()
     }
 
-    /// Makes the event loop call `_dispatch`, which handles the driver's messages (completions), while the waker is set.
-    /// The driver's thread sets the waker when it has sent a completion.
+    /// Makes the event loop call `_dispatch`, which handles the driver's messages (completions), while the waker is
+    /// set. The driver's thread sets the waker when it has sent a completion.
     pub(super) fn watch(&self, this: &Bound<'_, Self>) -> PyResult<()> {
         let _call = PythonCall::begin();
         let py = this.py();
         let event_loop = self.futures.event_loop(py);
         // The loop runs the callback of `add_reader` with a copy of the current context variables. On a loop without
-        // `add_reader`, a thread of the waker schedules `_dispatch` instead. Save a copy of the context for those calls.
+        // `add_reader`, a thread of the waker schedules `_dispatch` instead. Save a copy of the context for those
+        // calls.
         let context = py.import("contextvars")?.call_method0("copy_context")?;
         self.context.get_or_init(|| context.unbind());
         let Some(fd) = self.waker.fd() else { return Ok(()) };

@@ -65,8 +65,8 @@ pub struct State {
     pub alarms_ns: [Option<u64>; 2],
     /// The last known leadership.
     pub leadership: ObservedLeadership,
-    /// Calls that wait for a change of the leadership. Each change gives `DriverHandle.leadership` a new version number, and
-    /// each call waits for a later version than the one that it has seen.
+    /// Calls that wait for a change of the leadership. Each change gives `DriverHandle.leadership` a new version
+    /// number, and each call waits for a later version than the one that it has seen.
     pub leadership_waiters: CursorWaiters<CursorWaiter>,
     /// Calls that wait until a snapshot that is being written has space for another chunk.
     pub capture_space_waiters: Vec<(Py<Capture>, Future)>,

@@ -1,4 +1,5 @@
-//! Builds the result of `DriverHandle.status()`. `DriverHandle` is Python's handle to the driver, the thread that runs the node.
+//! Builds the result of `DriverHandle.status()`. `DriverHandle` is Python's handle to the driver, the thread that runs
+//! the node.
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

@@ -1,4 +1,15 @@
 //! Calls the user's state machine.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `entry`, `unchecked` | `Entry`; the unsafe code that reuses one, and passes it to `apply` |
+//! | `batch_progress` | which entry of a batch is running |
+//! | `snapshot_writer`, `snapshot_reader` | `Capture` and `Chunks`: a snapshot that Python writes, and one that it reads |
+//! | `backup_tail` | the commands that follow the state in a point-in-time backup |
+//! | `upgrades`, `replay_check` | follows the state machine's version; lets Python check the state that a replay gives |
+//! | `result_encoder` | encodes results before a later entry can change them |
+//! | `query_caller` | whether the client of a running query still waits |
+//! | `sqlite_callback` | keeps the exceptions of SQL callbacks, which `sqlite3` discards |
 
 pub mod backup_tail;
 pub mod batch_progress;
@@ -124,9 +135,9 @@ pub fn encoded_result<'py>(py: Python<'py>, answer: &AppliedCommand) -> Option<B
     (epoch::qualify(answer.index, answer.term), to_bytes(py, result).ok()?).into_bound_py_any(py).ok()
 }
 
-/// Saves a Python call if `PyStateMachine::object` is a `ComparedMachine`, the wrapper with which nodes periodically compare
-/// their states. Until the next comparison is due, the wrapper only forwards the entries of `Node.propose`. So these
-/// entries go directly to the user's own `apply`.
+/// Saves a Python call if `PyStateMachine::object` is a `ComparedMachine`, the wrapper with which nodes periodically
+/// compare their states. Until the next comparison is due, the wrapper only forwards the entries of `Node.propose`. So
+/// these entries go directly to the user's own `apply`.
 struct FastPath {
     apply: Py<PyAny>,
     /// A copy of `ComparedMachine.copies.due_ns`, which changes only in the wrapper's `apply` and `restore`.

@@ -22,7 +22,8 @@ const DIGESTED_BYTES_MAX: usize = 64;
 /// Of a longer container, only the length counts.
 const DIGESTED_ITEMS_MAX: usize = 8;
 
-/// The part of a `DriverHandle` that serves its `aioraft._binding._replica._checks._replay.ReplayCheck`. Only the event loop's thread uses it.
+/// The part of a `DriverHandle` that serves its `aioraft._binding._replica._checks._replay.ReplayCheck`. Only the event
+/// loop's thread uses it.
 #[derive(Default)]
 pub struct Replay {
     /// The `ReplayCheck`; `None` if the application has none.

@@ -27,7 +27,7 @@ impl Checker for Acknowledged {
         let machine = context.machine;
         match event {
             // The state that an application starts with, or restores from a snapshot, is compared by another checker
-            // (`digests`).
+            // (`replica_agreement`).
             MachineEvent::Started { application: index, .. } | MachineEvent::Restored { index } => {
                 self.newly_applied.remove(&machine);
                 self.applied_indexes.insert(machine, *index);

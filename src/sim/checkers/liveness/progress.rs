@@ -1,6 +1,6 @@
 //! While a majority can write to disk and communicate, commands commit (rules H1, H2), also after an operator has
-//! stopped as many machines as a status tolerates (rule H3). `health` has the faults, and the reasons for the time that
-//! this may take.
+//! stopped as many machines as a status tolerates (rule H3). `faults::gray_failures` has the faults, and the reasons
+//! for the time that this may take.
 //!
 //! In every run, a machine that has recovered counts again.
 

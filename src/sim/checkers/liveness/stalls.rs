@@ -1,5 +1,5 @@
 //! A stalled leader hands over to a machine whose application runs, and a stall causes no other election (rule H4),
-//! not even when it ends. `health` has the faults.
+//! not even when it ends. `faults::gray_failures` has the faults.
 
 use crate::checkers::event::MachineEvent;
 use crate::checkers::{Checker, EventContext, Verdict};

@@ -1,5 +1,5 @@
 //! After the last fault every process is present, and all shards run, evenly spread. No process gives up a shard that it
-//! could keep (rule L6). `locks` checks that no shard runs twice.
+//! could keep (rule L6). `mutual_exclusion` checks that no shard runs twice.
 
 use std::collections::BTreeMap;
 

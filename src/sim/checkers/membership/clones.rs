@@ -1,5 +1,5 @@
-//! Members that have admitted different clones of a node report that, and no others do (rule M9). `crate::faults::clones` has
-//! the faults.
+//! Members that have admitted different clones of a node report that, and no others do (rule M9).
+//! `crate::faults::clones` has the faults.
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
 use crate::checkers::{Checker, EventContext, Verdict};

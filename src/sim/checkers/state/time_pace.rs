@@ -117,7 +117,8 @@ impl Pace {
         earlier.flatten().next()
     }
 
-    /// See [`TimestampedEntry::skipped`]. Runs that skip time have no other nodes than the initial members, numbered from 1.
+    /// See [`TimestampedEntry::skipped`]. Runs that skip time have no other nodes than the initial members, numbered
+    /// from 1.
     fn skipped(&self, context: &EventContext, entry: &Entry, timestamp_ns: u64) -> Time {
         let earlier = self.previous(context, entry.index).map_or(0, |before| {
             let passed = context.now - before.at;

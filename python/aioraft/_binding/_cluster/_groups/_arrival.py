@@ -1,5 +1,5 @@
-"""A node is ready only once it has its copies of groups (src/core/node/groups/placement/arrival.rs), and has judged its new types
-(rules E8, E21).
+"""A node is ready only once it has its copies of groups (src/core/node/groups/placement/arrival.rs), and has judged
+its new types (rules E8, E21).
 """
 
 from __future__ import annotations

@@ -1,5 +1,10 @@
 //! Cluster time: the leader writes a timestamp into each entry, and timestamps never decrease along the log. Locks,
 //! sessions and keys expire by these timestamps, so each expires at the same entry on every replica.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `carried_time` | each replica's estimate of the time, from which a new leader continues |
+//! | `leader_changes` | exchanges these estimates with the peers |
 
 pub(in crate::engine) mod carried_time;
 pub(in crate::engine) mod leader_changes;

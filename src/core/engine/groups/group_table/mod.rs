@@ -262,8 +262,8 @@ impl GroupTable {
             let mut placement = Placement { replicas, version: epoch::plain(index), ..Placement::default() };
             choices.iter().for_each(|members| add_missing_hosts(&mut placement, members, zones, &mut self.loads));
             // If every voter is absent or about to leave, choose among all voters, which the caller has passed as
-            // `initial_members`. Otherwise the group would have no initial voters: it could never start, and `from_stored`
-            // would refuse a snapshot that contains it.
+            // `initial_members`. Otherwise the group would have no initial voters: it could never start, and
+            // `from_stored` would refuse a snapshot that contains it.
             if placement.hosts.is_empty() {
                 add_missing_hosts(
                     &mut placement,

@@ -58,10 +58,10 @@ impl GroupStart {
 /// What the table remembers of the groups that are gone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FormerGroups {
-    /// None of their logs has gone beyond this index. It is 0 until the cluster first needs [`level::EPOCHS`] for its
-    /// groups, and older releases can read the table until then.
+    /// None of their logs has gone beyond this index. It is 0 until the cluster first needs [`feature_level::EPOCHS`]
+    /// for its groups, and older releases can read the table until then.
     ///
-    /// [`level::EPOCHS`]: crate::engine::upgrades::feature_level::EPOCHS
+    /// [`feature_level::EPOCHS`]: crate::engine::upgrades::feature_level::EPOCHS
     pub(super) last_index: u64,
     /// None of their fencing tokens has gone beyond this one. It is 0 while tokens are not dated, and follow from the
     /// index.

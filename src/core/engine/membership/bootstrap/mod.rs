@@ -14,11 +14,11 @@
 //! connected to A before, could form a cluster with the new B, and outvote A.
 //!
 //! That does not help if all initial members have lost their disks. So an initial member can *hold back*, and then none
-//! of them takes the first step (rule M5, `node::founding`).
+//! of them takes the first step (rule M5, `node::membership::bootstrap`).
 //!
-//! Members that are added later are in the log ([`crate::engine::membership`]). Such a member enters the stage *Formed* when a
-//! formed peer lists it as a member, with its identity. From then on, the membership decides which nodes can connect.
-//! The initial members' set still identifies the cluster.
+//! Members that are added later are in the log ([`crate::engine::membership`]). Such a member enters the stage *Formed*
+//! when a formed peer lists it as a member, with its identity. From then on, the membership decides which nodes can
+//! connect. The initial members' set still identifies the cluster.
 
 use std::collections::BTreeMap;
 

@@ -105,8 +105,8 @@ impl AppChannels {
     /// Closes the application channels of all groups, because the node has ended. The main log's application learns
     /// that last, when the driver's thread ends.
     pub fn close_all(&mut self, fatal: Option<&Fatal>) {
-        // That can take seconds. Meanwhile the node must not look like one that works: its ended groups refuse no build,
-        // so the application would record a refused one as ready (rule E21).
+        // That can take seconds. Meanwhile the node must not look like one that works: its ended groups refuse no
+        // build, so the application would record a refused one as ready (rule E21).
         self.main_log.status.lock().leader = None;
         for (_, app_channel) in self.app_channels.split_off(&(MAIN_LOG + 1)) {
             app_channel.stop(fatal.cloned());

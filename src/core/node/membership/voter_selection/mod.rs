@@ -1,6 +1,6 @@
 //! Automatic membership: the cluster chooses its voters and its leader, and removes absent members. The members state
-//! their [`policy`](crate::engine::membership::policy) in the log, `choice` decides, and the leader carries that out. A closing
-//! node waits in `hand_over` until the cluster can do without it, and an operator in `drain`.
+//! their [`policy`](crate::engine::membership::policy) in the log, `choice` decides, and the leader carries that out. A
+//! closing node waits in `handover` until the cluster can do without it, and an operator in `drain`.
 
 mod choice;
 mod drain;

@@ -235,8 +235,8 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Keeps an applied command for the readers that wait, as the `entry` that was passed to `apply`, or else as a new one. If
-    /// it cannot, it drops all, and the readers ask the driver.
+    /// Keeps an applied command for the readers that wait, as the `entry` that was passed to `apply`, or else as a new
+    /// one. If it cannot, it drops all, and the readers ask the driver.
     #[inline(always)]
     fn keep_for_readers(&mut self, py: Python<'_>, applied: &AppliedCommand, entry: Option<&Bound<'_, Entry>>) {
         let Some(fresh) = &mut self.fresh_entries else { return };

@@ -1,9 +1,9 @@
 //! Dispatches *completions* on the event loop's thread: applies entries and resolves futures. Completions are the
 //! messages of the driver, the node's main loop on another thread. They arrive through the application channel.
 //!
-//! Each call of [`run`] is a *slice*. It ends after about its length, so that the loop's other tasks run in between. The
-//! loop calls [`run`] when the waker is set, which usually means that a file descriptor is readable. If completions are
-//! left, the waker stays set.
+//! Each call of [`run`] is a *slice*. It ends after about its length, so that the loop's other tasks run in between.
+//! The loop calls [`run`] when the waker is set, which usually means that a file descriptor is readable. If completions
+//! are left, the waker stays set.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -84,7 +84,8 @@ struct Dispatcher<'a> {
     ends_turn: bool,
     /// Taken from the state for this slice.
     fresh_entries: Option<FreshEntries>,
-    /// The number of proposals, reads and `DriverHandle.wait_capacity` calls that this slice has ended. Their tasks may call again.
+    /// The number of proposals, reads and `DriverHandle.wait_capacity` calls that this slice has ended. Their tasks may
+    /// call again.
     resolved_count: usize,
     resolver: Resolver,
     lock_answers: u32,
@@ -158,8 +159,8 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Turns a panic of `step` into a failure, which stops the node. The slice must reach its end even then: otherwise it
-    /// would lose the backlog, and leave the waker set while no later slice may run.
+    /// Turns a panic of `step` into a failure, which stops the node. The slice must reach its end even then: otherwise
+    /// it would lose the backlog, and leave the waker set while no later slice may run.
     ///
     /// A panic in a method that `apply` calls also arrives here, because PyO3 resumes it behind the Python frames.
     fn unless_it_panics<T>(

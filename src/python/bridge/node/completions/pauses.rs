@@ -74,7 +74,7 @@ impl Dispatcher<'_> {
     }
 
     /// Once the driver has ended, a slow write continues only while a graceful shutdown has proposals to answer. Python
-    /// interrupts it when [`DriverHandle::has_stopped_applying`], and it runs again at the next start (rule C12).
+    /// interrupts it when `has_stopped_applying`, and it runs again at the next start (rule C12).
     pub(super) fn abandon_slow_write_if_stopped(&self, backlog: &Backlog) {
         let Some(Pause::SlowWrite(_)) = self.app_channel.activity.pause() else { return };
         let Some(Completion::Stopped { fatal }) = backlog.completions.back() else { return };

@@ -14,8 +14,8 @@ use crate::bridge::node::lifecycle::Phase;
 use crate::bridge::node::state::{CursorResult, CursorWaiter};
 use crate::bridge::process::clock::now_ns;
 
-/// The maximum number of calls of `DriverHandle.wait_capacity` that one slice resolves. They wait until more proposals may be
-/// pending.
+/// The maximum number of calls of `DriverHandle.wait_capacity` that one slice resolves. They wait until more proposals
+/// may be pending.
 const CAPACITY_WAITERS_PER_SLICE: usize = 256;
 
 /// The maximum number of calls that one slice resolves because their index is applied. Thousands can wait for the same
@@ -83,8 +83,8 @@ impl Dispatcher<'_> {
         false
     }
 
-    /// Resolves as many calls of `DriverHandle.wait_capacity` as there is capacity for proposals, in order. If the node is closing,
-    /// fails them all. Returns whether another slice is needed.
+    /// Resolves as many calls of `DriverHandle.wait_capacity` as there is capacity for proposals, in order. If the node
+    /// is closing, fails them all. Returns whether another slice is needed.
     fn resolve_capacity_waiters(&mut self, py: Python<'_>) -> bool {
         let mut state = self.handle.state.lock();
         if state.capacity_waiters.is_empty() {

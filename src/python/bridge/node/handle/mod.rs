@@ -67,30 +67,30 @@ use crate::engine::log::epoch;
 /// `metadata_snapshots` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
 #[pyclass(frozen, weakref, module = "aioraft._core")]
 pub struct DriverHandle {
-    pub(crate) owner: Owner,
-    pub(crate) identity: HandleIdentity,
+    pub(super) owner: Owner,
+    pub(super) identity: HandleIdentity,
     /// Set only for a client of a group. The first value is the node or client whose driver thread this client shares.
     /// The second is this `DriverHandle`'s number in the `groups` of that node or client.
     host: Option<(Py<Self>, u64)>,
     /// The other groups of this node.
-    pub(crate) groups: GroupHandles,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) futures: Futures,
-    pub(crate) state_machine: PyStateMachine,
-    pub(crate) waker: Arc<LoopWaker>,
-    pub(crate) logs: Logs,
+    pub(super) groups: GroupHandles,
+    pub(super) settings: Arc<Settings>,
+    pub(super) futures: Futures,
+    pub(super) state_machine: PyStateMachine,
+    pub(super) waker: Arc<LoopWaker>,
+    pub(super) logs: Logs,
     /// The application channel: the queues to and from the driver's thread. Set by `start`.
-    pub(crate) app_channel: OnceLock<AppChannel>,
+    pub(super) app_channel: OnceLock<AppChannel>,
     /// The context in which `apply` runs: a copy of the one in which the node was started.
-    pub(crate) context: OnceLock<Py<PyAny>>,
+    pub(super) context: OnceLock<Py<PyAny>>,
     pub(super) callbacks: ActiveCallbacks,
     /// See `Lifecycle::ending_flag`.
     pub(super) is_ending: Arc<AtomicBool>,
-    pub(crate) state: Mutex<State>,
+    pub(super) state: Mutex<State>,
 }
 
 /// Identifies a `DriverHandle`: a node or a client, in the main log or in another Raft group.
-pub(crate) struct HandleIdentity {
+pub(super) struct HandleIdentity {
     pub node_id: u64,
     takes_snapshots: bool,
     /// A client has no state machine of its own.
@@ -137,13 +137,14 @@ impl DriverHandle {
 }
 
 impl DriverHandle {
-    /// A waker for the group's `DriverHandle` with this number. It wakes the loop through the waker of this node or client.
+    /// A waker for the group's `DriverHandle` with this number. It wakes the loop through the waker of this node or
+    /// client.
     pub(super) fn waker_of_group(&self, number: u64) -> LoopWaker {
         LoopWaker::of_group(number, Arc::clone(&self.waker), self.groups.woken())
     }
 
     /// The name of this node, client or group in errors.
-    pub(crate) fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         match &self.identity.group_name {
             Some(name) => name.clone(),
             None if self.identity.is_client => "the client".into(),
@@ -152,7 +153,7 @@ impl DriverHandle {
     }
 
     /// An index of the log as the application sees it: qualified with the current epoch (rule N1).
-    pub(crate) fn qualify(&self, index: u64) -> u64 {
+    pub(super) fn qualify(&self, index: u64) -> u64 {
         epoch::qualify(index, self.state.lock().leadership.view().1)
     }
 

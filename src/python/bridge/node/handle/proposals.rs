@@ -65,8 +65,8 @@ impl DriverHandle {
     /// it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
     ///
     /// With `term`, a node appends the command only while it leads in that term, and otherwise the call fails with
-    /// `LockLostError`. With `encode_result`, a node passes the result through `aioraft._binding._wire._outcomes.copy_result`
-    /// before it applies another entry.
+    /// `LockLostError`. With `encode_result`, a node passes the result through
+    /// `aioraft._binding._wire._outcomes.copy_result` before it applies another entry.
     #[pyo3(signature = (
         data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false,
         fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = false
@@ -116,8 +116,8 @@ impl DriverHandle {
         Ok(is_sent.then(|| future.into()))
     }
 
-    /// For nodes: what became of the first command with the key of this `digest`, of which the entry at index `duplicate`
-    /// is a duplicate. Returns that command's index, whether `apply` has accepted it, and what
+    /// For nodes: what became of the first command with the key of this `digest`, of which the entry at index
+    /// `duplicate` is a duplicate. Returns that command's index, whether `apply` has accepted it, and what
     /// `aioraft._binding._wire._first_calls.keep` has made of its outcome. Returns None if this node does not know.
     #[pyo3(signature = (digest: "bytes", duplicate: "int"))]
     fn first_call<'py>(
