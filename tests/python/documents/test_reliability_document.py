@@ -42,7 +42,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     "the directory or a required file is deleted, moved or replaced while the node runs": (
         "test_an_idle_node_stops_when_its_directory_is_deleted",
         "test_a_busy_node_stops_when_its_directory_is_replaced_by_a_copy",
-        "disk::presence_tests::d4_*",
+        "disk::directory_check_tests::d4_*",
     ),
     "a power loss interrupts a write": (
         "test_a_node_stops_at_its_first_disk_error_and_the_others_continue",
