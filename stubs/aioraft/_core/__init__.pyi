@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -18,8 +18,8 @@ class AdminClient:
     this.
 
     Its methods but `join` and `identify` release the GIL and block for little more than `timeout` seconds. They raise
-    `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
-    completes a request that it has begun. May be used from any thread.
+    `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call promptly, but
+    the node completes a request that it has begun. May be used from any thread.
     """
     def __new__(cls, /, address: "str", *, cluster: "str", tls: Any | None = None) -> AdminClient: ...
     def backup(self, /, file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[int, int, int, int, list[tuple[str, str]]]:
@@ -29,23 +29,23 @@ class AdminClient:
         backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
         group that it lacks. `timeout` applies separately to taking each snapshot, and to transferring each piece of it.
         """
-    def backup_moment(self, /, file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None, has_groups: "bool" = True) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]:
+    def backup_point_in_time(self, /, file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None, has_groups: "bool" = True) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]:
         """
-        Write a backup of an earlier moment to `file`, from the backup `base` and the members' logs. The moment is `at`:
-        a wall time in nanoseconds, or with `is_index` an index. With `group`, only that group is brought there, and
-        without `has_groups` only the cluster's own log. Return what `backup` does, and the wall time of the backup's
-        last entry, if that is known.
+        Write a point-in-time backup to `file`, from the backup `base` and the members' logs. The target is `at`: a wall
+        time in nanoseconds, or with `is_index` an index. With `group`, only that group is rolled forward to it, and
+        without `has_groups` only the main log. Return what `backup` does, and the wall time of the backup's last entry,
+        if that is known.
 
-        If the log does not lead from `base` to that moment, the `AdminError` has a `reach`.
+        If the log does not lead from `base` to that target, the `AdminError` has a `reach`.
         """
     def cancel_drain(self, /, timeout: "float") -> dict[str, Any]:
         """
-        End the node's drain. Return at once how far that is, as `drain` does.
+        End the node's drain. Return its progress at once, as `drain` does.
         """
     def change(self, /, changes: "list[tuple[str, int, str, dict[str, str] | None]]", timeout: "float", force: "bool" = False) -> tuple[int, list[int]]:
         """
         Change the members, all of `changes` at once. Return the index of the change and the ids of the changed members,
-        in order. `changes` and `force` are as for `Core.change_members`.
+        in order. `changes` and `force` are as for `DriverHandle.change_members`.
         """
     def clients(self, /, timeout: "float") -> tuple[list[tuple[int, int, tuple[str, int, int] | None]], bool]:
         """
@@ -71,17 +71,17 @@ class AdminClient:
         """
     def give_up(self, /) -> None:
         """
-        End the pending calls of all threads within a moment. Each raises `AdminError`.
+        End the pending calls of all threads promptly. Each raises `AdminError`.
         """
     def group_clients(self, /, timeout: "float") -> tuple[list[tuple[str, tuple[int, int, tuple[str, int, int] | None]]], bool]:
         """
-        As `clients`, for the groups of which the node has a copy. Each session comes with its group, as "kind/name".
+        As `clients`, for the groups of which the node has a replica. Each session comes with its group, as "kind/name".
         """
     def group_locks(self, /, text: "str", timeout: "float") -> tuple[list[tuple[str, int, tuple[str, int, int, int | None, int, str]]], bool, bool]:
         """
         Return the holders of the groups' locks with `text` in their names, whether the node knows more, and whether
-        other nodes have more than they have reported to it. Each is ("kind/name", the node from whose copy it was read,
-        the holder as in `Core.locks`).
+        other nodes have more than they have reported to it. Each is ("kind/name", the node from whose replica it was
+        read, the holder as in `DriverHandle.locks`).
         """
     def groups(self, /, kind: "str", name: "str", timeout: "float") -> list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]]:
         """
@@ -102,12 +102,17 @@ class AdminClient:
         """
     def locks(self, /, most: "int", name: "str", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[list[tuple[str, int, int, int | None, int, str]], bool]:
         """
-        Return at most `most` holders of locks as `Core.locks` does, and whether there may be more. If `name` is not
-        empty, return only the holders of that lock.
+        Return at most `most` holders of locks as `DriverHandle.locks` does, and whether there may be more. If `name` is
+        not empty, return only the holders of that lock.
         """
     def members(self, /, timeout: "float") -> dict[str, Any]:
         """
         Return the cluster's members as the node knows them, under "leader", "incarnation" and "members".
+        """
+    def recover_group_quorum(self, /, group: "tuple[str, str]", confirmed: "bool", timeout: "float") -> dict[str, Any]:
+        """
+        Recover a group's quorum without its lost replicas, or without `confirmed` only plan that. Return "node",
+        "lost", "commit" and "last_index".
         """
     def release(self, /, name: "str", token: "int", with_others: "bool", timeout: "float", group: "tuple[str, str] | None" = None) -> None:
         """
@@ -122,11 +127,6 @@ class AdminClient:
         """
         Make the member `node` replace its state by that of `source`. Return the index of that state once it is restored,
         or 0 if `node` runs release 0.3.0, which answers earlier.
-        """
-    def revive_group(self, /, group: "tuple[str, str]", confirmed: "bool", timeout: "float") -> dict[str, Any]:
-        """
-        Continue a group without its lost copies, or without `confirmed` only plan that. Return "node", "lost", "commit"
-        and "last_index".
         """
     def snapshot(self, /, timeout: "float", group: "tuple[str, str] | None" = None) -> int:
         """
@@ -187,7 +187,7 @@ class Capture:
         The index whose state the snapshot contains.
         """
     @property
-    def is_bookmark(self, /) -> bool:
+    def is_metadata_snapshot(self, /) -> bool:
         """
         Whether the state machine must make its state durable instead of writing it.
         """
@@ -203,16 +203,16 @@ class Capture:
         """
     def set_position(self, /, index: "int", term: "int") -> None:
         """
-        Set the position of the state that a bookmark stands for. Call this before `open`.
+        Set the position of the state that a metadata snapshot refers to. Call this before `open`.
         """
-    def wait_room(self, /) -> None:
+    def wait_space(self, /) -> None:
         """
-        Block until there is room, without the GIL. Do not call this on the event loop's thread.
+        Block until the buffer has free space, without the GIL. Do not call this on the event loop's thread.
         """
     def write(self, /, chunk: bytes) -> bool:
         """
-        Write a chunk. A large one is kept alive and not copied. Never blocks. Returns False if there is no room for
-        more: then wait with `Core.wait_capture_room` or `wait_room` before the next chunk.
+        Write a chunk. A large one is kept alive and not copied. Never blocks. Returns False if the buffer is full: then
+        wait with `DriverHandle.wait_capture_space` or `wait_space` before the next chunk.
         """
 
 @final
@@ -233,12 +233,12 @@ class Chunks:
 @final
 class ClaimNumbers:
     """
-    Numbers the claims of a node, of a client's session, or of one copy of a group. Private.
+    Numbers the claims of a node, of a client's session, or of one replica of a group. Private.
     """
     def __new__(cls, /) -> ClaimNumbers: ...
     def leave_over(self, /, claim: SupportsIndex) -> None:
         """
-        Record a claim that may still be in the group's table, and that this copy can no longer release.
+        Record a claim that may still be in the group's table, and that this replica can no longer release.
         """
     def next_claim(self, /) -> int:
         """
@@ -246,7 +246,7 @@ class ClaimNumbers:
         """
     def take_left_over(self, /) -> list[int]:
         """
-        Take the claims that earlier copies have left over. This copy must release them.
+        Take the claims that earlier replicas have left over. This replica must release them.
         """
 
 @final
@@ -256,23 +256,22 @@ class Claims:
     `aioraft.Node.election` and `aioraft.Node.every`.
 
     A claim is a request to hold the name of a lock, an election or a timer. The caller chooses its number, which must
-    be unique since the node's start, also across the copies of a group that the node has had. The node repeats a command until it is applied; there is no deadline. A future
-    resolves when the state machine on this node has applied everything up to the answer. So the new holder of a lock
-    sees what earlier holders have written. Cancelling stops the waiting, not the work. Concurrent calls can take effect
-    in any order.
+    be unique since the node's start, also across the replicas of a group that the node has had. The node retries a
+    command until it is applied; there is no deadline. A future resolves when the state machine on this node has applied
+    everything up to the answer. So the new holder of a lock sees what earlier holders have written. Cancelling stops
+    the waiting, not the work. Concurrent calls can take effect in any order.
 
     Futures fail with `NodeClosedError` or `FatalError` when the node ends, and with `AppliedWithoutResultError` if the
     node learns only from a snapshot that the command was applied. Methods raise these errors if they are known
     immediately, and `ReentrantCallError` inside `apply`.
     """
-    def __new__(cls, /, core: Core) -> Claims: ...
+    def __new__(cls, /, handle: DriverHandle) -> Claims: ...
     def acquire(self, /, name: "str", claim: "int", permits: "int", ttl: "float", note: "str" = ...) -> Future[int]:
         """
         Claim `name`, which may have `permits` holders. The future resolves with the fencing token, or with 0 if the
         claim has to wait. The claim expires when this node has called neither `acquire` nor `renew` for `ttl` seconds
-        of replicated time (the clock that the leaders' timestamps in the log define). Raises ValueError if `name` is
-        empty or longer than 1,024 bytes, or `permits` or `ttl` is 0. `note` says who holds the lock and why; it has at
-        most 1,024 bytes.
+        of cluster time. Raises ValueError if `name` is empty or longer than 1,024 bytes, or `permits` or `ttl` is 0.
+        `note` says who holds the lock and why; it has at most 1,024 bytes.
         """
     def close_session(self, /, client: "int") -> Future[int]:
         """
@@ -304,17 +303,17 @@ class Claims:
         """
     def skip_time(self, /, by: "int", live_nodes: "list[int]", dead_clients: "list[int]") -> Future[int]:
         """
-        For `aioraft.testing`: move replicated time forward by `by` nanoseconds. The claims of `live_nodes` are renewed,
+        For `aioraft.testing`: move cluster time forward by `by` nanoseconds. The claims of `live_nodes` are renewed,
         and all sessions but `dead_clients`. The future fails with `NotCommittedError` unless this node leads.
         """
     def tick(self, /, claim: "int", at: "int", replicated: "bool", done: "bool" = False, keep: "int" = 0) -> Future[tuple[int, int, bool, int, bool]]:
         """
         Claim a tick, one run of a timer, which is due at `at` (nanoseconds). `claim` must hold the timer's name. This
-        succeeds if `at` is later than the last claimed tick. If `replicated` is true, replicated time must also have
-        reached `at`. The future resolves with the last claimed tick: (at, fencing token, done, replicated time in
+        succeeds if `at` is later than the last claimed tick. If `replicated` is true, cluster time must also have
+        reached `at`. The future resolves with the last claimed tick: (at, fencing token, done, cluster time in
         nanoseconds, whether this call has claimed it). It fails with `LockLostError` if the claim does not hold the
         name. With `done`, the tick is also marked as done. The cluster remembers the last tick for `keep` nanoseconds
-        of replicated time after the name's last claim has ended; 0 means for ever.
+        of cluster time after the name's last claim has ended; 0 means for ever.
         """
     def wait_granted(self, /, claim: "int") -> Future[int]:
         """
@@ -324,8 +323,8 @@ class Claims:
     def wait_holders(self, /, name: "str", seen: "list[int] | None") -> tuple[int, Future[list[tuple[int, int]]]]:
         """
         Wait until the fencing tokens of the holders of `name`, as this node knows them, differ from `seen`. With None,
-        do not wait. Return a number for `Core.cancel_wait`, and a future that resolves with (node, fencing token) for
-        each holder.
+        do not wait. Return a number for `DriverHandle.cancel_wait`, and a future that resolves with (node, fencing
+        token) for each holder.
         """
     def wait_lost(self, /, claim: "int") -> Future[None]:
         """
@@ -333,7 +332,7 @@ class Claims:
         """
 
 @final
-class Core:
+class DriverHandle:
     """
     A node or a client of a cluster. Private: use `aioraft.Node`.
 
@@ -353,10 +352,10 @@ class Core:
     node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
     name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
     calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay.ReplayCheck`.
-    `bookmarks` says that the state machine has `make_durable`.
+    `metadata_snapshots` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
     """
-    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0) -> Core: ...
-    def _drain(self, /) -> None:
+    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, metadata_snapshots: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0) -> DriverHandle: ...
+    def _dispatch(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
         """
@@ -374,7 +373,7 @@ class Core:
         """
     def _resume(self, /, _ended: "object") -> None:
         """
-        Have the event loop call `_drain` again. Called when the thread of a restore has ended.
+        Have the event loop call `_dispatch` again. Called when the thread of a restore has ended.
         """
     def _use_echo(self, /) -> None:
         """
@@ -392,7 +391,7 @@ class Core:
         """
     def begin_query(self, /, watched: "bytes | None" = None) -> None:
         """
-        For nodes: a task calls the state machine's `query` next, and then `end_query`. `watched` is the question of a
+        For nodes: a task calls the state machine's `query` next, and then `end_query`. `watched` is the query of a
         watch, whose clients stay at this node meanwhile.
         """
     def cancel_wait(self, /, number: "int") -> None:
@@ -419,7 +418,7 @@ class Core:
         seconds the node applies no more entries. If `apply` calls this with 0, the current entry is the last one.
         """
     @staticmethod
-    def connect(*, loop: AbstractEventLoop, addresses: "list[str]", cluster: "str", session_ttl: "float", config: Any, state_machine: Any, group: "tuple[Core, int, str] | None" = None, keeps_host: "bool" = False) -> Core:
+    def connect(*, loop: AbstractEventLoop, addresses: "list[str]", cluster: "str", session_ttl: "float", config: Any, state_machine: Any, group: "tuple[DriverHandle, int, str] | None" = None, keeps_host: "bool" = False) -> DriverHandle:
         """
         Create a client. It connects to one of the nodes at `addresses` ("host:port", or "unix:" and a path), and to
         another one when that fails. The future of `start` resolves when the cluster has opened the client's session.
@@ -428,18 +427,23 @@ class Core:
         entry is a result that `aioraft._binding._wire._outcomes` has encoded. The session expires, and releases its locks, when the
         cluster has received nothing from the client for `session_ttl` seconds.
 
-        With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
-        the group's name in errors). The new client runs on the thread of that node or client, and ends with it.
-        With `keeps_host`, the client does not move to the leader.
+        With `group`, the client uses a group other than the main log. The tuple is (a node or client, the group's id,
+        the group's name in errors). The new client runs on the thread of that node or client, and ends with it. With
+        `keeps_host`, the client does not move to the leader.
+        """
+    def enable_failover(self, /, lineage: "int", peers: "list[str]", member: "int", question: "bytes") -> None:
+        """
+        For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
+        this `lineage`, knows `member`, and answers `question` with True. With a `lineage` of 0, use none any more.
         """
     def end_query(self, /) -> None:
         """
         See `begin_query`.
         """
-    def first_call(self, /, digest: "bytes", repeat: "int") -> tuple[int, bool, bytes | None] | None:
+    def first_call(self, /, digest: "bytes", duplicate: "int") -> tuple[int, bool, bytes | None] | None:
         """
-        For nodes: what became of the first command with the key of this `digest`, of which the entry at index `repeat`
-        is a repeat. Returns that command's index, whether `apply` has accepted it, and what
+        For nodes: what became of the first command with the key of this `digest`, of which the entry at index
+        `duplicate` is a duplicate. Returns that command's index, whether `apply` has accepted it, and what
         `aioraft._binding._wire._first_calls.keep` has made of its outcome. Returns None if this node does not know.
         """
     @property
@@ -450,14 +454,9 @@ class Core:
         """
     def hand_over(self, /, leave: "bool", lend: "bool", timeout: "float") -> Future[tuple[int, list[int]]]:
         """
-        Announce that this node closes, or with `leave` that it leaves for good. The future resolves when other members
-        have taken its votes, as far as they can, or fails with `MembershipError`. With `leave` it goes on after
+        Announce that this node closes, or with `leave` that it leaves permanently. The future resolves when other
+        members have taken its votes, as far as they can, or fails with `MembershipError`. With `leave` it goes on after
         `timeout`, while it makes progress. With `lend`, it offers its vote until it returns.
-        """
-    def has_copies_through(self, /, index: "int") -> bool:
-        """
-        Return whether this node has the copies of groups that were assigned to it through the entry at `index`, apart
-        from groups that cannot send one. Never waits.
         """
     @property
     def has_failed_upgrade(self, /) -> bool:
@@ -473,6 +472,11 @@ class Core:
         """
         Whether a connected peer has stated that it is ready with other `types` for the groups of this kind. A release
         that states nothing counts while it works. Never waits.
+        """
+    def has_replicas_through(self, /, index: "int") -> bool:
+        """
+        Return whether this node has the replicas of groups that were assigned to it through the entry at `index`, apart
+        from groups that cannot send one. Never waits.
         """
     @property
     def has_unconfirmed_upgrade(self, /) -> bool:
@@ -491,7 +495,7 @@ class Core:
     @property
     def is_refused(self, /) -> bool:
         """
-        For nodes: whether a peer refuses this node as a copy, or as a former member.
+        For nodes: whether a peer refuses this node as a clone, or as a removed member.
         """
     def keep_dialling(self, /) -> None:
         """
@@ -517,7 +521,7 @@ class Core:
     @property
     def lineage(self, /) -> int:
         """
-        For nodes: the number that tells the cluster from others of its name; 0 until it has formed.
+        For nodes: the number that distinguishes the cluster from others of its name; 0 until it has bootstrapped.
         """
     def locks(self, /, most: "int", name: "str | None" = None) -> Future[list[tuple[str, int, int, int | None, int, str]]]:
         """
@@ -590,22 +594,22 @@ class Core:
 
         Returns False while the node is `full`, and proposes nothing then.
         """
-    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, copy: "bool" = False) -> Awaitable[Any]:
+    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = False) -> Awaitable[Any]:
         """
         Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
         it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
 
         With `term`, a node appends the command only while it leads in that term, and otherwise the call fails with
-        `LockLostError`. With `copy`, a node passes the result through `aioraft._binding._wire._outcomes.copy_result`
-        before it applies another entry.
+        `LockLostError`. With `encode_result`, a node passes the result through
+        `aioraft._binding._wire._outcomes.copy_result` before it applies another entry.
         """
-    def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", kind: "int" = 1, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, copy: "bool" = False) -> Future[list[Any]]:
+    def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", kind: "int" = 1, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = False) -> Future[list[Any]]:
         """
         Propose each of `items`, in no particular order and not atomically. The future resolves with a list of the
         result or exception of each item, in order. If this raises, no item is proposed. All else is as for
         `propose_in_task`.
         """
-    def propose_unless_full(self, data: bytes | bytearray | memoryview, timeout: "float | None", copy: "bool", /) -> Awaitable[Any] | None:
+    def propose_unless_full(self, data: bytes | bytearray | memoryview, timeout: "float | None", encode_result: "bool", /) -> Awaitable[Any] | None:
         """
         Like `propose_in_task` for the state machine, but returns None while the node is `full`, and proposes nothing
         then.
@@ -647,16 +651,11 @@ class Core:
         """
     def report_durable_size(self, /, size_bytes: "int") -> None:
         """
-        Report the size of the state for which a bookmark is being taken (rule P6).
+        Report the size of the state for which a metadata snapshot is being taken (rule P6).
         """
     def resume_entries(self, /) -> None:
         """
         For nodes: end `pause_entries` and `pause_queries`.
-        """
-    def roam(self, /, lineage: "int", peers: "list[str]", member: "int", question: "bytes") -> None:
-        """
-        For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
-        this `lineage`, knows `member`, and answers `question` with True. With a `lineage` of 0, use none any more.
         """
     def set_accepted(self, /) -> None:
         """
@@ -664,9 +663,9 @@ class Core:
         """
     def set_alarm(self, /, at: "float | None", *, of_schedule: "bool" = False) -> None:
         """
-        Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches
-        `at` seconds, even if nothing is proposed. None cancels this. `apply` may call it. The replicated objects have
-        one alarm, and the state machine's scheduled command has another, `of_schedule`.
+        Make the leader append an entry when cluster time reaches `at` seconds, even if nothing is proposed. None
+        cancels this. `apply` may call it. The replicated objects have one alarm, and the state machine's scheduled
+        command has another, `of_schedule`.
         """
     def set_difference(self, /, peer: "int", difference: "str | None") -> None:
         """
@@ -757,15 +756,20 @@ class Core:
     def wait(self, /, question: "bytes", watched: "bytes | None" = None) -> tuple[int, Future[Any]]:
         """
         For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
-        number for `cancel_wait`, and the future. `watched` is the question that the host passes to `begin_query` for it.
+        number for `cancel_wait`, and the future. `watched` is the query that the host passes to `begin_query` for it.
         """
     def wait_applied(self, /, beyond: "int") -> Future[None]:
         """
         Wait until `applied` is greater than `beyond`, or until this node or client learns of a recovery of the cluster.
         """
-    def wait_capture_room(self, /, capture: Capture) -> Future[None]:
+    def wait_capacity(self, /) -> Future[None]:
         """
-        Wait until `capture`, a snapshot that is being written, has room for a chunk, or has ended. The future never
+        Wait until the node is not `full`. The futures resolve in the order of the calls, a limited number at a time.
+        Check `full` again afterwards.
+        """
+    def wait_capture_space(self, /, capture: Capture) -> Future[None]:
+        """
+        Wait until `capture`, a snapshot that is being written, has space for a chunk, or has ended. The future never
         fails.
         """
     def wait_entries(self, /, after: "int") -> Future[tuple[list[Entry], int] | None]:
@@ -777,11 +781,6 @@ class Core:
     def wait_leadership(self, /, version: "int") -> Future[None]:
         """
         Wait until the version of `leadership` differs from `version`.
-        """
-    def wait_room(self, /) -> Future[None]:
-        """
-        Wait until the node is not `full`. The futures resolve in the order of the calls, a limited number at a time.
-        Check `full` again afterwards.
         """
     def watch_drain(self, /, recorded: "str | None") -> Future[tuple[int, list[int]]]:
         """
@@ -877,7 +876,7 @@ class Faults:
     def __new__(cls, /, seed: "int") -> Faults: ...
     def crash(self, /, node: "int") -> None:
         """
-        End `node` within a moment, as if its process were killed. Its calls fail with `FatalError`.
+        End `node` promptly, as if its process were killed. Its calls fail with `FatalError`.
         """
     def cut(self, /, source: "int", target: "int", is_cut: "bool" = True) -> None:
         """
@@ -906,9 +905,9 @@ class GroupRoutes:
     Where a node's application finds each group. Any thread may use it. Private: use `aioraft.Node.groups`.
     """
     def __new__(cls, /) -> GroupRoutes: ...
-    def claims_for_copy(self, /, group: SupportsIndex) -> ClaimNumbers:
+    def claims_for_replica(self, /, group: SupportsIndex) -> ClaimNumbers:
         """
-        Return the numbers for the claims of this node's newest copy of a group. Call this once for each copy.
+        Return the numbers for the claims of this node's newest replica of a group. Call this once for each replica.
         """
     def count(self, /, kind: str) -> int:
         """
@@ -920,11 +919,11 @@ class GroupRoutes:
         """
     def of_kind(self, /, kind: str) -> list[tuple[int, str, bool]]:
         """
-        Return the id and name of each group of this kind, oldest first, and whether this node has a copy.
+        Return the id and name of each group of this kind, oldest first, and whether this node has a replica.
         """
-    def record(self, /, group: SupportsIndex, kind: str, name: str, has_copy: bool, is_leaving: bool) -> bool | None:
+    def record(self, /, group: SupportsIndex, kind: str, name: str, has_replica: bool, is_leaving: bool) -> bool | None:
         """
-        Record what `Groups.follow` has reported. Return True if this node's copy must be opened, False if it must be
+        Record what `Groups.follow` has reported. Return True if this node's replica must be opened, False if it must be
         closed, and otherwise None.
         """
     def remove(self, /, group: SupportsIndex) -> tuple[str, str] | None:
@@ -934,29 +933,29 @@ class GroupRoutes:
     def route(self, /, kind: str, name: str) -> tuple[int, bool, bool] | None:
         """
         Return None if the group is not known. Otherwise return its id, whether its calls go to a session instead of
-        this node's copy, and whether that session tries this node first.
+        this node's replica, and whether that session tries this node first.
         """
 
 @final
 class Groups:
     """
-    The groups of a cluster besides the first one, for a node or a client. Private: use `aioraft.Node.groups`.
+    The groups of a cluster other than the main log, for a node or a client. Private: use `aioraft.Node.groups`.
 
-    Its futures raise the same errors as those of `Claims`, the class for locks. A command is repeated until it is
+    Its futures raise the same errors as those of `Claims`, the class for locks. A command is retried until it is
     applied, and takes effect once.
     """
-    def __new__(cls, /, core: Core) -> Groups: ...
+    def __new__(cls, /, handle: DriverHandle) -> Groups: ...
     def create(self, /, kind: "str", name: "str", replicas: "int" = 0) -> Future[int]:
         """
         Create the group of this kind and name. The future resolves with its id, even if it already exists, or with 0 if
-        there are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is
-        empty or longer than 255 bytes.
+        there are too many groups. `replicas` members get a replica; 0 means all. Raises ValueError if `kind` or `name`
+        is empty or longer than 255 bytes.
         """
     def follow(self, /, follower: Any, on_rebuilt: Any) -> None:
         """
         Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
-        copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.
-        For a removed group, kind and name are None. `on_rebuilt` gets the id of a group whose failed copy can be opened
+        replica, and whether that replica is moving to another node. `follower` is called again when these change. For a
+        removed group, kind and name are None. `on_rebuilt` gets the id of a group whose failed replica can be opened
         again. Call `follow` only once.
         """
     def locks(self, /, most: "int") -> Future[tuple[list[tuple[str, int, tuple[str, int, int, int | None, int, str]]], bool, bool]]:
@@ -965,14 +964,14 @@ class Groups:
         """
     def offer(self, /, kind: "str", replicas: "int") -> None:
         """
-        From now on, clients of this node can use the groups of this kind. A group that they create has a copy on
+        From now on, clients of this node can use the groups of this kind. A group that they create has a replica on
         `replicas` members; 0 means all.
         """
-    def open(self, /, group: "int", name: "str", state_machine: Any, batch: "bool" = False, snapshots: "bool" = False) -> Core:
+    def open(self, /, group: "int", name: "str", state_machine: Any, batch: "bool" = False, snapshots: "bool" = False) -> DriverHandle:
         """
-        Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
-        name in errors. Call this once each time this node gets a copy of the group. The group's `Core` ends with that
-        of the node.
+        Let `state_machine` apply the entries of a group, and return the `DriverHandle` for calls to it. `name` is the
+        group's name in errors. Call this once each time this node gets a replica of the group. The group's
+        `DriverHandle` ends with that of the node.
         """
     def remove(self, /, kind: "str", name: "str", force: "bool" = False) -> Future[int]:
         """
@@ -997,7 +996,7 @@ class Groups:
     def timers(self, /, most: "int") -> Future[list[tuple[int, str, int, bool, int, str | None, int]]]:
         """
         List at most `most` timers of this node's replicas, without waking any. Each is (id of the group, name of the
-        lock, `at` of the last tick, whether that is done, `keep`, the holder's note or None, replicated time now).
+        lock, `at` of the last tick, whether that is done, `keep`, the holder's note or None, cluster time now).
         """
     def wait_removed(self, /, kind: "str", name: "str") -> Future[int]:
         """
@@ -1100,7 +1099,7 @@ class QueryCaller:
     @property
     def token(self, /) -> int:
         """
-        The pending call, for `Core.answer_wait`.
+        The pending call, for `DriverHandle.answer_wait`.
         """
 
 @final
@@ -1160,7 +1159,7 @@ class Rows:
         """
     def cut(self, /, position: SupportsIndex, *, moves_earlier: bool) -> None:
         """
-        Remove a row. To close the gap, the earlier keys rise by one, or the later ones fall.
+        Remove a row. To close the gap, the earlier keys increase by one, or the later ones decrease.
         """
     def digest(self, /) -> tuple[int, int]:
         """
@@ -1204,7 +1203,7 @@ class Rows:
         """
     def insert(self, /, position: SupportsIndex, value: bytes, *, moves_earlier: bool) -> None:
         """
-        Add a row. To make room, the keys up to `position` fall by one, or those from there on rise.
+        Add a row. To open a gap, the keys up to `position` decrease by one, or those from there on increase.
         """
     def last_time(self, /, until: SupportsFloat | SupportsIndex, count: SupportsIndex) -> float | None:
         """
@@ -1344,7 +1343,7 @@ def end_by_sigterm() -> None:
 
 def import_errors() -> None:
     """
-    Look up all exceptions that the core raises. Private.
+    Look up all exceptions that the extension module raises. Private.
 
     PyO3 would look each one up when it is first raised, and a fork by another thread at that moment would
     leave the child unable to raise it.
@@ -1365,7 +1364,7 @@ def is_sigterm_deferred() -> bool:
     Whether `defer_sigterm` is in force in this process. Private.
     """
 
-def lease_check_pause(ttl: SupportsFloat | SupportsIndex) -> float:
+def lease_check_interval(ttl: SupportsFloat | SupportsIndex) -> float:
     """
     Return the seconds between two checks of the leases, of which the shortest has this `ttl`.
     """
@@ -1414,9 +1413,9 @@ def open_backup(file: "str", group: "tuple[str, str] | None") -> tuple[Chunks | 
 
 def order_replay(data_dir: "str", groups: "list[int | None]", *, skip: "int | None" = None, source: "int | None" = None) -> None:
     """
-    Store an order for the next replay of these groups in a data directory; None is the cluster's own log. With `skip`,
-    the node passes over that entry. With `source`, it takes the state of that node. With neither, it accepts the result
-    of its replay. Private: use `aioraft replay`.
+    Store an order for the next replay of these groups in a data directory; None is the main log. With `skip`, the node
+    skips that entry. With `source`, it takes the state of that node. With neither, it accepts the result of its replay.
+    Private: use `aioraft replay`.
 
     Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
     """
@@ -1429,9 +1428,9 @@ def plan_shards(me: SupportsIndex, members: SupportsGetItem[int, SupportsIndex],
 
 def read_backup(file: "str", group: "tuple[str, str] | None" = None) -> tuple[Chunks, TailEntries | None, int, int]:
     """
-    Check every byte of a backup, and open one group in it: by default the first one, which every cluster has. Return the
-    chunks of the application's state; the entries that follow that state, if the backup is of an earlier moment; the
-    replicated time after those in nanoseconds; and how many other groups the cluster had. Private: use `aioraft export`.
+    Check every byte of a backup, and open one group in it: by default the main log. Return the chunks of the
+    application's state; the entries that follow that state, if it is a point-in-time backup; the cluster time after
+    those in nanoseconds; and how many other groups the cluster had. Private: use `aioraft export`.
 
     Releases the GIL. Raises RaftError if the backup is incomplete or damaged, and ConfigError if it lacks the group.
     """
@@ -1454,8 +1453,8 @@ def recorded(data_dir: "str") -> dict[str, Any] | None:
 def recover(data_dir: "str", *, foresee: "bool", copies: "str | None" = None) -> dict[str, Any]:
     """
     Make the node of a data directory the only member of its cluster. With `foresee`, change nothing, and return what
-    this would do. A copy of the directory is kept in the folder `copies`; with None, beside the directory. The result
-    has the keys of `aioraft recover --json`. Private: use `aioraft recover`.
+    this would do. A copy of the directory is kept in the directory `copies`; with None, beside the directory. The
+    result has the keys of `aioraft recover --json`. Private: use `aioraft recover`.
 
     Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
     """

@@ -48,7 +48,7 @@ class ConfChange:
         """
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0 or empty. Long values are cut.
+        The fields that are not 0 or empty. Long values are truncated.
         """
     @property
     def change_type(self, /) -> ConfChangeType:
@@ -105,7 +105,7 @@ class ConfChangeSingle:
         """
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0 or empty. Long values are cut.
+        The fields that are not 0 or empty. Long values are truncated.
         """
     @property
     def change_type(self, /) -> ConfChangeType:
@@ -153,7 +153,7 @@ class ConfChangeV2:
         """
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0 or empty. Long values are cut.
+        The fields that are not 0 or empty. Long values are truncated.
         """
     @property
     def changes(self, /) -> tuple[ConfChangeSingle, ...]:
@@ -206,7 +206,7 @@ class ConfState:
         """
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0 or empty. Long values are cut.
+        The fields that are not 0 or empty. Long values are truncated.
         """
     @property
     def auto_leave(self, /) -> bool:
@@ -305,7 +305,7 @@ class Entry:
         """
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0 or empty. Long values are cut.
+        The fields that are not 0 or empty. Long values are truncated.
         """
     @property
     def context(self, /) -> bytes:
@@ -373,7 +373,7 @@ class HardState:
         """
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0 or empty. Long values are cut.
+        The fields that are not 0 or empty. Long values are truncated.
         """
     @property
     def commit(self, /) -> int:
@@ -525,7 +525,7 @@ class LightReady:
     def __new__(cls, /, *, commit_index: SupportsIndex | None = None, committed_entries: Iterable[Entry] | None = None, messages: Iterable[Message] | None = None) -> LightReady: ...
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0, empty or None. Long values are cut.
+        The fields that are not 0, empty or None. Long values are truncated.
         """
     @property
     def commit_index(self, /) -> int | None:
@@ -685,7 +685,7 @@ class Message:
         """
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0 or empty. Long values are cut.
+        The fields that are not 0 or empty. Long values are truncated.
         """
     @property
     def commit(self, /) -> int:
@@ -1651,7 +1651,7 @@ class ReadState:
     def __new__(cls, /, *, index: SupportsIndex = 0, request_ctx: bytes | None = None) -> ReadState: ...
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0, empty or None. Long values are cut.
+        The fields that are not 0, empty or None. Long values are truncated.
         """
     @property
     def index(self, /) -> int:
@@ -1683,7 +1683,7 @@ class Ready:
     def __new__(cls, /, *, number: SupportsIndex = 0, soft_state: SoftState | None = None, hard_state: HardState | None = None, read_states: Iterable[ReadState] | None = None, entries: Iterable[Entry] | None = None, snapshot: Snapshot | None = None, committed_entries: Iterable[Entry] | None = None, messages: Iterable[Message] | None = None, persisted_messages: Iterable[Message] | None = None, must_sync: bool = False) -> Ready: ...
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0, empty or None. Long values are cut.
+        The fields that are not 0, empty or None. Long values are truncated.
         """
     @property
     def committed_entries(self, /) -> tuple[Entry, ...]:
@@ -1757,7 +1757,7 @@ class Snapshot:
         """
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0 or empty. Long values are cut.
+        The fields that are not 0 or empty. Long values are truncated.
         """
     @property
     def data(self, /) -> bytes:
@@ -1804,7 +1804,7 @@ class SnapshotMetadata:
         """
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0 or empty. Long values are cut.
+        The fields that are not 0 or empty. Long values are truncated.
         """
     @property
     def conf_state(self, /) -> ConfState:
@@ -1856,7 +1856,7 @@ class SoftState:
     def __new__(cls, /, *, leader_id: SupportsIndex = 0, raft_state: StateRole | None = None) -> SoftState: ...
     def __repr__(self, /) -> str:
         """
-        The fields that are not 0, empty or None. Long values are cut.
+        The fields that are not 0, empty or None. Long values are truncated.
         """
     @property
     def leader_id(self, /) -> int:
