@@ -45,7 +45,8 @@ pub enum ReplicaChange {
 }
 
 impl GroupRoutes {
-    /// Records a group, whether this node has a replica, and whether that replica is moving away.
+    /// Records a group, whether this node has a replica, and whether that replica is moving away. Returns what the
+    /// application must do if the replica has come or gone.
     pub fn record(
         &mut self,
         group: GroupId,
@@ -99,7 +100,7 @@ impl GroupRoutes {
     }
 
     /// The numbers for the claims of this node's newest replica of a group. Call this once for each replica that uses
-    /// locks.
+    /// locks. A *claim* is a request for a lock. An unknown group gets a series of its own.
     pub fn claims_for_replica(&mut self, group: GroupId) -> ClaimNumbers {
         match self.groups.get_mut(&group) {
             Some(known) if !mutants::on(Mutant::RestartClaimNumbers) => {

@@ -2,6 +2,9 @@
 //!
 //! The *members* of a share are the holders of one name without a limit. Each shard is a lock of its own, so no plan,
 //! however outdated, lets two processes run it. Plans are not replicated state: releases need not agree on them.
+//!
+//! A *share* is a workload that processes divide into shards. The *table* is the replicated state of all locks, as this
+//! process last saw it. A member's *quota* is the number of shards that it should run.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -40,14 +40,17 @@ pub(crate) fn oldest_state_format(state: &ReplicatedState) -> Option<u32> {
     })
 }
 
-/// The offset of fencing tokens that are not dated, after this many recoveries.
+/// The offset of fencing tokens that are not dated, after this many recoveries. A token is an entry's index plus an
+/// offset. Earlier releases put the count of recoveries above the index's bits, while *dated* tokens derive the offset
+/// from the date.
 pub fn undated_offset(recoveries: u64) -> u64 {
     recoveries << INDEX_BITS
 }
 
 // The handshakes of earlier releases
 
-/// Reads a field that a release has added to a Hello. The Hello of an earlier release ends before it.
+/// Reads a field that a release has added to a Hello. The Hello of an earlier release ends before it. The field then
+/// has its default. `None` if the Hello ends inside the field.
 pub(crate) fn added<'a, T: Default>(fields: &mut Fields<'a>, read: fn(&mut Fields<'a>) -> Option<T>) -> Option<T> {
     match fields.rest.is_empty() {
         true => Some(T::default()),

@@ -16,6 +16,7 @@ pub(crate) enum GroupUnavailable {
 }
 
 impl GroupUnavailable {
+    /// Classifies a host's reason. One with no known phrase counts as temporary.
     pub fn parse(reason: &str) -> Self {
         let phrases = ["has no copy", "has moved", "has stopped, because"];
         if phrases.iter().any(|phrase| reason.contains(phrase)) {
@@ -99,6 +100,7 @@ pub(crate) enum StalledWork {
 }
 
 impl StalledWork {
+    /// Classifies a description: "migration ...", or exactly "entry" and an index.
     pub fn parse(description: &str) -> Self {
         if description.starts_with(MIGRATION_PREFIX) {
             return Self::Migration;

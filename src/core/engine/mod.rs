@@ -133,7 +133,7 @@ struct Peers {
     pub route_changes: RouteChanges,
     /// The nodes whose application hangs, which may include this one (rule G11).
     pub hung: Vec<NodeId>,
-    /// Those of them that are stalled (rule H4).
+    /// Those of the `hung` nodes that are stalled: their application has long made no progress (rule H4).
     pub stalled: Vec<NodeId>,
     /// The nodes that lack the state machine which this one has (rule D7).
     pub without_state_machine: BTreeSet<NodeId>,
@@ -192,6 +192,7 @@ pub struct Engine {
     upgrades: Upgrades,
     /// `APPLIED_BYTES_PER_POLL`, or less in the simulator.
     applied_bytes_per_poll: u64,
+    /// Work is left that needs another poll, even if no event comes.
     has_more: bool,
     effects: Vec<Effect>,
 }
@@ -217,7 +218,9 @@ impl Engine {
         self.raw.store().term_at(index).unwrap_or(0)
     }
 
-    /// Whether this qualified index is that of an applied entry, or of an entry that a recovery has lost (rule N1).
+    /// Whether this qualified index is that of an applied entry, or of an entry that a recovery has lost (rule N1). A
+    /// qualified index has an *epoch* in its upper bits: a number that grows with each recovery or restore of the
+    /// cluster, which reuses plain indexes.
     pub fn has_passed(&self, qualified: u64) -> bool {
         qualified <= epoch::qualify(self.applied(), self.applied_term())
     }

@@ -498,6 +498,8 @@ pub fn read_answers(body: &[u8]) -> impl Iterator<Item = Result<Reply<'_>, WireE
     read(FrameKind::ClientAnswer, body, decode_answer)
 }
 
+/// Iterates over the messages in the body of a frame. After one that `decode` refuses, the start of the next is
+/// unknown, so the iteration ends with that error.
 fn read<'a, M: 'a>(
     kind: FrameKind,
     body: &'a [u8],
@@ -515,6 +517,7 @@ fn read<'a, M: 'a>(
     })
 }
 
+/// Reads one request; `None` if it is unknown, truncated, or of a kind that clients may not send.
 fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
     let tag = fields.u8()?;
     let (call, timeout_ms) = match tag {
@@ -530,6 +533,7 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
         tag::PROPOSE | tag::PROPOSE_UNCHECKED | tag::PROPOSE_UNCHECKED_AGAIN => {
             let (number, kind) = (fields.u64()?, proposable_kind(fields.u8()?)?);
             let payload = fields.string()?;
+            // The payload must at least hold the idempotency key and the fence that its kind announces.
             let is_complete = payload.len() >= kind.prefix_len();
             let is_retry = tag == tag::PROPOSE_UNCHECKED_AGAIN;
             return is_complete.then_some(match tag {
@@ -559,6 +563,7 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
         }
         tag::WATCH_HOLDERS => ClientRead::WatchHolders { name: fields.text()?, seen: fields.words()? },
         tag::QUERY => {
+            // A query has neither an idempotency key nor a fence.
             let kind = proposable_kind(fields.u8()?).filter(|kind| kind.prefix_len() == 0)?;
             let is_stale = decode_bool(fields)?;
             ClientRead::Query { kind, is_stale, payload: fields.string()? }
@@ -571,6 +576,7 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
     Some(ClientRequest::Ask { call, timeout_ms, ask })
 }
 
+/// Reads one message of the host; `None` if it is unknown or truncated.
 fn decode_answer<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
     Some(match fields.u8()? {
         tag::OPENED => Reply::Open { session: fields.u64()?, applied: fields.u64()?, payload_bytes_max: fields.u64()? },
@@ -599,7 +605,8 @@ fn decode_answer<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
     })
 }
 
-/// The kind of a command, if clients may propose it.
+/// The kind of a command, if clients may propose it. They may propose commands for the application, and those about
+/// locks and groups. Only nodes propose those about members and sessions.
 fn proposable_kind(byte: u8) -> Option<command::CommandKind> {
     use command::CommandKind::{self, Coordination, Group, Note};
     CommandKind::from_i32(byte.into()).filter(|kind| kind.has_result() || matches!(kind, Coordination | Note | Group))

@@ -104,7 +104,7 @@ pub enum NetworkEvent {
         /// The index.
         index: u64,
     },
-    /// A message with which nodes form a new cluster (`engine::bootstrap`). The network does not decode it.
+    /// A message with which nodes form a new cluster (`engine::membership::bootstrap`). The network does not decode it.
     Bootstrap {
         /// The sender.
         from: NodeId,
@@ -188,7 +188,8 @@ pub enum NetworkEvent {
 }
 
 impl NetworkEvent {
-    /// Whether this is regular traffic of peers and clients: no peer has connected or disconnected.
+    /// Whether this is regular traffic of peers and clients: no peer has connected or disconnected. After any other
+    /// event, the node's status may have changed.
     pub fn is_routine(&self) -> bool {
         matches!(
             self,

@@ -128,7 +128,8 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// The level of the node that has sent this. The first two releases state none, and get the lowest.
+    /// The level of the node that has sent this. The first two releases state none, and get the lowest. A level numbers
+    /// the formats that a release can read.
     pub fn level(&self) -> Level {
         self.levels.of(self.from).unwrap_or(feature_level::FIRST)
     }
@@ -230,6 +231,7 @@ impl RefusalCode {
         matches!(self, Self::Boot | Self::Forgotten | Self::Removed | Self::Incarnation)
     }
 
+    /// The code on the wire: its position in `NAMED`, counted from 1. So new codes must be added at the end.
     fn number(self) -> u16 {
         match self {
             Self::Other(number) => number,
@@ -237,6 +239,7 @@ impl RefusalCode {
         }
     }
 
+    /// The reverse of `number`. A code that only a newer build knows becomes `Other`.
     fn from_number(number: u16) -> Self {
         let at = usize::from(number).checked_sub(1);
         at.and_then(|at| Self::NAMED.get(at)).copied().unwrap_or(Self::Other(number))
@@ -355,7 +358,8 @@ impl HandshakeOffer {
     }
 }
 
-/// Encodes a whole Hello or Welcome frame.
+/// Encodes a whole Hello or Welcome frame. The order of the fields is the format, so new ones go at the end. The two
+/// `compat` constants are flags that only clients of earlier releases read.
 ///
 /// # Errors
 /// It is larger than a handshake may be.
@@ -397,7 +401,8 @@ pub fn encode_confirm() -> Vec<u8> {
     frame(HANDSHAKE_FORMAT, FrameKind::Confirm, 0, 0, |_| {}).unwrap_or_default()
 }
 
-/// Reads the body of a Hello or Welcome frame. Ignores bytes after the fields that this build uses.
+/// Reads the body of a Hello or Welcome frame. Ignores bytes after the fields that this build uses. A field that is
+/// read with `compat::added` has its default if the sender's release is too old to send it.
 ///
 /// # Errors
 /// Fields are missing or damaged.
@@ -500,7 +505,8 @@ pub fn check_peer(ours: &Hello, theirs: &HandshakeOffer, peer_admission: &dyn Pe
     Ok(version)
 }
 
-/// The same for the offer of a client or an operator's tool. `is_local` says whether it runs on this machine.
+/// All checks of the offer of a client or an operator's tool. Returns the protocol version. `is_local` says whether it
+/// runs on this machine.
 ///
 /// # Errors
 /// The reason, which is sent to the other side.

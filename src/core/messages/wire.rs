@@ -313,7 +313,8 @@ pub fn decode_message(kind: FrameKind, bytes: &[u8]) -> Result<Message, WireErro
     Ok(message)
 }
 
-/// The memory that an encoded message takes once it is decoded, calculated without decoding it.
+/// The memory that an encoded message takes once it is decoded, calculated without decoding it. `None` if it is not
+/// Protobuf.
 pub fn weigh_message(mut bytes: &[u8]) -> Option<usize> {
     // Field numbers of eraftpb.Message and eraftpb.Snapshot.
     const ENTRIES: u64 = 7;
@@ -340,6 +341,7 @@ pub fn weigh_message(mut bytes: &[u8]) -> Option<usize> {
 #[inline]
 fn read_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     let key = read_varint(bytes)?;
+    // The low three bits are the wire type: 0 is a varint, 1 has 64 bits, 2 has a length, and 5 has 32 bits.
     let value = match key & 7 {
         0 => {
             read_varint(bytes)?;
@@ -443,6 +445,7 @@ pub struct Rejected {
 /// its least significant byte. Older builds read that word as a sequence number, and ignore it: no proposal has it.
 const RETRY_ADVICE_MARKER: u64 = u64::MAX << 8;
 
+/// The advice on the wire; `None` for the default, which is sent without a marker.
 fn retry_advice_byte(advice: RetryAdvice) -> Option<u8> {
     match advice {
         RetryAdvice::Later => None,
@@ -452,7 +455,7 @@ fn retry_advice_byte(advice: RetryAdvice) -> Option<u8> {
     }
 }
 
-/// An unknown value of a newer build counts as the default.
+/// The reverse of `retry_advice_byte`. An unknown value of a newer build counts as the default.
 fn retry_advice_of(byte: u8) -> RetryAdvice {
     let known = [RetryAdvice::WhenCapacity, RetryAdvice::Now, RetryAdvice::Never];
     known.into_iter().find(|advice| retry_advice_byte(*advice) == Some(byte)).unwrap_or_default()
@@ -512,7 +515,8 @@ pub fn decode_dropped(body: &[u8]) -> Result<String, WireError> {
         .ok_or_else(|| WireError::Body { kind: FrameKind::Dropped, problem: "its text does not fit its length".into() })
 }
 
-/// Reads the body of a Durable frame.
+/// Reads the body of a Durable frame. Returns the index through which the sender's disk has the committed entries.
+/// Frames for a pseudo group use the number otherwise.
 ///
 /// # Errors
 /// The body is damaged.
@@ -521,7 +525,7 @@ pub fn decode_durable(body: &[u8]) -> Result<u64, WireError> {
     index.ok_or_else(|| WireError::Body { kind: FrameKind::Durable, problem: "it is shorter than an index".into() })
 }
 
-/// Reads the body of an Alive frame.
+/// Reads the body of an Alive frame. Returns the sender's wall clock, in nanoseconds since the Unix epoch.
 ///
 /// # Errors
 /// The body is damaged.

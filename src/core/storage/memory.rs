@@ -54,7 +54,8 @@ struct GroupLog {
 }
 
 impl GroupLog {
-    /// Removes the entries below an index, except those that are retained. All other groups have `other_bytes`.
+    /// Removes the entries below an index, except those that are retained. All other groups have `other_bytes`. That
+    /// time is 0 if no removed entry has one, or if there is no retention.
     ///
     /// This log has no clock, so it measures the age of an entry from the newest one. Returns the wall time of the
     /// newest entry that it has removed, and the limit that has removed one early.
@@ -128,6 +129,7 @@ impl LogWriter for MemoryWriter {
 }
 
 impl MemoryWriter {
+    /// Applies a batch to all its groups, or to none if any part of it is invalid.
     fn apply(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
         // First check the whole batch: readers must not see a part of a refused one.
         let mut changes = Vec::with_capacity(batch.groups.len());

@@ -94,7 +94,7 @@ pub struct TermRun {
 }
 
 /// Returns an upper bound for the index of the log's last configuration change after `appended` was added. `before` is
-/// the same bound before the append.
+/// the same bound before the append. The appended entries replace all from their first index on, so the bound can fall.
 pub fn last_conf_change_bound(before: u64, appended: &[Entry]) -> u64 {
     let Some(first) = appended.first() else { return before };
     let is_change = |entry: &&Entry| entry.entry_type != EntryType::EntryNormal as i32;

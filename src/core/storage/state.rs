@@ -69,6 +69,8 @@ impl GroupState {
         }
     }
 
+    /// Makes the log begin after `requested`, an index and a term. Refuses to move the beginning back, or to change its
+    /// term.
     fn truncate(
         &mut self,
         write: &GroupWrite,
@@ -98,6 +100,8 @@ impl GroupState {
         Ok(())
     }
 
+    /// Records the entries of `write`, which may replace the end of the log. Refuses a gap before or among them, and an
+    /// entry that is compacted.
     fn append(&mut self, write: &GroupWrite, change: &mut LogChange) -> Result<(), StorageError> {
         let lowest = self.truncated.0.saturating_add(1);
         let highest = self.last_index.saturating_add(1);
@@ -120,6 +124,7 @@ impl GroupState {
         Ok(())
     }
 
+    /// Replaces the terms from `first_index` on by those of `entries`. Returns whether `terms` may have changed.
     fn replace_terms(&mut self, first_index: u64, entries: &[Entry]) -> bool {
         let kept = self.terms.partition_point(|run| run.first_index < first_index);
         let mut changed = kept != self.terms.len();

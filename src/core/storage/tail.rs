@@ -100,6 +100,7 @@ fn is_of_base(chunk: &Result<Vec<u8>, StorageError>) -> bool {
     chunk.as_ref().is_ok_and(|chunk| chunk.first() == Some(&BASE_CHUNK))
 }
 
+/// Decodes one chunk of the tail; `None` if it is of another kind, or damaged.
 fn decode_commands(chunk: &[u8]) -> Option<Vec<AppliedCommand>> {
     let StoredEntries { entries } = StoredEntries::decode(chunk.strip_prefix(&[TAIL_CHUNK])?).ok()?;
     let command = |Entry { index, term, data, .. }| {

@@ -8,6 +8,9 @@
 //!
 //! A queued command shares the batch of its entry, and so keeps the batch's other entries in memory too. Those that are
 //! not for the application count towards no limit of the queue, so [`SKIPPED_BYTES_MAX`] bounds them.
+//!
+//! An *upgrade* is an entry that asks for the next version of the state machine. Delivery stops before it until the
+//! replicas have agreed on its outcome. A *token* identifies the pending call that has proposed a command.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -158,7 +161,8 @@ impl ApplicationQueue {
         self.restore = PendingRestore::None;
     }
 
-    /// Makes the application begin with its own state instead of the snapshot, which is a metadata snapshot.
+    /// Makes the application begin with its own state instead of the snapshot, which is a metadata snapshot. Such a
+    /// snapshot lacks the application's state, which a durable state machine stores itself.
     pub fn skip_restore(&mut self) {
         if self.restore != PendingRestore::None {
             self.restore = PendingRestore::Held;
@@ -195,7 +199,8 @@ impl ApplicationQueue {
         lost
     }
 
-    /// Records that the log names this snapshot durably.
+    /// Records that the log names this snapshot durably. The application may then restore it, if it is still the one
+    /// that waits to be restored.
     pub fn mark_replacement_durable(&mut self, name: SnapshotName) {
         if self.restore == PendingRestore::WhenDurable(name) {
             self.mark_snapshot_durable();
@@ -285,6 +290,8 @@ impl ApplicationQueue {
         }
     }
 
+    /// Queues an applied command. If the buffer is full or lacks an earlier command, only the token is kept, and the
+    /// command is read from the log later.
     #[inline]
     pub fn push(&mut self, mut applied: AppliedCommand) {
         let index = applied.index;
@@ -316,6 +323,9 @@ impl ApplicationQueue {
         }
     }
 
+    /// Takes the application's next step: a restore, else the commands up to `marker`, else the snapshot at `marker`.
+    /// `state` is the engine's. `None` if the application has everything, or must wait for a snapshot's fsync or an
+    /// upgrade's outcome.
     pub fn next_step(
         &mut self,
         state: &ReplicatedState,
@@ -358,6 +368,8 @@ impl ApplicationQueue {
             count += 1;
             bytes += memory_bytes(&applied.command);
         }
+        // Unless `max_bytes` has cut it short, the batch also covers the following entries that are not for the
+        // application.
         let mut batch = AppliedBatch { entries: self.buffer.drain(..count).collect(), through: 0, bytes };
         self.buffered_bytes -= batch.bytes;
         batch.through = match (self.buffer.front(), batch.entries.last()) {
@@ -368,6 +380,7 @@ impl ApplicationQueue {
         Ok(Some(ApplicationStep::Apply(batch)))
     }
 
+    /// Reads the next batch from the log, through `end` at most, because its commands are not in `buffer`.
     fn batch_from_log(
         &mut self,
         state: &ReplicatedState,
@@ -390,7 +403,8 @@ impl ApplicationQueue {
         Ok(batch)
     }
 
-    /// Whether commands of this kind are for the application.
+    /// Whether commands of this kind are for the application. A `Note` is a message between replicated objects, or an
+    /// empty entry that advances cluster time.
     pub fn accepts(&self, kind: CommandKind) -> bool {
         let is_of_objects = || kind.is_for_objects() || kind == CommandKind::Note;
         kind.is_for_application() || kind == CommandKind::Upgrade || (self.has_objects && is_of_objects())

@@ -1,6 +1,10 @@
 //! The engine's state machine. It applies entries to the [`ReplicatedState`] as soon as they are committed. The
 //! application's state machine may lag behind: the entries that it has yet to apply are in its [`ApplicationQueue`]
 //! (rule C1).
+//!
+//! A *session* records which commands of one node or client were applied, so that duplicates are skipped. A *claim* is
+//! a request for a lock, which waits or holds the lock. A command with a *fence* takes effect only while the claim that
+//! it names holds. A *qualified* index also counts the cluster's recoveries, so it is never used twice.
 
 use raft::eraftpb::ConfState;
 
@@ -74,7 +78,8 @@ impl Applier {
         }
     }
 
-    /// Gives a group the state with which it begins. Call this before [`Self::resume`].
+    /// Gives a group the state with which it begins. Call this before [`Self::resume`]. `start` continues the indexes,
+    /// fencing tokens and held locks of removed groups.
     pub fn begin_group(&mut self, start: &GroupStart) {
         self.state.membership.incarnation = start.recoveries << RECOVERY_SHIFT;
         self.state.raise_tokens(start.log_id().0, start.token);
@@ -109,6 +114,8 @@ impl Applier {
         Ok(self.queue.install(name))
     }
 
+    /// Takes over the state of the snapshot at `index`. Fails if its sessions show a later run of this node, or another
+    /// run with the same boot number: this data directory was then rolled back or cloned (rule S2).
     fn replace_state(&mut self, index: u64, mut state: ReplicatedState) -> Result<(), Fault> {
         let Origin { id, boot, nonce } = self.own;
         match state.sessions.start_of(id) {
@@ -128,6 +135,7 @@ impl Applier {
         if mutants::on(Mutant::SnapshotWithoutKeys) {
             state.keys = Keys::default();
         }
+        // The oldest snapshot format stores no members, so the initial members stay.
         if state.membership.members.is_empty() {
             state.membership = std::mem::take(&mut self.state.membership);
         }
@@ -147,7 +155,8 @@ impl Applier {
         self.queue.marker = Some(SnapshotMarker { index: state.index, term, meta: Box::new(state) });
     }
 
-    /// Entries through `index` can no longer be read from the log.
+    /// Entries through `index` can no longer be read from the log. Forgets which of them were skipped, or were
+    /// upgrades.
     pub fn handle_compacted(&mut self, index: u64) {
         let compacted_count = self.state.skipped.partition_point(|skipped| *skipped <= index);
         self.state.skipped.drain(..compacted_count);
@@ -169,7 +178,8 @@ impl Applier {
         Ok(self.state.coordination.apply(self.position(index), &owner, action))
     }
 
-    /// The current answer to a command about locks that was applied before; `None` for other commands.
+    /// The current answer to a command about locks that was applied before; `None` for other commands. The command must
+    /// be a client's or this node's own, because this node counts as the owner if there is no client.
     pub fn answer_for_duplicate(&self, command: &Command) -> Option<ClaimAnswer> {
         if !CommandKind::Coordination.is_kind_of(command.as_bytes()) {
             return None;
@@ -179,7 +189,8 @@ impl Applier {
         Some(self.state.coordination.answer_for_duplicate(owner, &action, self.state.timestamp_ns))
     }
 
-    /// Carries out an accepted command about clients' sessions. Returns the id of a new session, otherwise 0.
+    /// Carries out an accepted command about clients' sessions. Returns the id of a new session, and the changes of
+    /// locks. The id is 0 for other actions, and if there are too many sessions to open another.
     pub fn apply_session(&mut self, index: u64, command: &Command) -> Result<(NodeId, Vec<CoordinationEvent>), Fault> {
         let action = client_sessions::SessionAction::decode(command.payload());
         let position = self.position(index);
@@ -195,6 +206,8 @@ impl Applier {
                 self.state.clients.close(client);
                 (0, self.state.coordination.release_all(position, client))
             }
+            // A test moves cluster time forward (`aioraft.testing`). The same entry renews the sessions and claims of
+            // the live processes, so that the jump expires only those of dead ones.
             client_sessions::SessionAction::SkipTime { by_ns, live_nodes: mut live, dead_clients } => {
                 let ReplicatedState { clients, coordination, timestamp_ns, .. } = &mut self.state;
                 *timestamp_ns = timestamp_ns.saturating_add(by_ns);
@@ -258,6 +271,8 @@ impl Applier {
             }
             TableAction::ForceRemoval { kind, name } => {
                 let group = groups.find(&kind, &name).unwrap_or(0);
+                // The group's log is given up without a seal, so its last index and token are unknown. Later groups
+                // begin beyond an estimate from the date. `token` is 0 while tokens follow from indexes alone.
                 if let Some(first_token) = groups.get(group).map(|group| group.start.token) {
                     groups.former.note_lost_group(wall_ns);
                     if token > 0 {
@@ -343,7 +358,8 @@ impl Applier {
         self.state.index = index;
     }
 
-    /// Applies a command for the application. If it takes effect, `waiter` returns the call that waits for it.
+    /// Applies a command for the application. If it takes effect, `waiter` returns the call that waits for it. Returns
+    /// the command's header and the verdict of `admit`. An entry in `skips` has no effect even if that is `Apply`.
     pub fn apply(
         &mut self,
         (index, term): (u64, u64),
@@ -381,7 +397,8 @@ impl Applier {
         Ok((header, verdict))
     }
 
-    /// A gate entry and an upgrade raise the level that the state needs (rule R3).
+    /// Raises the feature level that a release needs to read this state (rule R3). Two commands do that: an upgrade,
+    /// and a *gate entry*, with which the replicated objects announce a new format of their commands.
     fn note_level(&mut self, index: u64, kind: CommandKind, command: &Command) {
         let level = match kind {
             CommandKind::Object => feature_level::of_gate_entry(command.body()),
@@ -399,6 +416,8 @@ impl Applier {
         self.admit_in_run(index, command, &command.header(), &mut SessionRun::default())
     }
 
+    /// Implements `admit`. The checks come in this order: the origin's session, capacity for the idempotency key, the
+    /// fence, the client's session, and whether the key was used before.
     #[inline]
     fn admit_in_run(
         &mut self,
@@ -468,7 +487,8 @@ impl Applier {
         command.fence().is_some_and(|holder| !self.state.coordination.holds(&holder, self.state.timestamp_ns))
     }
 
-    /// Rule L5. A second entry for a client's applied command counts as a duplicate, even if its lock has ended since.
+    /// Whether the command is refused because its lock has ended (rule L5). A second entry for a client's applied
+    /// command counts as a duplicate, even if its lock has ended since.
     fn is_fenced_off(&self, command: &Command) -> bool {
         let is_duplicate = command.client_header().is_some_and(|header| self.state.clients.has_applied(&header));
         !is_duplicate && self.has_lost_lock(command) && !mutants::on(Mutant::FenceCheckedEarly)

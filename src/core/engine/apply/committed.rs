@@ -1,4 +1,8 @@
 //! Applies committed entries to the engine's own state, and passes their commands on to the application.
+//!
+//! A `SessionRun` caches the session lookup for consecutive commands of one member. A *qualified* index has an *epoch*
+//! in its upper bits, which grows with each recovery of the cluster. The log's *origin* is the index before the first
+//! entry that it has ever had.
 
 use raft::eraftpb::{Entry, EntryType};
 use raft::StateRole;
@@ -41,6 +45,8 @@ impl Engine {
         Ok(())
     }
 
+    /// Applies the empty entry that a new leader appends. All commands of earlier terms precede it, so the leader's
+    /// application may act as the leader from here on, and this node sends its unapplied commands again.
     fn apply_first_entry_of_term(&mut self, entry: &Entry) {
         if self.raw.raft.state == StateRole::Leader && entry.term == self.raw.raft.term {
             self.elections.leadership.leading_from.get_or_insert(entry.index);
@@ -96,6 +102,7 @@ impl Engine {
 
     /// The next step for the application, with about `max_bytes` of commands; `None` if there is nothing to deliver.
     pub fn next_application_step(&mut self, max_bytes: usize) -> Result<Option<ApplicationStep>, Fault> {
+        // A repair is about to replace the application's state by that of another node.
         if self.repairs.is_receiving() {
             return Ok(None);
         }
@@ -125,6 +132,7 @@ impl Engine {
         Ok(read.map(|(commands, through)| (commands, qualify(through).max(after))).map_err(qualify))
     }
 
+    /// Implements `read_applied` for indexes without an epoch.
     fn read_applied_plain(&self, after: u64, max_bytes: u64) -> Result<Result<(Vec<AppliedCommand>, u64), u64>, Fault> {
         let log = self.raw.store();
         let (begin, _) = log.readable_after();

@@ -2,6 +2,10 @@
 //!
 //! A *checkpoint* is a snapshot after which the log is not compacted: it only moves the point at which a replay begins.
 //! So readers of the log keep the entries that the policy of snapshots leaves them.
+//!
+//! The *replay record* is what this node stores in its log for its next start. Its *check* has digests of the
+//! application's state at one index, which a replay must reproduce. Its `Stop` names the entry at which the application
+//! has raised or stalled, or the check that has failed.
 
 use super::replay_record::{Check, ReplayRecord, Stop};
 use crate::engine::log::persist::PersistRequest;
@@ -15,7 +19,7 @@ impl Engine {
     }
 
     /// Stores the digests of the application's state after the entry at `index`, and
-    /// [`ReplayRecord::is_in_doubt`].
+    /// [`ReplayRecord::is_in_doubt`]. That flag makes the application's next run compare its state with a peer's.
     pub fn handle_check(&mut self, index: u64, digests: Vec<u8>, is_in_doubt: bool) {
         // An application whose replay is not checked yet must not replace what it is checked against (rule E2).
         if index < self.replay.checked_index() || index > self.applied() {
@@ -27,7 +31,7 @@ impl Engine {
         self.store_replay_record();
     }
 
-    /// Stores one of [`ReplayRecord::memos`].
+    /// Stores one of [`ReplayRecord::memos`]. A memo is opaque data that the application leaves for its next run.
     pub fn handle_memo(&mut self, name: String, memo: Vec<u8>) {
         self.replay.memos.insert(name, memo);
         self.store_replay_record();
@@ -55,6 +59,7 @@ impl Engine {
         }
     }
 
+    /// Requests a durable write of the whole replay record.
     pub(in crate::engine) fn store_replay_record(&mut self) {
         let replay = Some(Box::new(self.replay.clone()));
         self.effects.push(Effect::Persist(PersistRequest { replay, sync: true, ..Default::default() }));
@@ -74,7 +79,8 @@ impl Engine {
     }
 
     /// The application has restored a snapshot with a tail. Another one replaces it as soon as possible: otherwise each
-    /// start would apply the tail again, unchecked, and perhaps with a later build (rule A3).
+    /// start would apply the tail again, unchecked, and perhaps with a later build (rule A3). A *tail* is a list of
+    /// commands that a point-in-time recovery has added to an earlier state.
     pub fn handle_tail_applied(&mut self) {
         self.snapshots.is_wanted = true;
         self.has_more = true;

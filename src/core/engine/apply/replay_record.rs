@@ -105,7 +105,7 @@ impl Stop {
         self.index.max(self.batch_end)
     }
 
-    /// The indexes of the entries that may be at fault.
+    /// The indexes of the entries that may be at fault. If the end of the batch is unknown, this is a generous guess.
     pub fn suspects(&self) -> std::ops::RangeInclusive<u64> {
         if self.batch_end == 0 && !self.is_exact() {
             // Release 0.3.0 does not store the end of the batch, which may span many indexes without a command.
@@ -126,7 +126,8 @@ impl Stop {
 }
 
 impl ReplayRecord {
-    /// Reads the record of a group, without what is outdated: a replay begins after the index `snapshot`.
+    /// Reads the record of a group, without what is outdated: a replay begins after the index `snapshot`. A missing or
+    /// undecodable record counts as empty.
     pub fn read(state: &GroupState, snapshot: u64) -> Self {
         // The log has verified the record's checksum, and Protobuf ignores the fields of later releases.
         let mut record: Self =

@@ -1,5 +1,8 @@
 //! The replicated state of the engine, which is the same on all replicas at the same index of the log. Snapshots
 //! contain it exactly as of their index, before the application's state (rule C2).
+//!
+//! A fencing token is an entry's index plus an offset. Tokens are *dated* once a recovery or restore has derived that
+//! offset from the date, to get beyond all lost tokens. A *level* numbers the formats that a release can read.
 
 use prost::Message;
 use raft::eraftpb::{ConfState, Entry, EntryType};
@@ -172,7 +175,8 @@ impl ReplicatedState {
         stored.encode_to_vec()
     }
 
-    /// Reads what [`Self::encode`] wrote.
+    /// Reads what [`Self::encode`] wrote. `index` is not encoded, so it is 0 until the caller sets it from the
+    /// snapshot's name.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
         let stored = StoredState::decode(bytes).map_err(|_| MetaError::Damaged)?;
         if !(VERSION_OF_INITIAL_MEMBERS..=VERSION_OF_METADATA_SNAPSHOTS).contains(&stored.version) {
@@ -253,6 +257,7 @@ impl ReplicatedState {
         })
     }
 
+    /// Digests all but the voters and learners. The table of groups counts only once the cluster has used groups.
     #[cfg(feature = "sim")]
     fn digest(&self) -> u64 {
         use crate::engine::mix_digest;

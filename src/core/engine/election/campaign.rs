@@ -145,6 +145,7 @@ impl Engine {
         }
     }
 
+    /// Measures this node's candidacy, so that it waits longer for votes if its own disk is slow (rule H2).
     fn tick_candidacy(&mut self) {
         let raft = &self.raw.raft;
         let is_candidate = raft.state == StateRole::Candidate;
@@ -167,6 +168,7 @@ impl Engine {
         self.elections.deferred_takeover = Some(DeferredTakeover { request: Box::new(request), remaining_ticks });
     }
 
+    /// Drops a deferred request to take over once the leader has given up the transfer.
     fn tick_takeover(&mut self) {
         let Some(takeover) = &mut self.elections.deferred_takeover else { return };
         takeover.remaining_ticks = takeover.remaining_ticks.saturating_sub(1);
@@ -277,7 +279,8 @@ impl Engine {
         was_leader
     }
 
-    /// The connected voters campaign in the order of their ids, beginning with `first`.
+    /// The connected voters campaign in the order of their ids, beginning with `first`. This schedules this node's
+    /// turn, which comes before its election timeout. The order wraps around after the highest id.
     pub(in crate::engine) fn begin_early_campaign(&mut self, first: NodeId) {
         let is_earlier = |id: &NodeId| id.wrapping_sub(first) < self.id.wrapping_sub(first);
         let voters = self.raw.raft.prs().conf().voters().ids();
@@ -309,6 +312,7 @@ impl Engine {
     /// Campaigns if the leader's process has ended and the delay of [`EarlyCampaign`] is over.
     pub(in crate::engine) fn campaign_early_if_due(&mut self, now: Now) {
         let raft = &self.raw.raft;
+        // A dormant replica hibernates, and looks for a leader only once it is woken.
         if raft.leader_id != raft::INVALID_ID || self.is_dormant() {
             return self.elections.early_campaign.end();
         }
@@ -331,6 +335,8 @@ impl Engine {
         self.elections.early_campaign.record_attempt();
     }
 
+    /// Reports a new term or leader to the application, and resets the reads, backoffs and notices that concerned the
+    /// previous leader. Does nothing if neither has changed.
     pub(in crate::engine) fn publish_leadership(&mut self) {
         let raft = &self.raw.raft;
         let leader = (raft.leader_id != raft::INVALID_ID).then_some(raft.leader_id);

@@ -1,5 +1,8 @@
 //! A replica whose application has failed goes on voting, but should not lead (rule G9). So it informs its leader,
 //! which then does not choose it as a successor. These notices are hints: no safety depends on them.
+//!
+//! An application *hangs* if it has sent its node no heartbeat for a few seconds. It is *stalled* if it has made no
+//! progress for much longer. The node detects both, for all its groups.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +27,7 @@ pub(in crate::engine) struct Failures {
 }
 
 impl Failures {
+    /// Records a follower's notice that its application has failed, or works again.
     pub fn handle_notice(&mut self, from: NodeId, has_failed: bool) {
         match has_failed {
             true => self.followers.insert(from),
@@ -37,13 +41,15 @@ impl Failures {
         self.is_reported &= !is_leader;
     }
 
+    /// Forgets all notices. A failure that lasts is reported to the new leader.
     pub fn handle_leader_change(&mut self) {
         *self = Self { has_failed: self.has_failed, ..Self::default() };
     }
 }
 
 impl Engine {
-    /// Records whether this replica's application has failed.
+    /// Records whether this replica's application has failed. A failure discards the application's state, and with it
+    /// any attempt at a version upgrade.
     pub fn set_application_failed(&mut self, has_failed: bool) {
         self.failures.has_failed = has_failed;
         if has_failed {

@@ -60,6 +60,7 @@ impl EarlyCampaign {
             (Stage::NeedsDelay, followers_ahead, 0, false);
     }
 
+    /// Cancels the early campaign: the election timeout decides again.
     pub fn end(&mut self) {
         self.stage = Stage::Idle;
     }
@@ -81,6 +82,7 @@ impl EarlyCampaign {
         }
     }
 
+    /// Counts a campaign. Another one follows after a longer delay, until `ATTEMPTS_MAX` is reached.
     pub fn record_attempt(&mut self) {
         self.attempts += 1;
         self.stage = if self.attempts < ATTEMPTS_MAX { Stage::NeedsDelay } else { Stage::Idle };
@@ -91,7 +93,8 @@ impl EarlyCampaign {
         self.stage = Stage::Waiting { until_ns: now_ns.saturating_add(RECHECK_NS) };
     }
 
-    /// Whether this node is to campaign now.
+    /// Whether this node is to campaign now. If the delay is not chosen yet, this call chooses it, and it begins at
+    /// `now_ns`.
     pub fn is_due(&mut self, now_ns: u64) -> bool {
         if self.stage == Stage::NeedsDelay {
             // If another candidate can win, this node gives it time: it waits at least as long as after two attempts.

@@ -3,6 +3,8 @@
 //! A leader whose disk hangs still commits with its followers, and they see nothing wrong. But it applies nothing that
 //! it has not stored. So it never frees its limit of uncommitted bytes, and never completes a membership change: it has
 //! to hand over. The node finds out whose disk hangs (`node::health::disk_watchdog`).
+//!
+//! A node *stores* if its disk does not hang.
 
 use raft::StateRole;
 
@@ -50,6 +52,8 @@ impl Engine {
     pub(in crate::engine) fn hand_over_if_disk_hangs(&mut self) {
         let (waited_ticks, election_ticks) = (self.writes.queue.waited_ticks(), self.settings.election_ticks);
         let Some(mut write) = self.leader_state.as_ref().map(|leading| leading.slow_write) else { return };
+        // `waited_ticks` starts again with each completed write. So a new wait begins here, and `overtaken_ticks`
+        // counts for how long the other voters have had the log as it is now.
         if waited_ticks <= 1 {
             write = SlowWrite { last_index: self.raw.raft.raft_log.last_index(), overtaken_ticks: 0 };
         } else if waited_ticks >= election_ticks && self.others_have_stored(write.last_index) {
@@ -94,6 +98,7 @@ impl Engine {
         }
     }
 
+    /// Makes a connected peer count in raft-rs' next quorum check, as if it had answered a heartbeat.
     fn count_as_active(&mut self, peer: NodeId) {
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer).filter(|_| self.peers.connected.contains(&peer)) {
             progress.recent_active = true;

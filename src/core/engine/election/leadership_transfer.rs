@@ -56,6 +56,7 @@ impl Transfers {
         Self { id, election_ticks, ..Self::default() }
     }
 
+    /// Counts a tick. `committed` is the commit index, which a target must have reached until the next tick.
     pub fn tick(&mut self, committed: u64) {
         self.committed = committed;
         self.step_down_backoff_ticks = self.step_down_backoff_ticks.saturating_sub(1);
@@ -82,6 +83,7 @@ impl Transfers {
         None
     }
 
+    /// Checks that this node can transfer leadership to `to`, or with `None` to any voter. The error is for the caller.
     fn check(&self, raw: &RawNode<LogView>, connected: &BTreeSet<NodeId>, to: Option<NodeId>) -> Result<(), String> {
         let raft = &raw.raft;
         if raft.state != StateRole::Leader {
@@ -117,6 +119,7 @@ impl Transfers {
         }
     }
 
+    /// Checks that at least one eligible voter is connected. It need not have caught up yet.
     fn check_any_target(&self, raw: &RawNode<LogView>, connected: &BTreeSet<NodeId>) -> Result<(), String> {
         let voters = raw.raft.prs().conf().voters();
         if voters.ids().iter().all(|voter| voter == self.id) {
@@ -168,7 +171,8 @@ impl Transfers {
         }
     }
 
-    /// Continues the transfer. Call this after every event.
+    /// Continues the transfer. Call this after every event. Ends the calls of a finished transfer, and begins one if
+    /// this node closes or is about to lose its vote.
     pub fn advance(
         &mut self,
         raw: &mut RawNode<LogView>,
@@ -322,6 +326,7 @@ impl Transfers {
         }
     }
 
+    /// Gives up the transfer, so that raft-rs takes proposals again. The caller must end any waiting calls.
     fn abort(&mut self, raw: &mut RawNode<LogView>) {
         if let TransferStage::Started { term, .. } = self.stage {
             if is_leader_in(raw, term) {

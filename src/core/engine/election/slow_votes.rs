@@ -50,6 +50,7 @@ impl SlowVotes {
         }
     }
 
+    /// Raises the wait for votes to `ticks`, up to the limit. It never lowers the wait.
     fn wait_for(&mut self, ticks: usize) {
         let ticks_max = self.election_ticks.saturating_mul(PATIENCE_ELECTION_TIMEOUTS_MAX);
         self.patience_ticks = self.patience_ticks.max(ticks).min(ticks_max);

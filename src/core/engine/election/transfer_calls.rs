@@ -18,6 +18,8 @@ impl Engine {
         }
     }
 
+    /// Why `peer` is no suitable target, for the caller's error; `None` if nothing is known against it. An application
+    /// is *stalled* if it has long made no progress (rule H4).
     fn why_cannot_lead(&self, peer: NodeId) -> Option<String> {
         if self.has_hung_disk(peer) {
             return Some(format!("a write to the disk of node {peer} hangs"));
@@ -25,6 +27,7 @@ impl Engine {
         self.peers.stalled.contains(&peer).then(|| format!("the application of node {peer} is stalled"))
     }
 
+    /// Advances any leadership transfer, with the connected peers that could lead as its possible targets.
     pub(in crate::engine) fn continue_transfer(&mut self) {
         // Report any change of the leader first, so that the application sees the new leader before its transfer calls
         // end.

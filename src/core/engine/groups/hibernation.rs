@@ -74,7 +74,7 @@ pub fn lets_leader_hibernate(message: &Message, is_hibernating: bool) -> bool {
 }
 
 impl Engine {
-    /// An event has woken this replica from hibernation.
+    /// An event has woken this replica from hibernation. A replica without a leader stays dormant until `seek_leader`.
     pub fn handle_wakeup(&mut self) {
         self.hibernation.idle_ticks = 0;
         self.hibernation.must_wake_leader |= self.hibernation.leader_hibernation_ticks.take().is_some();
@@ -135,6 +135,8 @@ impl Engine {
         self.raw.raft.leader_id != INVALID_ID
     }
 
+    /// Wakes the connected voters, so that a hibernating leader answers, or the others begin to count toward an
+    /// election.
     fn wake_voters(&mut self) {
         let mut voters = self.conf_state().voters;
         voters.retain(|id| self.peers.connected.contains(id));
@@ -161,6 +163,8 @@ impl Engine {
         }
     }
 
+    /// Counts how long this replica has looked for a leader. A follower that stays awake wakes its leader, and then the
+    /// other voters if that leader does not answer.
     pub(in crate::engine) fn tick_hibernation(&mut self) {
         let has_calls = self.has_pending_calls();
         let is_seeking = !self.has_leader() && !has_calls;
@@ -268,6 +272,7 @@ impl Engine {
             || !self.peers.forwarded.is_empty()
     }
 
+    /// Sends a message with this `context` and the commit index, without passing it through raft-rs.
     pub(in crate::engine) fn send_to(&mut self, to: NodeId, kind: MessageType, context: &[u8]) {
         let message = Message { commit: self.raw.raft.raft_log.committed, ..self.direct_message(to, kind, context) };
         self.effects.push(send_effect(message.into()));

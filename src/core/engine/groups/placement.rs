@@ -19,6 +19,8 @@ impl Engine {
         let present = voters.iter().copied().filter(|id| !table.absent.contains(id)).collect::<Vec<_>>();
         let is_down = |id: &NodeId| *id != self.id && !self.is_healthy_peer(*id);
         let avoided = present.iter().copied().filter(is_down).collect::<Vec<_>>();
+        // A plain `Create` uses only `present` voters, which the table has not marked as absent. It will not do if it
+        // could choose a voter that is down without need, or would give the group too few replicas.
         let has_choice = !avoided.is_empty() && present.len() as u64 > replicas;
         let would_be_short = (present.len() as u64) < replicas.min(voters.len() as u64);
         let exists = table.find(&kind, &name).is_some_and(|group| !table.is_being_removed(group));

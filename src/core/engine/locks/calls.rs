@@ -1,6 +1,9 @@
 //! Locks, timers, clients' sessions and groups (rules L1 to L3), and the entries that advance cluster time in an idle
 //! cluster. A *claim* is a request for a lock, which waits or holds the lock. A *start* of a node is one run of its
 //! process.
+//!
+//! A `Token` identifies a pending call, and a *watch* is a call that waits for a change of a claim or of a lock's
+//! holders. A *seal* is the last command that takes effect in a group that is being removed.
 
 use raft::StateRole;
 
@@ -37,7 +40,7 @@ impl Engine {
         self.handle_client_claim_watch(token, self.id, claim, until);
     }
 
-    /// The same for a claim of a client.
+    /// As `handle_claim_watch`, for a claim that the session `client` owns.
     pub fn handle_client_claim_watch(&mut self, token: Token, client: NodeId, claim: ClaimId, until: WatchUntil) {
         let answered = self.calls.watches.add_claim(&self.applier.state.coordination, token, (client, claim), until);
         self.answer_calls(answered);
@@ -142,7 +145,8 @@ impl Engine {
         self.applier.is_sealed
     }
 
-    /// The change of the table that removes this sealed group.
+    /// The change of the table that removes this sealed group. It carries the last index, the last fencing token and
+    /// the held locks, so that later groups continue from them.
     pub fn removal_action(&self) -> TableAction {
         let locks = self.coordination().running_leases(self.applier.state.timestamp_ns);
         let (last_index, last_token) = (self.applied(), self.applier.state.dated_token(self.applied()));
@@ -169,6 +173,8 @@ impl Engine {
         &self.applier.state.groups
     }
 
+    /// Answers the call that has proposed this command, if it is pending on this node, and the watches that `events`
+    /// end.
     fn answer_caller_and_watches(&mut self, header: &Header, answer: ClaimAnswer, events: &[CoordinationEvent]) {
         let caller = self.calls.proposals.take_applied(header);
         self.answer_calls(caller.map(|(token, _)| (token, answer)));
@@ -304,6 +310,7 @@ impl Engine {
         self.leader_state = Some(leading);
     }
 
+    /// Appends a time entry whether or not one is due. If the append is refused, the next tick allows another attempt.
     fn append_time_entry_now(&mut self, leading: &mut LeaderState, now: Now) {
         let at_ns = leading.timestamper.timestamp(now);
         let is_appended = self.append(leading, vec![Command::of(CommandKind::Note, b"")], now);

@@ -173,7 +173,8 @@ impl Coordination {
         self.to_stored().encode_to_vec().into_iter().fold(0, |digest, byte| mix_digest(digest, u64::from(byte)))
     }
 
-    /// Decodes [`Self::to_stored`]; `None` if it is invalid.
+    /// Decodes [`Self::to_stored`]; `None` if it is invalid. Rebuilds the holders and wait queues of the locks from
+    /// their owners' claims, and the indexes by expiry.
     pub fn from_stored(stored: StoredCoordination) -> Option<Self> {
         let mut names = BTreeMap::<String, NameState>::new();
         let mut owners = BTreeMap::new();

@@ -14,7 +14,8 @@ use crate::engine::log::epoch::{self, LOST_ENTRIES};
 /// [`epoch::LAST_DATE_S`], dated tokens stay below 2^53, so that JavaScript and Lua compare them exactly.
 const FIRST_DATED: u64 = 1 << 52;
 
-/// A token that a lost log cannot have reached by this date, if it is known to have reached `known`.
+/// A token that a lost log cannot have reached by this date, if it is known to have reached `known`. The margin
+/// `LOST_ENTRIES` is the most entries that the log is assumed to have beyond the known ones.
 pub fn beyond_lost_log(known: u64, wall_ns: u64) -> u64 {
     let dated = FIRST_DATED + epoch::since_first_date_ns(wall_ns) / 1000;
     // A margin puts tokens ahead of the date, where a later restore can fall below them. So it is added only if the

@@ -46,7 +46,8 @@ const TICK_CLEANUP_DELAY_NS: u64 = 60_000_000_000;
 /// Why a command with a fence is refused (rule L5). Clients recognise the refusal by this text: never change it.
 pub const LOCK_LOST_REASON: &str = "the call was not applied: the lock given as `holding` had ended before it";
 
-/// The name under which all shards of one share are listed and watched: `shard:feeds#` for `shard:feeds#7/64`.
+/// The name under which all shards of one share are listed and watched: `shard:feeds#` for `shard:feeds#7/64`. A
+/// *share* divides work into shards, each of which is a lock. `None` for any other name.
 pub fn family_of(name: &str) -> Option<&str> {
     name.starts_with("shard:").then(|| name.get(..=name.find('#')?)).flatten()
 }
@@ -421,7 +422,8 @@ impl Coordination {
         held.collect()
     }
 
-    /// The timers whose last tick is kept, also those without a holder. Other names are not visited.
+    /// The timers whose last tick is kept, also those without a holder. Other names are not visited. A timer's name
+    /// begins with its kind: `cron:` or `every:`.
     pub fn timers(&self, now_ns: u64) -> impl Iterator<Item = ListedTimer> + '_ {
         let names = ["cron:", "every:"].into_iter().flat_map(move |kind| {
             let later = self.names.range::<str, _>((Bound::Included(kind), Bound::Unbounded));
@@ -438,6 +440,7 @@ impl Coordination {
         self.named(Some(name)).flat_map(|(_, name)| &name.holders).copied().collect()
     }
 
+    /// The state of the name `wanted`, or of all names of that family, in sorted order. `None` selects all names.
     fn named<'a>(&'a self, wanted: Option<&'a str>) -> impl Iterator<Item = (&'a String, &'a NameState)> {
         let names = self.names.range::<str, _>((wanted.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded));
         names.take_while(move |(name, _)| wanted.is_none_or(|it| *name == it || family_of(name) == wanted))
@@ -447,7 +450,7 @@ impl Coordination {
         self.owners.get(&holder.owner)?.claims.get(&holder.claim)
     }
 
-    /// Time to live of a holder's claim.
+    /// Time to live of a holder's claim. It is 0 if the claim has ended.
     pub fn ttl_ns(&self, holder: &Holder) -> u64 {
         self.claim_of(holder).map_or(0, |claim| claim.ttl_ns)
     }
@@ -467,6 +470,8 @@ impl Coordination {
         self.names.is_empty()
     }
 
+    /// Carries out `action` without granting any claim. So `Acquire` answers `Waits` here, which `apply` corrects.
+    /// `apply` has also carried out `Disown` already.
     fn apply_action(
         &mut self,
         position: LogPosition,
@@ -525,7 +530,7 @@ impl Coordination {
     }
 
     /// Calls `change` on the record of `owner`, and updates the index of expiry times. An owner without claims is
-    /// dropped.
+    /// dropped. Returns `None`, without calling `change`, if `owner` has no record.
     fn update_owner<T>(&mut self, owner: NodeId, change: impl FnOnce(&mut Owner) -> T) -> Option<T> {
         let known = self.owners.get_mut(&owner)?;
         let before_ns = known.lapses_ns();
@@ -578,6 +583,8 @@ impl Coordination {
         claims.into_iter().for_each(|claim| self.remove(owner, claim, changes));
     }
 
+    /// Ends one claim, whether it holds or waits; does nothing if it is unknown. `grant_waiting` must follow, to pass
+    /// the name on.
     fn remove(&mut self, owner: NodeId, claim: ClaimId, changes: &mut EntryChanges) {
         let Some(Some(Claim { name, since, .. })) = self.update_owner(owner, |owner| owner.remove(claim)) else {
             return;
@@ -613,6 +620,7 @@ impl Coordination {
                 changes.events.push(CoordinationEvent::Holds(holder));
                 has_granted = true;
             }
+            // A name without holders is dropped: at once if it has no tick, otherwise after `keep_ns` unless that is 0.
             if name.expires_at_ns > 0 {
                 self.unused_names_by_expiry.remove(&(std::mem::take(&mut name.expires_at_ns), key.clone()));
             }

@@ -3,6 +3,9 @@
 //!
 //! Their owner is a client's session that was never opened. So they expire, are listed, and can be released by an
 //! operator like any other lock.
+//!
+//! The id of that session is `CLIENT_BIT`, which marks the ids of sessions, with the unique token of the log position
+//! at which the locks lost their owner. A *claim* is one request for a lock.
 
 use super::{Claim, Coordination, CoordinationEvent, EntryChanges, Holder, LogPosition, Owner};
 use crate::engine::groups::group_table::HeldLock;
@@ -58,6 +61,8 @@ impl Coordination {
         }
     }
 
+    /// Adds `claim` to its new owner, so that it expires its time to live after `renewed_ns`. The caller must have made
+    /// `holder` a holder of the lock. The boot number is 0, as for every client.
     fn insert_orphan(&mut self, holder: Holder, renewed_ns: u64, claim: Claim) {
         self.owners.entry(holder.owner).or_insert_with(|| Owner::new(0, renewed_ns));
         self.update_owner(holder.owner, |owner| owner.insert(holder.claim, claim));

@@ -1,5 +1,7 @@
 //! Calls that wait for a change of a lock's holders. A claim is a request for a lock: it waits, or it holds the lock. A
 //! [`Token`] identifies a call, and is not a fencing token.
+//!
+//! A call may also watch a *family*: the common name of all shards of one shared workload, each of which is a lock.
 
 use std::collections::BTreeMap;
 
@@ -97,6 +99,7 @@ impl Watches {
         waiting.filter_map(|(token, until)| self.add_claim(table, token, claim, until)).collect()
     }
 
+    /// Takes the calls that watch `name` and have seen other holders than the current ones. The rest keep waiting.
     fn take_name(&mut self, table: &Coordination, name: &str) -> Vec<AnsweredCall> {
         let Some(waiting) = self.holders.remove(name) else { return Vec::new() };
         let holders = table.holders_under(name);
@@ -142,6 +145,7 @@ impl Watches {
     }
 }
 
+/// Whether the holders have exactly the fencing tokens `seen`, in that order.
 fn have_tokens(holders: &[Holder], seen: &[u64]) -> bool {
     holders.iter().map(|holder| holder.token).eq(seen.iter().copied())
 }

@@ -194,7 +194,7 @@ pub struct Header {
 
 impl Header {
     /// Whether the command may change the application's state. Messages between the nodes' applications do not, and an
-    /// entry that only advances the time does.
+    /// entry that only advances the time does. Both are notes, but only the time entry has the number 0.
     pub fn may_change_state(&self) -> bool {
         self.kind != CommandKind::Note || self.number == 0
     }
@@ -309,6 +309,7 @@ impl Command {
     }
 
     // Inlined, so that a command without an extension block does not pay for copying an empty one.
+    /// Builds a command with a blank header. `extension` is empty, or a client's block.
     #[inline(always)]
     fn with_extension(extension: &[u8], kind: CommandKind, payload: &[u8]) -> Self {
         let mut bytes = Vec::with_capacity(HEADER_LEN + extension.len() + payload.len());
@@ -409,7 +410,8 @@ impl Command {
         Some(Key { digest, ttl_ns: read_u64(block, 16) })
     }
 
-    /// The claim that must hold at this command's entry, if there is one.
+    /// The claim that must hold at this command's entry, if there is one. A *claim* is a request for a lock. A fence
+    /// whose token is 0 names none.
     pub fn fence(&self) -> Option<Holder> {
         let kind = CommandKind::of(&self.0).filter(|kind| kind.is_fenced())?;
         let block = self.body().get(..kind.prefix_len())?.last_chunk::<FENCE_LEN>()?;
@@ -448,7 +450,7 @@ impl Command {
         read_u64(&self.0, 48)
     }
 
-    /// The decoded header.
+    /// The decoded header. It is the default header if the command is malformed.
     #[inline]
     pub fn header(&self) -> Header {
         // Decoding fails only if `of` or `for_client` got a body that is shorter than its key and fence.
@@ -492,6 +494,7 @@ impl Command {
         self.write_u64(48, wall_ns);
     }
 
+    /// Overwrites the header's field at the offset `at`. Shared bytes are copied first.
     #[inline]
     fn write_u64(&mut self, at: usize, value: u64) {
         if let Buffer::Shared { .. } = self.0 {

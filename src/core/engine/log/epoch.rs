@@ -61,7 +61,7 @@ pub fn plain(qualified: u64) -> u64 {
 }
 
 /// An index that a log cannot have reached by this date, if it is known only up to the index `known`. This assumes that
-/// the log has not averaged more than 61,000 entries a second.
+/// the log has not averaged more than 61,000 entries a second. `wall_ns` is the date, in nanoseconds since 1970.
 pub fn index_beyond_lost_log(known: u64, wall_ns: u64) -> u64 {
     known.saturating_add(LOST_ENTRIES).max(since_first_date_ns(wall_ns) >> NS_PER_ENTRY_BITS)
 }

@@ -1,5 +1,8 @@
 //! Forced compaction: compacts the log before the group's own thresholds would, because the node's logs together are
 //! too long (rule P5).
+//!
+//! The *trail* is the last entries before a snapshot, which a compaction usually keeps for followers that lag.
+//! `snapshots.forced_through` is the index through which the node wants the log compacted.
 
 use crate::engine::Engine;
 
@@ -26,12 +29,14 @@ impl Engine {
         self.writes.capacity == LogCapacity::Full
     }
 
-    /// Sets the size of the largest state for which the disk has enough free space to postpone a snapshot.
+    /// Sets the size of the largest state for which the disk has enough free space to postpone a snapshot. A larger
+    /// state gets no `log_allowance`.
     pub fn set_spare_disk_bytes(&mut self, bytes: u64) {
         self.snapshots.spare_disk_bytes = bytes;
     }
 
-    /// How many bytes of the log are not worth a snapshot, because that would be larger.
+    /// How many bytes of the log are not worth a snapshot, because that would be larger. This is the size of the newest
+    /// snapshot; 0 without one, or if it exceeds the value of `set_spare_disk_bytes`.
     pub fn log_allowance(&self) -> u64 {
         self.snapshots.log_allowance()
     }
@@ -45,7 +50,7 @@ impl Engine {
     }
 
     /// Removes the applied entries from the log, after a snapshot unless the newest one contains them. If the log
-    /// `keeps_trail`, up to a quarter of them stay.
+    /// `keeps_trail`, up to a quarter of them stay. This only records the request, which later polls carry out.
     pub fn force_compaction(&mut self, keeps_trail: bool) {
         let entries = self.applied().saturating_sub(self.raw.store().truncated_index());
         let trail = if keeps_trail { self.snapshots.policy.trail.min(entries / 4) } else { 0 };
@@ -62,12 +67,14 @@ impl Engine {
         self.snapshots.backoff_ticks()
     }
 
-    /// The time of [`Self::snapshot_backoff_ticks`] has passed, with or without ticks.
+    /// Allows the next attempt at a snapshot. Call this once the time of [`Self::snapshot_backoff_ticks`] has passed,
+    /// with or without ticks.
     pub fn end_snapshot_backoff(&mut self) {
         self.snapshots.end_backoff();
     }
 
-    /// Compacts the log if the snapshot that it names is new enough, and the application has reached it (rule C1).
+    /// Carries out a forced compaction without a new snapshot, if the one that the log names is new enough, and the
+    /// application has reached it (rule C1).
     pub(in crate::engine) fn compact_to_recorded_snapshot(&mut self) {
         let snapshots = &self.snapshots;
         if !snapshots.is_forcing_compaction || snapshots.is_busy() {

@@ -3,6 +3,8 @@
 //! Snapshots are taken as usual, and only the compaction is deferred. So a healthy cluster keeps no extra entries.
 //! Followers keep them too, because any of them may lead when the member returns. Groups other than the main log keep
 //! none: their logs share one budget (rule P5).
+//!
+//! The *trail* is the last entries before a snapshot, which an ordinary compaction keeps in any case.
 
 use std::collections::BTreeMap;
 
@@ -57,16 +59,20 @@ impl MissedEntries {
 }
 
 impl Engine {
-    /// The application takes a metadata snapshot of a state of this size.
+    /// The application takes a metadata snapshot of a state of this size. Such a snapshot lacks the state, so its own
+    /// size says nothing about what a member would have to download.
     pub fn handle_durable_state_size(&mut self, bytes: u64) {
         self.missed.durable_state_bytes = Some(bytes);
     }
 
-    /// See [`ReplayRecord::catch_up_floor`](crate::engine::apply::replay_record::ReplayRecord::catch_up_floor).
+    /// The index that a member must have, for entries to be kept for it. A member below it may have missed a skipped
+    /// entry, a failed upgrade or a repair, and needs a snapshot. The engine sets it at its start, so `u64::MAX`, which
+    /// would keep nothing, is only a safe default.
     pub(in crate::engine) fn catch_up_floor(&self) -> u64 {
         self.replay.catch_up_floor.unwrap_or(u64::MAX)
     }
 
+    /// Raises the floor to `index` durably, and stops sending retained entries to members below it.
     pub(in crate::engine) fn raise_catch_up_floor(&mut self, index: u64) {
         if index > self.catch_up_floor() {
             self.replay.catch_up_floor = Some(index);
@@ -75,7 +81,7 @@ impl Engine {
         }
     }
 
-    /// Call this with each tick.
+    /// Updates the estimate of where each other member's log ends. Call this with each tick.
     pub(in crate::engine) fn update_member_positions(&mut self) {
         if self.group() != MAIN_LOG || self.snapshots.policy.catch_up_entries == 0 {
             return;
@@ -92,6 +98,7 @@ impl Engine {
             let is_catching_up = kept.contains(&position.index)
                 && position.present_ticks / CATCH_UP_TIMEOUTS < self.settings.election_ticks;
             match raft.state {
+                // A new leader has had no answer from this member yet, so the earlier estimate stays.
                 StateRole::Leader if progress.matched == 0 => {}
                 StateRole::Leader => position.index = progress.matched,
                 _ if is_present && !is_catching_up => {
@@ -102,7 +109,8 @@ impl Engine {
         }
     }
 
-    /// The index through which the log may be compacted, `target` at most.
+    /// The index through which the log may be compacted, `target` at most. It is lower if a member lacks entries that
+    /// fit within the limits, and the deferral is then recorded.
     pub(in crate::engine) fn keep_missed_entries(&mut self, target: u64) -> u64 {
         self.update_member_positions();
         let (log, policy, applied) = (self.raw.store(), self.snapshots.policy, self.applied());

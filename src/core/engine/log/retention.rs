@@ -1,4 +1,8 @@
 //! Reads the committed part of the log as far back as it is retained (rule A1).
+//!
+//! A log with a *retention* keeps compacted entries on disk for a configured time. Raft no longer needs them, but
+//! readers and lagging followers can get them. The log's `origin` is the index before the first entry that it has ever
+//! had.
 
 use std::cell::Cell;
 
@@ -24,7 +28,8 @@ impl Engine {
     }
 
     /// Lets followers get retained entries (rule A5). A new group's log has a retention only after its first write, so
-    /// each compaction calls this too.
+    /// each compaction calls this too. No entry through `catch_up_floor` is sent: a member that lacks one may have
+    /// missed a skipped entry, a failed upgrade or a repair.
     pub(in crate::engine) fn allow_resending(&mut self) {
         if self.has_retention() {
             let (floor, log) = (self.catch_up_floor(), self.raw.mut_store());
@@ -77,7 +82,7 @@ impl Engine {
         Some(since_ns)
     }
 
-    /// As `term_at`, also for retained entries, whose terms are not in memory.
+    /// The term of an entry, even of a retained one, whose term is read from the disk; 0 if the entry cannot be read.
     pub(in crate::engine) fn readable_term_at(&self, index: u64) -> u64 {
         let log = self.raw.store();
         if index >= log.truncated_index() {

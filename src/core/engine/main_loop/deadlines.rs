@@ -9,7 +9,8 @@ use crate::engine::{CallEnd, Effect, Engine, Failure, NodeId};
 
 impl Engine {
     /// Prepares for closing the node: a leader transfers its leadership. [`Self::has_pending_calls`] is true until the
-    /// transfer has ended, at `deadline_ns` at the latest.
+    /// transfer has ended, at `deadline_ns` at the latest. Repairs end, and the next poll may append an entry that
+    /// saves cluster time.
     pub fn prepare_to_close(&mut self, deadline_ns: u64) {
         self.close_repairs();
         self.transfers.prepare_to_close(deadline_ns);
@@ -62,12 +63,15 @@ impl Engine {
         self.calls.has_application_calls()
     }
 
+    /// Fails the calls whose deadline has passed, each with an error that says whether it may still take effect.
     pub(in crate::engine) fn expire(&mut self, now: Now) {
         if now.boottime_ns < self.next_deadline_ns() {
             return;
         }
         let [proposal_reason, read_reason] = self.timeout_reasons();
         if self.calls.proposals.has_expired_change(now.boottime_ns) {
+            // A leader queues its own membership changes until it can append them. Take them out of that queue, so that
+            // an expired one is not appended later.
             self.return_own_changes();
         }
         let change_reason = self.calls.wait_reasons.change.clone();

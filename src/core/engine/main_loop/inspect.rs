@@ -58,7 +58,8 @@ pub(in crate::engine) fn mix_digest(digest: u64, word: u64) -> u64 {
 }
 
 impl Engine {
-    /// Applies about this many bytes in one poll, so that even the replay of a short log takes many steps.
+    /// Applies about this many bytes in one poll, so that even the replay of a short log takes many steps. Only the
+    /// simulator sets this.
     pub fn apply_in_steps_of(&mut self, bytes: u64) {
         self.applied_bytes_per_poll = bytes;
         self.raw.raft.set_max_committed_size_per_ready(bytes);

@@ -9,7 +9,8 @@ use crate::engine::{Engine, NodeId};
 use crate::mutants::{self, Mutant};
 
 impl Engine {
-    /// Handles a Raft message from the authenticated peer `from`.
+    /// Handles a Raft message from the authenticated peer `from`. The error says why it was dropped. Messages about
+    /// repairs and upgrades have the type of a heartbeat's answer, and never reach raft-rs.
     pub fn handle_message(&mut self, from: NodeId, mut message: Message) -> Result<(), DropReason> {
         if self.applier.state.membership.retired.contains(from) {
             return Err(DropReason::NotAMember);
@@ -39,9 +40,11 @@ impl Engine {
         self.observe_vote_request(&message);
         self.observe_vote_answer(&message);
         self.observe_hibernation_request(from, &mut message);
+        // The node's logs are over their budget. The leader sends these entries again, as if the network had lost them.
         if self.is_log_full() && message.msg_type == MessageType::MsgAppend as i32 {
             return Ok(());
         }
+        // If this leader and the sender are a quorum, the read needs no round of heartbeats (rule C6).
         if message.msg_type == MessageType::MsgReadIndex as i32 && self.is_confirmed_by_request(from) {
             self.answer_read_request(message);
         } else {
@@ -56,7 +59,8 @@ impl Engine {
         self.peers.entry_limits.insert(peer, max_entry_bytes);
     }
 
-    /// This peer has connected, perhaps again.
+    /// This peer has connected, perhaps again. Messages on an earlier connection may be lost, so that connection counts
+    /// as ended first.
     pub fn handle_connected(&mut self, peer: NodeId) {
         self.handle_disconnected(peer);
         self.peers.connected.insert(peer);

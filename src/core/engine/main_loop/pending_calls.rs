@@ -46,6 +46,7 @@ impl<T> WaitingCalls<T> {
         std::mem::take(self).calls
     }
 
+    /// Removes all calls, and returns their tokens for the caller to fail.
     fn close(&mut self) -> Vec<Token> {
         self.take_all().into_iter().map(|(waiter, _)| waiter.token).collect()
     }
@@ -183,7 +184,8 @@ impl Calls {
             || others.contains(&false)
     }
 
-    /// Whether the node's own application waits for a command, or for its result.
+    /// Whether the node's own application waits for a command, or for its result. Calls that the node makes itself or
+    /// for clients have `DRIVER_TOKEN` in their token, and do not count.
     pub fn has_application_calls(&self) -> bool {
         let is_of_application = |(waiter, _): &(Waiter, u64)| waiter.token & crate::ids::DRIVER_TOKEN == 0;
         self.proposals.application_count() > 0

@@ -75,7 +75,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Frees the entries that the application has received, and that a leader need not send to any follower.
+    /// Frees the entries that the application has received, and that a leader need not send to any follower. A small
+    /// cache is left as it is, for readers of the log and for a next leader.
     fn release_cached_entries(&mut self) {
         if !self.raw.store().cache.exceeds_tail() {
             return;

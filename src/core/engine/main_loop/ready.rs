@@ -98,6 +98,8 @@ impl Engine {
         self.publish_members(number);
     }
 
+    /// Takes the next Ready from raft-rs. The mutant is a deliberate bug, which tests switch on to check that it is
+    /// detected.
     fn next_ready(&mut self) -> ReadyBatch {
         let mut batch = batches::take_ready(&mut self.raw);
         if mutants::on(Mutant::ApplyBeforeCommit) {
@@ -108,6 +110,8 @@ impl Engine {
         batch
     }
 
+    /// Takes the messages of a Ready. The appends that the engine has built itself (`outbox`) are older, so they go
+    /// first.
     fn take_messages(&mut self, ready: &mut Ready) -> Messages {
         let mut immediate = std::mem::take(&mut self.outbox);
         immediate.extend(ready.take_messages().into_iter().map(OutgoingMessage::from));
@@ -115,6 +119,7 @@ impl Engine {
         Messages { immediate, after_fsync }
     }
 
+    /// Installs the Ready's snapshot in memory, if it has one.
     fn install_snapshot_of(&mut self, ready: &Ready) -> Result<Option<InstalledSnapshot>, Fault> {
         if ready.snapshot().is_empty() {
             return Ok(None);
@@ -124,7 +129,8 @@ impl Engine {
         Ok(Some(InstalledSnapshot { name, changed_groups }))
     }
 
-    /// Takes over the term, vote and commit index of Ready `number`.
+    /// Takes over the term, vote and commit index of Ready `number`. A new term or vote holds back messages until this
+    /// Ready is durable (rule P2).
     fn update_hard_state(&mut self, number: u64, hard_state: &HardState) {
         let previous = &mut self.raw.mut_store().hard_state;
         if hard_state.term != previous.term || hard_state.vote != previous.vote {
@@ -179,6 +185,8 @@ impl Engine {
         }
     }
 
+    /// Sends messages without waiting for the disk. For each snapshot among them, the leader keeps the log after it
+    /// until the follower has caught up.
     fn send_immediately(&mut self, messages: Vec<OutgoingMessage>) {
         for OutgoingMessage { message, .. } in &messages {
             if let Some(metadata) = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref()) {
@@ -249,6 +257,8 @@ fn is_heartbeat_response(outgoing: &OutgoingMessage) -> bool {
     outgoing.message.msg_type == MessageType::MsgHeartbeatResponse as i32
 }
 
+/// The effect that sends a message. The data of a snapshot's message is only the name of a file, which the node must
+/// transfer too.
 pub(in crate::engine) fn send_effect(outgoing: OutgoingMessage) -> Effect {
     let snapshot = outgoing.message.snapshot.as_ref();
     match snapshot.and_then(|snapshot| SnapshotName::decode(snapshot.data.as_slice()).ok()) {

@@ -87,7 +87,8 @@ pub struct InitialState {
 }
 
 impl Engine {
-    /// Creates an engine from the durable state in `initial`.
+    /// Creates an engine from the durable state in `initial`. Fails if the log, the snapshot and the application's
+    /// durable state do not fit together.
     pub fn new(
         settings: &EngineSettings,
         initial: InitialState,
@@ -101,6 +102,8 @@ impl Engine {
         }
         // A snapshot, a check, a stop and the application's own durable state cover only committed entries. So the commit
         // index is at least the index of each (rule D2).
+        // The check and the stop are in the replay record, which this node keeps for its next start: the last digests
+        // of the application's state, and the entry at which the application has failed.
         let snapshot_index = snapshot.as_ref().map_or(0, |(name, _)| name.index);
         let mut replay = ReplayRecord::read(&state, snapshot_index);
         snapshot.iter().for_each(|(_, meta)| replay.versions.adopt(&meta.versions));
@@ -202,7 +205,8 @@ impl Engine {
 }
 
 /// The voter that should lead a group. In the main log it is the voter with the lowest id. In other groups a hash of
-/// the group's id chooses it, so that the leaders of many groups are spread over the voters.
+/// the group's id chooses it, so that the leaders of many groups are spread over the voters. `None` if there are no
+/// voters.
 pub fn preferred_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
     // Hash the id: group ids are log indexes, and can follow a pattern, such as all being even.
     let hash = if group == MAIN_LOG { 0 } else { group.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32 };
@@ -211,7 +215,8 @@ pub fn preferred_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
     voters.get(usize::try_from(hash).unwrap_or(0) % voters.len().max(1)).copied()
 }
 
-/// Checks that the application's durable state is a prefix of this log (rule D2).
+/// Checks that the application's durable state is a prefix of this log (rule D2). A state from before the log's
+/// beginning passes, because its term is no longer known.
 fn check_durable(state: &GroupState, durable: Option<(u64, u64)>) -> Result<(), Fault> {
     let Some((index, term)) = durable.filter(|(index, _)| *index >= state.truncated.0) else { return Ok(()) };
     let found = match state.term(index) {
@@ -222,7 +227,8 @@ fn check_durable(state: &GroupState, durable: Option<(u64, u64)>) -> Result<(), 
     Err(Fault::Durable { index, term, found })
 }
 
-/// Checks that the application still has the state for which the log was compacted (rule D5).
+/// Checks that the application still has the state for which the log was compacted (rule D5). A metadata snapshot lacks
+/// that state, and only names the last entry in it. `begin` is the index before the log's first entry.
 fn check_metadata_snapshot(
     metadata_snapshot: MetadataSnapshot,
     durable: Option<(u64, u64)>,

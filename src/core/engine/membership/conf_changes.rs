@@ -1,4 +1,8 @@
 //! Proposes, checks and applies membership changes (rules M2, M3, S3).
+//!
+//! A change is a command, which waits at the leader until it can be appended. Its *plan* is its effect on the current
+//! members. If it changes voters or learners, its entry is a raft-rs conf change with the command as its context. A
+//! *guarded* change is one that the caller has not forced: the leader refuses it if the cluster would lose its quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +25,13 @@ use crate::engine::sessions::deduplication::Verdict;
 use crate::engine::{CallEnd, Effect, Engine, Failure, Fault, NodeId, RetryAdvice, Token};
 use crate::mutants::{self, Mutant};
 
+/// Whether an entry is a conf change, or a command that changes only details of members, such as an address.
 pub(in crate::engine) fn is_membership_entry(entry: &Entry) -> bool {
     entry.entry_type != EntryType::EntryNormal as i32 || CommandKind::Membership.is_kind_of(&entry.data)
 }
 
-/// The command inside an entry that changes voters or learners.
+/// The command inside an entry that changes voters or learners. It is empty for the entry that leaves a joint
+/// configuration, and for one that cannot be decoded.
 pub(in crate::engine) fn conf_change_context(entry: &Entry) -> Option<Vec<u8>> {
     let is_change = entry.entry_type == EntryType::EntryConfChangeV2 as i32;
     is_change.then(|| ConfChangeV2::decode(entry.data.as_slice()).unwrap_or_default().context)
@@ -334,6 +340,8 @@ impl Engine {
         Ok(plan)
     }
 
+    /// Appends the waiting change at position `at`: as a conf change if `plan` changes voters or learners, otherwise as
+    /// a normal entry. If raft-rs refuses it, it keeps waiting.
     fn append_change(
         &mut self,
         leading: &mut LeaderState,
@@ -393,6 +401,8 @@ impl Engine {
         progress.any(|progress| progress.recent_active && progress.committed_index < entered)
     }
 
+    /// Does a leader's work for one tick: allows a refused time entry again, measures the voters' lag, and ages the
+    /// waiting changes. The leader steps down if it has lost its vote and found no successor, or if its disk hangs.
     pub(in crate::engine) fn tick_leader(&mut self) {
         if self.raw.raft.state != StateRole::Leader {
             return;
@@ -449,6 +459,9 @@ impl Engine {
         Ok(())
     }
 
+    /// Plans a committed change again, on the members at `index`, and carries it out. Returns the ids of the changed
+    /// members, or why all replicas refuse it. That includes a plan which differs from `voters`, the conf change that
+    /// the leader has appended.
     fn change_members(
         &mut self,
         index: u64,
@@ -478,6 +491,8 @@ impl Engine {
         Ok(ids)
     }
 
+    /// Applies a committed conf change: one that carries a membership command, or the empty one that leaves a joint
+    /// configuration.
     pub(in crate::engine) fn apply_conf_change(&mut self, entry: &Entry) -> Result<(), Fault> {
         let index = entry.index;
         let change = ConfChangeV2::decode(entry.data.as_slice());
@@ -535,6 +550,7 @@ impl Engine {
     }
 }
 
+/// Returns `change` as it is, unless a test has switched on the deliberate bug that gives new learners a vote.
 fn mutant_count_learner_votes(mut change: ConfChangeV2) -> ConfChangeV2 {
     if mutants::on(Mutant::CountLearnersVote) {
         use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode};

@@ -235,6 +235,7 @@ impl RetiredIds {
         &self.intervals
     }
 
+    /// Adds `id`, and merges the intervals that become adjacent.
     fn insert(&mut self, id: NodeId) {
         if self.contains(id) {
             return;
@@ -350,7 +351,8 @@ impl Membership {
         membership
     }
 
-    /// The initial membership of a cluster, which consists of its initial members.
+    /// The initial membership of a cluster, which consists of its initial members. A voter that is not in `identities`
+    /// gets the identity 0, which means unknown.
     pub fn from_initial_members(voters: &[NodeId], identities: &Identities) -> Self {
         let member = |id: &NodeId| Member { identity: identities.get(id).copied().unwrap_or(0), ..Default::default() };
         let members = voters.iter().map(|id| (*id, member(id))).collect();
@@ -398,6 +400,8 @@ impl Membership {
         Ok(plan)
     }
 
+    /// Adds one change to `plan`. Returns the id of the member that it concerns; 0 for a `PlacementVersion`. `self` has
+    /// the members before the call, and `plan` those after the call's earlier changes.
     fn plan_one(&self, plan: &mut ChangePlan, change: &Change) -> Result<NodeId, InvalidChange> {
         let not_a_member = |id: &NodeId| match self.retired.contains(*id) {
             true => invalid(format!("node {id} was removed from this cluster")),
@@ -516,6 +520,8 @@ impl Membership {
         }
     }
 
+    /// Plans `Change::AddLearner`, and returns the learner's id. If its data directory or `id` is known already, that
+    /// member is updated instead, so a retry adds no second one. Ids from `CLIENT_BIT` on belong to clients' sessions.
     fn plan_learner(
         &self,
         plan: &mut ChangePlan,
@@ -643,7 +649,8 @@ impl Membership {
     }
 }
 
-/// Updates a member with the given details.
+/// Updates a member with the given details. An identity of 0, an empty address and `None` leave that detail unchanged.
+/// Fails if the member has another identity.
 fn update_member(
     plan: &mut ChangePlan,
     id: NodeId,

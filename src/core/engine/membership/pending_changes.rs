@@ -64,7 +64,8 @@ impl DeferredChanges {
         Self { election_ticks: election_ticks as u64, ..Self::default() }
     }
 
-    /// Holds a change. Returns false if there are too many.
+    /// Holds a change. Returns false if there are too many. A retry of a change that is held already replaces it, and
+    /// keeps its place.
     pub fn defer(&mut self, command: Command) -> bool {
         let command_id = |command: &Command| {
             let header = command.header();
@@ -131,6 +132,7 @@ impl DeferredChanges {
         self.take(|ticks, header| header.origin != me && ticks > max_ticks)
     }
 
+    /// Removes the changes for which `is_taken` holds, given the ticks that each has waited. Returns their headers.
     fn take(&mut self, is_taken: impl Fn(u64, &Header) -> bool) -> Vec<Header> {
         let mut taken = Vec::new();
         self.deferred.retain(|deferred| {

@@ -63,7 +63,7 @@ impl Departure {
 }
 
 impl Member {
-    /// The number of voters that this member asks for.
+    /// The number of voters that this member asks for. `None` if it names no positive number.
     pub fn wanted_voters(&self) -> Option<usize> {
         self.metadata.get(VOTERS_KEY)?.parse().ok().filter(|count| *count > 0)
     }
@@ -73,7 +73,7 @@ impl Member {
         self.metadata.get(ZONE_KEY).map(String::as_str)
     }
 
-    /// Its priority as a leader.
+    /// Its priority as a leader. The default is 1, and a higher one is preferred.
     pub fn priority(&self) -> u64 {
         self.metadata.get(PRIORITY_KEY).and_then(|text| text.parse().ok()).unwrap_or(1)
     }
@@ -98,7 +98,7 @@ impl Member {
         self.metadata.contains_key(DRAIN_KEY)
     }
 
-    /// See [`LENDS_VOTE_KEY`].
+    /// Whether it has no `voters=`, gives its vote up for its departure, and asks for the vote again afterwards.
     pub fn lends_vote(&self) -> bool {
         self.metadata.contains_key(LENDS_VOTE_KEY)
     }
@@ -124,7 +124,8 @@ impl Membership {
         Zones(self.members.iter().filter_map(|(id, member)| Some((*id, member.zone()?))).collect())
     }
 
-    /// Those of a group's `voters` that may lead it: no healthy voter has a higher priority.
+    /// Those of a group's `voters` that may lead it: no healthy voter has a higher priority. All may if none is
+    /// healthy.
     pub fn possible_leaders(&self, voters: &[NodeId], is_healthy: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let priority = |id: &NodeId| self.members.get(id).map_or(1, Member::priority);
         let highest = voters.iter().filter(|id| is_healthy(**id)).map(priority).max();

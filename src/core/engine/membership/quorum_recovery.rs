@@ -41,19 +41,22 @@ impl Engine {
         other.commit <= log.committed || log.match_term(other.commit, other.commit_term)
     }
 
-    /// The fencing token of the applied entry, unless tokens are dated.
+    /// The fencing token of the applied entry, unless tokens are dated. They are *dated* once a recovery or restore has
+    /// made them continue from a number that is derived from the date.
     pub fn undated_token(&self) -> Option<u64> {
         let state = &self.applier.state;
         (state.dated_token(state.index) == 0).then(|| state.position(state.index).token())
     }
 
     /// Commits the whole log, because any entry may have been acknowledged. New entries get the indexes of lost ones,
-    /// so they begin an epoch (rule N1).
+    /// so they begin an epoch (rule N1). The epoch is the upper bits of the term, and sets the new entries apart from
+    /// the lost ones.
     pub fn begin_quorum_recovery(&mut self) {
         self.commit_alone(epoch::term(epoch::of_term(self.raw.raft.term) + 1, 1), vec![Entry::default()]);
     }
 
-    /// Takes the next step towards a group without the `lost` members. Returns whether it works again.
+    /// Takes the next step towards a group without the `lost` members. Returns whether it works again. Call this after
+    /// `begin_quorum_recovery`, until it returns true. `identity` is that of this node's data directory.
     ///
     /// # Errors
     /// Why this replica cannot continue the group.
@@ -103,7 +106,8 @@ impl Engine {
         Ok(false)
     }
 
-    /// No other replica can have an entry of `term`: it would have needed a majority.
+    /// Appends `entries` in the new `term`, and commits the whole log without asking any peer. No other replica can
+    /// have an entry of `term`: it would have needed a majority.
     fn commit_alone(&mut self, term: u64, mut entries: Vec<Entry>) {
         let raft = &mut self.raw.raft;
         raft.become_follower(term, raft::INVALID_ID);

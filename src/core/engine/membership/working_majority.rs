@@ -1,6 +1,8 @@
 //! Keeps a guarded membership change from taking away a working voter that the cluster needs (rule H3).
 //!
 //! Removing an impaired member is how an operator fixes a cluster, so that is never checked here.
+//!
+//! A change is *guarded* unless the caller has forced it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +46,8 @@ impl Engine {
         self.peers.impaired = members;
     }
 
-    /// Fails if guarded `changes` take the vote of a working member, and leave no majority of working voters.
+    /// Fails if guarded `changes` take the vote of a working member, and leave no majority of working voters. `encoded`
+    /// is the command's payload, which says whether they are guarded. Invalid changes pass: they are refused elsewhere.
     pub(super) fn check_working_majority(
         &self,
         conf: &ConfState,
@@ -98,7 +101,8 @@ impl Engine {
         Err(NoWorkingMajority { reason, is_temporary: working + recovering >= quorum })
     }
 
-    /// Such a voter stops whether or not it is demoted, and would then count against the quorum (rule V1).
+    /// Whether `changes` demote a voter that has announced that it closes. Such a voter stops whether or not it is
+    /// demoted, and would then count against the quorum (rule V1).
     fn is_demoted_for_shutdown(&self, id: NodeId, changes: &[Change]) -> bool {
         let is_closing = self.membership().members.get(&id).is_some_and(|member| member.departure().is_some());
         is_closing && changes.contains(&Change::Demote(id))

@@ -1,5 +1,7 @@
 //! Abandoned commands: those whose calls ended while they were in flight. The disks still have to write them, so they
 //! use the budget.
+//!
+//! The *budget* limits the bytes of commands that a node has in flight.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +19,14 @@ impl Abandoned {
         self.bytes
     }
 
+    /// Adds an abandoned command. `bytes` is 0 for an urgent one, which uses no budget and is left out.
     pub fn insert(&mut self, number: u64, bytes: usize, times: RequestTimes) {
         if bytes > 0 && self.commands.insert(number, (bytes, times)).is_none() {
             self.bytes += bytes;
         }
     }
 
+    /// The leader has refused the command with this number, so no disk writes it, and it frees its bytes.
     pub fn take_refused(&mut self, number: u64) {
         self.bytes -= self.commands.remove(&number).map_or(0, |(bytes, _)| bytes);
     }

@@ -1,4 +1,7 @@
 //! How commands get into the log: the leader appends them, and other nodes forward them to it.
+//!
+//! A command's *origin* is the node that has proposed it. The origin keeps the command until it is applied, and sends
+//! it again after a rejection, at the time that the `RetryAdvice` names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +20,8 @@ use crate::engine::{Effect, Engine, Fault, LogCapacity, NodeId, Rejection, Retry
 use crate::mutants::{self, Mutant};
 
 impl Engine {
-    /// Queues a command that this node's application proposes.
+    /// Queues a command that this node's application proposes. One about locks or groups may first have to wait, until
+    /// it is safe to propose.
     pub fn handle_proposal(&mut self, token: Token, command: Command, deadline_ns: u64) {
         if command.is_about_locks_or_groups() {
             self.propose_or_defer(Waiter { token, deadline_ns }, command)
@@ -37,7 +41,8 @@ impl Engine {
         self.calls.proposals.share_budget(groups);
     }
 
-    /// This round of the node polls this many groups.
+    /// Sets how many groups the node polls in this round of its loop. With more of them, a leader waits longer for
+    /// entries that can carry a new commit index.
     pub fn set_groups_in_round(&mut self, groups: usize) {
         if let Some(leading) = &mut self.leader_state {
             leading.broadcast.set_groups_in_round(groups);
@@ -117,6 +122,8 @@ impl Engine {
         Ok(())
     }
 
+    /// Appends all that is due: forwarded and own commands, the leader's own entries, and membership changes. In a new
+    /// term, it first decides from which cluster time the timestamps continue.
     fn append_as_leader(&mut self, leading: &mut LeaderState, now: Now) -> Result<(), Fault> {
         let term = self.raw.raft.term;
         if !leading.timestamper.is_in_term(term) {
@@ -127,6 +134,7 @@ impl Engine {
                 log_ns.max(self.carried_timestamp_ns(timestamped_index))
             };
             leading.timestamper.begin_term(term, log_ns.max(self.applier.state.timestamp_ns), now);
+            // The log has never had a command. So it begins with the upgrades to the initial members' version.
             if timestamped_index == self.raw.store().origin {
                 self.append_bootstrap_upgrades(leading, now);
             }
@@ -145,6 +153,8 @@ impl Engine {
         Ok(())
     }
 
+    /// On a node that does not lead: rejects the commands that peers have sent it, and sends its own due commands to
+    /// the leader.
     fn forward(&mut self) {
         let term = self.raw.raft.term;
         let leader = self.raw.raft.leader_id;
@@ -163,6 +173,8 @@ impl Engine {
         }
     }
 
+    /// Appends the commands that followers have forwarded, and rejects those that the leader cannot take now.
+    /// Membership changes wait in `leading.changes`, and commands that this leader has appended before are dropped.
     fn append_forwarded(&mut self, leading: &mut LeaderState, now: Now) {
         if self.peers.forwarded.is_empty() {
             return;
@@ -220,6 +232,8 @@ impl Engine {
         }
     }
 
+    /// Appends the leader's own due commands, in batches of about one message. If raft-rs refuses a batch, all of them
+    /// wait for the next tick.
     fn append_own(&mut self, leading: &mut LeaderState, now: Now) {
         while self.calls.proposals.due_count() > 0 && !self.calls.proposals.is_paused {
             let mut commands = Vec::new();
@@ -293,6 +307,7 @@ impl Engine {
         }
     }
 
+    /// Rejects these commands, and remembers their origins and sizes for `report_capacity`.
     fn refuse_until_capacity(&mut self, leading: &mut LeaderState, forwarded: &[Command], reason: &str) {
         for command in forwarded {
             *leading.waiting_for_capacity.entry(command.header().origin).or_default() +=
@@ -301,7 +316,8 @@ impl Engine {
         self.reject(forwarded.iter().map(Command::header), reason, RetryAdvice::WhenCapacity);
     }
 
-    /// Appends commands as the leader, all at once: each follower gets one message.
+    /// Appends commands as the leader, all at once: each follower gets one message. Writes cluster time into each.
+    /// Returns false, and appends none, if the leader accepts no proposals or too much is uncommitted.
     pub(in crate::engine) fn append(
         &mut self,
         leading: &mut LeaderState,
@@ -340,7 +356,8 @@ impl Engine {
         is_appended
     }
 
-    /// A leader that accepts proposals refuses entries only if too much is uncommitted.
+    /// Notes that an append has carried the commit index to the followers, or counts its refusal. A leader that accepts
+    /// proposals refuses entries only if too much is uncommitted.
     fn record_append(&mut self, leading: &mut LeaderState, is_appended: bool) {
         if is_appended {
             leading.broadcast.record_broadcast(&self.raw);

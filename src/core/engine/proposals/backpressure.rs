@@ -74,6 +74,7 @@ impl SendBudget {
         left_ns < self.overloaded_latency_ns.saturating_mul(2) && left_ns < now_ns.saturating_sub(made_ns)
     }
 
+    /// Begins a new period if the current one is over. After two periods or more, all earlier answers are forgotten.
     fn advance(&mut self, now_ns: u64) {
         let elapsed_ns = now_ns.saturating_sub(self.period_start_ns);
         if elapsed_ns < self.period_ns {

@@ -1,5 +1,9 @@
 //! Defers or refuses the commands that are not safe to propose: those that a member cannot read (rule R1), and those
 //! that would free the locks of this node's earlier run while work under them may go on (rule L4).
+//!
+//! A *level* numbers the formats that a release can read. A *claim* is a request for a lock. To *disown* the locks of
+//! an earlier run is to leave them held until they expire. Calls with `DRIVER_TOKEN` come from the node itself or its
+//! clients, and not from its application.
 
 use crate::engine::groups::group_table::TableAction;
 use crate::engine::locks::CoordinationAction;
@@ -77,12 +81,15 @@ impl Engine {
         Some(Command::of(CommandKind::Coordination, &action.encode()))
     }
 
+    /// Whether an earlier run of this node, whose work may go on, still holds a lock.
     fn holds_protected_locks(&self) -> bool {
         let protected = self.earlier_runs.map_or(0, |runs| runs.boot.min(self.settings.boot.saturating_sub(1)));
         self.coordination().boot_of(self.id).is_some_and(|boot| boot <= protected)
             && self.coordination().holds_any(self.id)
     }
 
+    /// Proposes a command that takes effect only while a lock is held. The replicas check that at its entry (rule L5).
+    /// Checking it here instead is a deliberate bug, which only tests switch on.
     fn propose_fenced(&mut self, caller: Waiter, command: Command) {
         if mutants::on(Mutant::FenceCheckedEarly) && self.applier.has_lost_lock(&command) {
             let failure = Failure::Refused { reason: LOCK_LOST_REASON.into() };
@@ -137,7 +144,8 @@ impl Engine {
     }
 }
 
-/// The command to propose for a request about groups.
+/// The command to propose for a request about groups. A request to remove a group becomes `BeginRemoval`, so that the
+/// group's log is sealed before the group leaves the table (rule G6).
 fn entry_for(request: &Command) -> Command {
     match TableAction::decode(request.payload()) {
         Some(TableAction::RemoveNamed { kind, name }) => {

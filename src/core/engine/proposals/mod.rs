@@ -114,7 +114,7 @@ impl Proposals {
         }
     }
 
-    /// See [`SendBudget::set_sharers`].
+    /// Divides the minimum of the send budget among this many groups, which write to the same disks.
     pub fn share_budget(&mut self, sharers: usize) {
         self.budget.set_sharers(sharers);
     }
@@ -130,6 +130,7 @@ impl Proposals {
         self.waiting.shrink_to_fit();
     }
 
+    /// Adds a proposal that any leader may append. `send_due` makes the first attempt.
     pub fn add(&mut self, token: Token, command: Command, deadline_ns: u64) {
         self.enqueue(Waiter { token, deadline_ns }, command, Terms::Any);
     }
@@ -140,6 +141,7 @@ impl Proposals {
         self.admit_waiting();
     }
 
+    /// Numbers the waiting proposals in order, while the window has capacity.
     fn admit_waiting(&mut self) {
         if self.is_blocked() {
             self.renumber_first_change();
@@ -150,6 +152,7 @@ impl Proposals {
         }
     }
 
+    /// Gives a command the next sequence number, and puts it into the window, where its first attempt is due.
     fn admit(&mut self, waiter: Waiter, mut command: Command, terms: Terms) {
         command.set_origin(self.own.id, self.own.boot, self.window.numbers().end);
         command.set_nonce(self.own.nonce);
@@ -188,7 +191,8 @@ impl Proposals {
         self.window.due
     }
 
-    /// Number of proposals that the application waits for.
+    /// Number of proposals that the application waits for. Those that the node makes itself or for clients have
+    /// `DRIVER_TOKEN`, and do not count.
     pub fn application_count(&self) -> usize {
         let window = self.window.iter().map(|pending| pending.token);
         let tokens = window.chain(self.waiting.iter().map(|(waiter, ..)| waiter.token));
@@ -204,7 +208,8 @@ impl Proposals {
         self.window.numbers().count()
     }
 
-    /// A tick has passed.
+    /// A tick has passed. Retries the commands whose backoff is over or whose answer is overdue, and ends those that
+    /// stayed refused for good.
     pub fn tick(&mut self) {
         self.is_paused = false;
         self.ticks += 1;
@@ -279,6 +284,8 @@ impl Proposals {
         self.is_held_back |= self.window.due > 0;
     }
 
+    /// Whether another command that is not urgent may be sent. Abandoned commands count too, but block only for a
+    /// limited time.
     fn has_capacity(&self, bytes_max: usize) -> bool {
         let is_blocked_for_long = || self.ticks >= self.last_sent + BLOCKED_ELECTION_TIMEOUTS_MAX * self.election_ticks;
         self.window.in_flight_bytes + self.abandoned.bytes() <= bytes_max
@@ -331,6 +338,9 @@ impl Proposals {
         }
     }
 
+    /// Ends a proposal that was refused for good. Its outcome is unknown if an earlier attempt may be in a log.
+    /// Otherwise any command but a membership change counts as too long, which is the usual cause. `raise_floor` must
+    /// follow.
     fn fail_refused(&mut self, number: u64) {
         let Some(pending) = self.window.take(number) else { return };
         let reason = self.final_refusal.clone();
@@ -390,7 +400,8 @@ impl Proposals {
     }
 
     /// The leader refused a command and appended nothing. The refusal may answer an earlier attempt of the same
-    /// command. Each attempt is refused at most once.
+    /// command. Each attempt is refused at most once. `boot` is the boot number in the refused command: the refusals of
+    /// an earlier run's commands are ignored.
     pub fn handle_refusal(&mut self, boot: u64, number: u64, by: NodeId, advice: RetryAdvice) {
         if boot != self.own.boot {
             return;
@@ -504,6 +515,7 @@ impl Proposals {
         self.raise_floor();
     }
 
+    /// Moves the window past the proposals that have ended, and numbers the waiting ones that now fit.
     fn raise_floor(&mut self) {
         self.window.raise_floor();
         self.admit_waiting();
@@ -555,6 +567,8 @@ impl Proposals {
         );
     }
 
+    /// Ends the proposals for which `should_fail` holds, given the token and the deadline. `failure` chooses the error,
+    /// given whether the command may be in a log. Commands in flight keep using the budget.
     fn fail_where(
         &mut self,
         should_fail: impl Fn(Token, u64) -> bool,

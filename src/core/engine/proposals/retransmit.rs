@@ -34,7 +34,8 @@ impl Retransmitter {
         self.probes = 0;
     }
 
-    /// A command that was last sent at `sent_ns` was applied at tick `now`.
+    /// A command that was last sent at `sent_ns` was applied at tick `now`. If it `was_resent`, it is unknown which
+    /// transmission has arrived, so `sent_ns` proves nothing about other commands.
     pub fn record_applied(&mut self, sent_ns: u64, was_resent: bool, now: u64) {
         self.next_probe = now + self.timeout_ticks;
         self.probes = 0;
@@ -45,6 +46,7 @@ impl Retransmitter {
     }
 
     /// Takes the overdue commands, as (number, time of sending), and returns the numbers of those to send again.
+    /// `overdue` must be in the order of the numbers, and `now` is a tick.
     pub fn choose_lost(&mut self, overdue: &[(u64, u64)], now: u64) -> Vec<u64> {
         let mut probes = 0;
         if now >= self.next_probe && !overdue.is_empty() {

@@ -59,7 +59,7 @@ pub(super) struct NumberedProposal {
     pub terms: Terms,
     pub deadline_ns: u64,
     pub times: RequestTimes,
-    /// See [`Command::is_urgent`].
+    /// Whether the command bypasses the limits for commands in flight, as renewals and membership changes do.
     pub is_urgent: bool,
     pub attempt: Attempt,
     /// The number of attempts, and how many of them were refused. A refused attempt has appended nothing.
@@ -81,6 +81,7 @@ impl NumberedProposal {
         }
     }
 
+    /// Whether an attempt was made that was not refused, so that the command may still be committed.
     pub fn may_be_in_a_log(&self) -> bool {
         self.attempts > self.refused_attempts && !mutants::on(Mutant::TimedOutMeansNotCommitted)
     }
@@ -133,6 +134,7 @@ impl Window {
         self.floor..self.floor + self.slots.len() as u64
     }
 
+    /// Adds a proposal with the next number. Its first attempt is due.
     pub fn push(&mut self, Waiter { token, deadline_ns }: Waiter, command: Command, terms: Terms, now_ns: u64) {
         self.first_due = self.first_due.min(self.numbers().end);
         let is_urgent = command.is_urgent();
@@ -191,6 +193,7 @@ impl Window {
         }
     }
 
+    /// Drops the ended proposals at the front, so that `floor` is the lowest pending number.
     pub fn raise_floor(&mut self) {
         while matches!(self.slots.front(), Some(None)) {
             self.slots.pop_front();
@@ -203,6 +206,7 @@ impl Window {
         self.first_due.max(self.floor)..self.numbers().end
     }
 
+    /// The due proposal with the lowest number. It stays due until the caller replaces its attempt.
     pub fn next_due(&mut self) -> Option<(u64, &mut NumberedProposal)> {
         if self.due == 0 {
             self.first_due = u64::MAX;

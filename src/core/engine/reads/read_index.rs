@@ -1,5 +1,8 @@
 //! Linearizable reads by ReadIndex (Raft thesis 6.4): requests the read index for the waiting read barriers, and ends
 //! them with it.
+//!
+//! A *read barrier* is a call that waits for a read index. All barriers that wait share the next round. The
+//! `mutants::on` branches are deliberate bugs, which only tests switch on.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
@@ -38,7 +41,8 @@ impl Engine {
         }
     }
 
-    /// A new leader's commit index may lack acknowledged entries, until it has committed one of its own term.
+    /// Whether the commit index is in the current term. A new leader's commit index may lack acknowledged entries,
+    /// until it has committed one of its own term.
     fn knows_all_commits(&self) -> bool {
         self.raw.raft.commit_to_current_term() || mutants::on(Mutant::ReadBeforeOwnTerm)
     }

@@ -63,7 +63,8 @@ impl Reads {
     }
 
     /// Starts a round for all waiting barriers. Returns its *context*, the bytes that identify the round in raft-rs.
-    /// The context is unique, because raft-rs merges reads with the same context.
+    /// The context is unique, because raft-rs merges reads with the same context. `None` if no barrier waits, or if the
+    /// round must wait because of those in flight.
     pub fn start_round(&mut self, now_ns: u64) -> Option<Vec<u8>> {
         self.cancel_round_timer();
         if self.waiting.is_empty() || self.rounds.len() >= ROUNDS_MAX {
@@ -86,7 +87,7 @@ impl Reads {
         self.next_round_ns.unwrap_or(u64::MAX)
     }
 
-    /// No round can start now.
+    /// Clears the time of `next_round_ns`, so that the engine is not woken for a round that cannot start.
     pub fn cancel_round_timer(&mut self) {
         self.next_round_ns = None;
     }
@@ -146,6 +147,7 @@ impl Reads {
         self.fail_where(|_| true, Failure::Closed, failed);
     }
 
+    /// Fails the barriers for which `should_fail` holds, and drops the rounds that have no barrier left.
     fn fail_where(
         &mut self,
         should_fail: impl Fn(&Waiter) -> bool,
@@ -168,6 +170,8 @@ impl Reads {
 
 const CONTEXT_LEN: usize = 24;
 
+/// The bytes that identify a round. The boot number keeps a late answer to an earlier run from matching a round of this
+/// one.
 pub(in crate::engine) fn context(node: NodeId, boot: u64, sequence: u64) -> Vec<u8> {
     [node, boot, sequence].iter().flat_map(|word| word.to_le_bytes()).collect()
 }

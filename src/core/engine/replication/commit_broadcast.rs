@@ -39,6 +39,7 @@ impl CommitBroadcast {
         Self { id, sent: INVALID_INDEX, forwarded: None, due_ns: u64::MAX, delay_ns: DELAY_NS }
     }
 
+    /// Adjusts the delay to the number of groups that the node polls in one round of its loop.
     pub fn set_groups_in_round(&mut self, groups: usize) {
         self.delay_ns = (groups as u64).saturating_mul(DELAY_PER_GROUP_NS).clamp(DELAY_NS, BUSY_DELAY_MAX_NS);
     }
@@ -53,6 +54,7 @@ impl CommitBroadcast {
         }
     }
 
+    /// Records newly appended entries that other nodes wait for. Their commit is sent without the delay.
     pub fn record_forwarded(&mut self, entries: RangeInclusive<u64>) {
         let first = self.forwarded.as_ref().map_or(*entries.start(), |before| *before.start());
         self.forwarded = Some(first..=*entries.end());

@@ -44,6 +44,8 @@ pub fn probe_if_idle(raw: &mut RawNode<LogView>, follower: NodeId) {
     }
 }
 
+/// Steps a heartbeat response. A paused follower gets an empty append instead of entries, or nothing while its appends
+/// are held back for a change of connection.
 fn step_heartbeat_response(
     raw: &mut RawNode<LogView>,
     route_changes: &RouteChanges,

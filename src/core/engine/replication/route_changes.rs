@@ -27,7 +27,8 @@ pub struct RouteChanges {
 }
 
 impl RouteChanges {
-    /// Messages to `peer` take another connection from now on, while the previous one stays open.
+    /// Messages to `peer` take another connection from now on, while the previous one stays open. If appends are in
+    /// flight, a window of 0 holds back further ones.
     pub fn begin(&mut self, raw: &mut RawNode<LogView>, peer: NodeId) {
         if let Some(progress) = with_appends_in_flight(raw, peer) {
             self.holds.entry(peer).or_insert(Hold { matched: progress.matched, idle_ticks: 0 });
@@ -76,6 +77,7 @@ fn replicating(raw: &RawNode<LogView>, peer: NodeId) -> Option<&Progress> {
     (raw.raft.state == StateRole::Leader && progress.state == ProgressState::Replicate).then_some(progress)
 }
 
+/// As `replicating`, but only while `peer` has unacknowledged appends.
 fn with_appends_in_flight(raw: &RawNode<LogView>, peer: NodeId) -> Option<&Progress> {
     replicating(raw, peer).filter(|progress| progress.ins.count() > 0)
 }

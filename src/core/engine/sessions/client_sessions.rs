@@ -54,6 +54,8 @@ pub enum SessionAction {
     },
 }
 
+/// A `SessionAction` in a command. For `SkipTime`, `ttl_ns` is the time to skip, and `clients` has both lists:
+/// `CLIENT_BIT` tells their ids apart.
 #[derive(Clone, PartialEq, Message)]
 struct WireSessionAction {
     #[prost(uint32, tag = "1")]
@@ -143,6 +145,7 @@ impl ClientSession {
 
 impl ClientSessions {
     /// Opens a session, and returns its id; `None` if there are too many. `token` is unique to the entry that opens it.
+    /// The client's commands are numbered from 1.
     pub fn open(&mut self, token: u64, ttl_ns: u64, now_ns: u64) -> Option<NodeId> {
         if self.sessions.len() >= CLIENTS_MAX {
             return None;

@@ -93,7 +93,8 @@ impl Sessions {
     }
 
     /// Decides whether a command of this session takes effect, and remembers it. Replicas with the same log decide the
-    /// same.
+    /// same. A higher boot number starts the session again, and commands of any other run are skipped from then on
+    /// (rule S2).
     #[inline]
     pub fn admit_in(&mut self, SessionPosition(position): SessionPosition, header: &Header) -> Verdict {
         let (origin, session) = &mut self.origins[position];
@@ -176,6 +177,7 @@ impl Sessions {
         })
     }
 
+    /// The length of the bitmap of `origin`, in 64-bit words; 0 without a session.
     #[cfg(feature = "sim")]
     pub fn words(&self, origin: NodeId) -> usize {
         self.get(origin).map_or(0, |session| session.applied.len())
@@ -211,6 +213,7 @@ impl Session {
         self.mark_applied(number)
     }
 
+    /// Raises the floor, and drops the words of the bitmap that are wholly below it. A lower `floor` changes nothing.
     fn raise_floor(&mut self, floor: u64) {
         if floor <= self.floor || mutants::on(Mutant::UnboundedSessions) {
             return;
@@ -228,11 +231,13 @@ impl Session {
         all - u64::from(first.count_ones())
     }
 
+    /// Whether this number was applied. Below the floor, the answer means nothing.
     pub fn contains(&self, number: u64) -> bool {
         let word = (number / 64).checked_sub(self.floor / 64).and_then(|word| self.applied.get(word as usize));
         word.is_some_and(|word| word & (1 << (number % 64)) != 0)
     }
 
+    /// Marks `number` as applied. Returns `Skip` instead if it is marked already, or is outside of the window.
     fn mark_applied(&mut self, number: u64) -> Verdict {
         if mutants::on(Mutant::SkipSessionTable) || (number < self.floor && mutants::on(Mutant::IgnoreFloor)) {
             return Verdict::Apply;

@@ -61,6 +61,7 @@ impl Keys {
         }
     }
 
+    /// Recomputes `earliest_expiry_ns`. Without buckets it is 0, the default, so that empty sets compare equal.
     fn update_earliest_expiry(&mut self) {
         self.earliest_expiry_ns = self.buckets.iter().map(|bucket| bucket.last_expiry_ns).min().unwrap_or(0);
     }

@@ -77,7 +77,8 @@ impl SnapshotCatchUp {
         self.deferred_compaction.take_if(|index| peers.values().all(|follower| follower.index >= *index)).is_some()
     }
 
-    /// The index through which the log may be compacted, `index` at most.
+    /// The index through which the log may be compacted, `index` at most. If that is less than `index`,
+    /// `take_resume_compaction` reports when the rest may go.
     pub fn limit_compaction(&mut self, index: u64) -> u64 {
         // Followers that have reached `index` have caught up. A snapshot that is still being sent may be newer too.
         self.peers.retain(|_, follower| follower.index < index || !follower.has_installed);

@@ -3,6 +3,9 @@
 //! An *export* is an ordinary snapshot that is taken only because a follower, a repair or a backup needs one. The log
 //! never names it, so no restart depends on it, and its file is removed soon after its use. The application takes one
 //! snapshot at a time, of either kind.
+//!
+//! A *metadata snapshot* lacks the application's state, which a durable state machine stores itself. A *whole* snapshot
+//! has that state. A *repair* replaces a replica's state by that of a peer.
 
 use raft::eraftpb::ConfState;
 use raft::{ProgressState, StateRole};
@@ -71,6 +74,7 @@ impl Engine {
         if takes_metadata_snapshots {
             self.exports.get_or_insert_with(Box::default);
         }
+        // `source` is the peer whose state an operator has told this node to take at its start; 0 for none.
         if self.replay.source != 0 && !self.are_snapshots_possible() {
             // The application would wait for ever for a state that it cannot restore. It replays its log instead.
             (self.replay.source, self.repairs) = (0, Default::default());
@@ -130,6 +134,8 @@ impl Engine {
     }
 
     /// Begins an export if one is due, and returns whether it did. Exports and other snapshots take turns.
+    /// `is_other_due` says whether a metadata snapshot is due too. The caller must then request the snapshot from the
+    /// application.
     pub(super) fn begin_export_if_due(&mut self, is_other_due: bool) -> bool {
         let Some(exports) = &mut self.exports else { return false };
         let applied = self.applier.state.index;
@@ -190,6 +196,7 @@ impl Engine {
         }
     }
 
+    /// Counts down the backoff and the reservation, and drops an export that has long been unused.
     pub(in crate::engine) fn tick_exports(&mut self) {
         let Some(exports) = &mut self.exports else { return };
         exports.backoff_ticks = exports.backoff_ticks.saturating_sub(1);

@@ -1,4 +1,9 @@
 //! Snapshots: taking, receiving and installing them, and compaction of the log up to them (rules C1, C2, D1, S5).
+//!
+//! The *trail* is the last entries before a snapshot, which stay for followers that lag. A *checkpoint* is a snapshot
+//! after which the log is not compacted. A *metadata snapshot* lacks the state of a durable state machine, and an
+//! *export* is a snapshot with that state, taken for a peer or a backup. The log *names* or *records* the snapshot with
+//! which a restart begins.
 
 use raft::eraftpb::Message;
 use raft::{SnapshotStatus, StateRole};
@@ -38,6 +43,7 @@ impl Engine {
             return Err(DropReason::NotAMember);
         }
         message_validation::admit_snapshot(&self.raw, from, &message, &name, &state)?;
+        // This snapshot is for a repair. It replaces only the application's state, so raft-rs does not get it.
         if message.context[..] == *STATE_CONTEXT {
             self.repairs.handle_state(from, name, state);
             return Ok(());
@@ -103,7 +109,7 @@ impl Engine {
     }
 
     /// The snapshot that the application was asked to take at `index` ([`crate::engine::ApplicationStep::Capture`]) is
-    /// durable, or could not be taken.
+    /// durable, or could not be taken. Unless it is an export, the log then names it, and is compacted.
     pub fn handle_captured(&mut self, index: u64, outcome: Result<SnapshotName, String>) {
         if outcome.is_err() {
             self.refuse_state_requests(index);
@@ -183,7 +189,8 @@ impl Engine {
     }
 
     /// Replaces log and replicated state by a snapshot of another node (rules D1, S5). Also returns the groups that
-    /// this changes.
+    /// this changes. `number` is the Ready that installs it, and `log_id` its index and term. Pending calls whose
+    /// commands it contains end here.
     pub(in crate::engine) fn install(
         &mut self,
         number: u64,
@@ -255,6 +262,8 @@ impl Engine {
         self.snapshots.is_low_space_reported = true;
     }
 
+    /// Ready `number` is durable. If that covers an installed snapshot, the application may now restore it, and raft-rs
+    /// may count it as applied.
     pub(in crate::engine) fn finish_install(&mut self, number: u64) {
         if self.writes.snapshot_ready.take_if(|ready| *ready <= number).is_some() {
             self.applier.queue.mark_snapshot_durable();

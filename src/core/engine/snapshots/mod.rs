@@ -5,6 +5,9 @@
 //! up to the snapshot, except for some last entries, the *trail*: followers that are a little behind need them. A
 //! record in the log *names* the snapshot with which a restart begins (rule D1).
 //!
+//! A *checkpoint* is a snapshot after which the log is not compacted. A *metadata snapshot* lacks the state of a
+//! durable state machine, and a *whole* one has the application's state.
+//!
 //! | module | what it is |
 //! |---|---|
 //! | `install_and_compact` | takes, receives and installs snapshots, and compacts the log |
@@ -151,6 +154,7 @@ impl Snapshots {
         }
     }
 
+    /// The size of the newest snapshot's file; 0 without one.
     pub fn bytes(&self) -> u64 {
         self.newest.as_ref().map_or(0, |(name, _)| name.bytes)
     }
@@ -171,6 +175,7 @@ impl Snapshots {
         self.checkpoint_from = None;
     }
 
+    /// The lowest index of the wanted checkpoint; `None` if none is wanted or possible, or the newest snapshot will do.
     fn wanted_checkpoint(&self) -> Option<u64> {
         self.checkpoint_from.filter(|index| self.policy.is_supported && *index > self.newest_index())
     }
@@ -190,6 +195,8 @@ impl Snapshots {
         is_taking || !self.being_recorded.is_empty()
     }
 
+    /// The snapshots whose files must stay: any that the log may name after a crash, and one that waits to be
+    /// installed.
     pub fn in_use(&self) -> Vec<SnapshotName> {
         let arrived = self.received.as_ref().map(|(name, _)| *name);
         self.being_recorded.iter().copied().chain(self.recorded).chain(arrived).collect()
@@ -204,6 +211,8 @@ impl Snapshots {
     }
 
     /// Where the log may begin after a snapshot of `index`. The trail is limited to about [`SnapshotPolicy::bytes`].
+    /// Call this once for each compaction: it clears `must_free_space`, and ends a forced compaction that this snapshot
+    /// satisfies.
     pub fn trail_start(&mut self, index: u64) -> u64 {
         self.is_forcing_compaction &= index < self.forced_through;
         if std::mem::take(&mut self.must_free_space) {
@@ -247,6 +256,8 @@ impl Snapshots {
         }
     }
 
+    /// Whether a snapshot can begin at `applied`: none is being taken, and it would differ from the newest. Without a
+    /// snapshot, the comparison is with index 1, after which the first entry comes.
     pub fn is_possible(&self, applied: u64) -> bool {
         let newest = self.newest.as_ref().map_or(1, |(name, _)| name.index);
         self.policy.is_supported
@@ -308,6 +319,8 @@ impl Snapshots {
         }
     }
 
+    /// Remembers an index and its count of applied bytes as a possible beginning of the trail, unless a later one is
+    /// known.
     fn push_position(&mut self, position: (u64, u64)) {
         if self.earlier_positions.back().is_none_or(|last| *last < position) {
             self.earlier_positions.push_back(position);
@@ -328,7 +341,8 @@ impl Snapshots {
         self.attempts.retry_tick = 0;
     }
 
-    /// A snapshot begins at index `applied`.
+    /// A snapshot begins at index `applied`. `bytes` counts the commands applied so far. The thresholds for the next
+    /// snapshot count from here.
     pub fn begin(&mut self, applied: u64, bytes: u64, conf_state: ConfState) {
         self.is_in_phase = self.has_log_grown(applied, bytes);
         self.push_position(self.last_position);

@@ -9,6 +9,9 @@
 //! answer, with a context of their own. An order and its answer carry the order's ID in `reject_hint`.
 //!
 //! The receiver answers once its application has restored the state. Release 0.3.0 answers before that, without an ID.
+//!
+//! The *replay record* is what a node stores for its next start. An operator can put an order there while the node is
+//! down.
 
 use std::collections::BTreeMap;
 
@@ -185,6 +188,7 @@ impl Engine {
         [source, node].into_iter().find(|id| *id != self.id && !self.peers.connected.contains(id))
     }
 
+    /// Ends the operator's call for the repair of `node`, if there is one.
     fn end_order(&mut self, node: NodeId, end: CallEnd) {
         self.effects.extend(self.repairs.orders.remove(&node).map(|order| Effect::Ended(order.call.token, end)));
     }
@@ -194,6 +198,7 @@ impl Engine {
         self.send_repair_message(Message { index: order.source, reject_hint: order.id, ..message });
     }
 
+    /// Answers an order, and keeps the answer in case the order is resent. Does nothing if no node waits for an answer.
     fn answer_order(&mut self, reply_to: Option<ReplyTo>, context: &[u8], index: u64) {
         let Some(ReplyTo { node, order_id }) = reply_to else { return };
         let message = self.direct_message(node, MessageType::MsgHeartbeatResponse, context);
@@ -207,6 +212,7 @@ impl Engine {
         self.send_repair_message(message);
     }
 
+    /// Sends a message, or handles it at once if it is for this node, which can order its own repair.
     fn send_repair_message(&mut self, message: Message) {
         match message.to == self.id {
             true => self.handle_repair_message(self.id, &message),
@@ -222,6 +228,7 @@ impl Engine {
             NO_STATE_CONTEXT => self.handle_no_state(from),
             context @ (FAILED_CONTEXT | MENDED_CONTEXT) => self.failures.handle_notice(from, context == FAILED_CONTEXT),
             // Otherwise two opposite repairs would wait for each other, and neither node would apply entries.
+            // What remains is a request for the state. A node that itself waits for a state refuses it.
             _ if !self.are_snapshots_possible() || self.repairs.is_receiving() => {
                 self.repairs.outgoing.retain(|peer, state| *peer != from || *state == OutgoingState::Sent);
                 self.send_for_repair(from, NO_STATE_CONTEXT, 0);
@@ -239,6 +246,7 @@ impl Engine {
         self.receive_state(source, None);
     }
 
+    /// Begins the ordered repair, or repeats the answer if this order was carried out already.
     fn handle_order(&mut self, reply_to: ReplyTo, source: NodeId) {
         match self.repairs.last_answer.as_deref() {
             Some(answer) if (answer.to, answer.reject_hint) == (reply_to.node, reply_to.order_id) => {
@@ -265,6 +273,7 @@ impl Engine {
         }
     }
 
+    /// Ends the operator's call with the answer of the repaired `node`. Answers to earlier orders are ignored.
     fn handle_answer(&mut self, node: NodeId, answer: &Message) {
         let Some(&SentOrder { source, id, .. }) = self.repairs.orders.get(&node) else { return };
         let refusal = |reason| CallEnd::Failed(Failure::Refused { reason });
@@ -289,7 +298,8 @@ impl Engine {
         }
     }
 
-    /// The snapshot at `index` has failed, as that of a corrupt database does. The peers that wait for it apply nothing.
+    /// Refuses the requests that waited for the snapshot at `index`, which has failed, as that of a corrupt database
+    /// does. The peers that wait for it apply nothing.
     pub(super) fn refuse_state_requests(&mut self, index: u64) {
         for (peer, state) in self.repairs.outgoing.clone() {
             if matches!(state, OutgoingState::Requested(lowest) if lowest <= index) {
@@ -299,6 +309,7 @@ impl Engine {
         }
     }
 
+    /// Asks the source for its snapshot, unless that has arrived.
     fn request_state(&mut self) {
         if let Some(incoming) = self.repairs.incoming.as_ref().filter(|incoming| incoming.arrived.is_none()) {
             self.send_for_repair(incoming.source, STATE_CONTEXT, self.lowest_incoming_index());
@@ -366,6 +377,8 @@ impl Engine {
         }
     }
 
+    /// Sends each requesting peer a snapshot with the application's state. If none is new enough, asks for one to be
+    /// taken.
     fn send_states(&mut self) {
         // A snapshot that is being installed may be of a later term than a direct message can carry.
         if self.writes.snapshot_ready.is_some() {
@@ -392,6 +405,8 @@ impl Engine {
         }
     }
 
+    /// Makes the received snapshot this node's own, and queues it for the application. The engine must have applied the
+    /// log up to its index. While another snapshot is being installed or exported, this waits for a later poll.
     fn adopt_state(&mut self) {
         if self.writes.snapshot_ready.is_some() || self.is_writing_metadata_snapshot_or_export() {
             return;

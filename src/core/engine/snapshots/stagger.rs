@@ -36,6 +36,7 @@ impl SnapshotPhase {
         bytes - self.part_of(bytes) / 2
     }
 
+    /// This fraction of `amount`, rounded down.
     fn part_of(self, amount: u64) -> u64 {
         ((u128::from(amount) * u128::from(self.0)) >> 64) as u64
     }

@@ -8,6 +8,10 @@
 //!
 //! It also stops if the cluster has succeeded with other SQL than this build's. The bridge lets only a SQLite
 //! database restore the peer's state at once: any other state machine needs a new instance for that.
+//!
+//! An *upgrade entry* asks for the next version of the state machine. An *attempt* is one replica's run of the
+//! application's `upgrade` for it. The replicas report their attempts to each other, and the leader appends the outcome
+//! as a *decision*.
 
 use super::ballot::{AttemptFailure, Decision, Report, Stage};
 use super::versions::{self, Version, VersionHistory};
@@ -128,6 +132,7 @@ impl Attempts {
         self.current.as_deref().filter(|attempt| attempt.index == index)
     }
 
+    /// How far the application is with the entry at `index`; `Behind` unless it waits at that entry.
     fn stage(&self, index: u64) -> Stage {
         self.at(index).map_or(Stage::Behind, |attempt| attempt.stage)
     }
@@ -195,8 +200,12 @@ impl Engine {
         Ok(step.map(Box::new))
     }
 
+    /// Moves the attempt for the undecided entry at `index` on by one stage. Returns a step only once `upgrade` is to
+    /// run. A replica *decides alone* while a member's release sends no reports: its own result is then the outcome.
     fn attempt_upgrade(&mut self, index: u64) -> Result<Option<UpgradeStep>, Fault> {
         let decides_alone = self.decides_upgrade_alone();
+        // An entry that an operator has skipped counts as a failed attempt. `Unable` means that this build does not
+        // know the version.
         let next = match self.upgrades.attempts.stage(index) {
             Stage::Behind if self.awaits_snapshot_before_upgrade(index) => return Ok(None),
             Stage::Behind if self.replay.skips.contains(&index) => Stage::Failed,
@@ -212,6 +221,8 @@ impl Engine {
         Ok(self.read_command(index)?.map(|entry| UpgradeStep::Attempt { entry, decides_alone }))
     }
 
+    /// Lets the application pass the decided entry at `index`, or stops it. `None` while it must wait: for a peer's
+    /// state if it was outvoted, or until the outcome is durable.
     fn follow_decision(&mut self, index: u64) -> Option<UpgradeStep> {
         if self.outvoted_at() == Some(index) {
             let can_take_state = self.are_snapshots_possible() && self.raw.raft.prs().iter().len() > 1;

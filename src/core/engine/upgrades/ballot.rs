@@ -5,6 +5,9 @@
 //!
 //! Safety depends on that entry alone. Reports are not stored, and may be lost or outdated. The rules here only choose
 //! the outcome that the most voters can reach, and avoid attempts that would have to be undone.
+//!
+//! A report's `sql` is a digest of the SQL that its build runs for the version. The digest 0 means unknown, and matches
+//! any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -199,6 +202,7 @@ impl Ballot<'_> {
         self.conf.voters.contains(&id) || self.conf.voters_outgoing.contains(&id)
     }
 
+    /// The reports of the voters. Those of learners do not count.
     fn votes(&self) -> impl Iterator<Item = &Report> {
         self.reports.iter().filter(|(id, _)| self.is_voter(**id)).map(|(_, report)| report)
     }
@@ -207,6 +211,7 @@ impl Ballot<'_> {
         self.has_quorum(|id| self.reports.get(&id).is_some_and(&counts))
     }
 
+    /// Whether the voters for which `counts` holds are a majority, in both halves of a joint configuration.
     fn has_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         let is_majority = |voters: &[NodeId]| voters.iter().filter(|id| counts(**id)).count() > voters.len() / 2;
         is_majority(&self.conf.voters)

@@ -32,7 +32,8 @@ pub const VERSIONS: Level = 8;
 /// The level of this build.
 pub const OWN: Level = VERSIONS;
 
-/// The level that a node needs to apply this encoded command. The lowest if it is not a command.
+/// The level that a node needs to apply this encoded command. The lowest if it is not a command. A command about groups
+/// that cannot be decoded counts as `OWN`.
 #[inline]
 pub fn needed_for(command: &[u8]) -> Level {
     let payload = || command::body_of(command);

@@ -3,6 +3,10 @@
 //!
 //! Release 0.3.0 sends no reports, and takes its own result for the outcome. While such a member is connected, the
 //! other replicas do the same, unless a peer knows the outcome.
+//!
+//! An *upgrade entry* asks for the next version of the state machine. Each replica *attempts* it by running the
+//! application's `upgrade`, and sends its peers a *report*. The *ballot* counts the reports, and the leader appends the
+//! result as a *decision*. A replica is *outvoted* if its attempt has succeeded and the cluster's has failed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -92,7 +96,8 @@ impl Upgrades {
         self.settle();
     }
 
-    /// Decides the entries whose outcomes follow from the log, up to the first one that needs a ballot.
+    /// Decides the entries whose outcomes follow from the log, up to the first one that needs a ballot. An entry that
+    /// does not ask for the next version has no effect, and that includes the decisions themselves.
     fn settle(&mut self) {
         while let Some((index, command)) = self.undecided.front() {
             let index = *index;
@@ -187,7 +192,8 @@ impl Engine {
         self.upgrades.pending.as_ref().is_some_and(|pending| pending.ticks > timeouts * self.settings.election_ticks)
     }
 
-    /// The application has applied these upgrades from the tail of a restored backup (rule A3).
+    /// The application has applied these upgrades from the tail of a restored backup (rule A3). The *tail* is the
+    /// commands that a point-in-time recovery has added to an earlier state.
     pub fn handle_tail_upgrades(&mut self, history: &VersionHistory) {
         self.upgrades.handle_snapshot(history.decided_through(), history);
     }
@@ -292,6 +298,8 @@ impl Engine {
         }
     }
 
+    /// This replica's report about the entry at `index`, which asks for `version`. It includes the outcome if that is
+    /// known.
     fn upgrade_report(&self, index: u64, version: Version) -> Report {
         let Upgrades { history, last_failure, attempts, .. } = &self.upgrades;
         let own_sql = versions::sql_of(version, &self.upgrades.own_sql);
@@ -309,6 +317,7 @@ impl Engine {
         Report { version, sql: own_sql, decision, offers_state, ..attempts.report(index, can_deliver) }
     }
 
+    /// Sends a report to all peers that take part in ballots, and asks for theirs in return.
     fn broadcast_upgrade_report(&mut self, report: Report) {
         let report = Report { wants_reply: true, ..report };
         for peer in self.reporting_peers() {
@@ -324,6 +333,7 @@ impl Engine {
         self.peers.connected.iter().copied().filter(|id| self.raw.raft.prs().get(*id).is_some())
     }
 
+    /// The connected members whose release sends and reads reports.
     fn reporting_peers(&self) -> Vec<NodeId> {
         self.connected_members().filter(|id| self.joins_ballots(*id)).collect()
     }

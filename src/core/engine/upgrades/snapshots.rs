@@ -7,6 +7,10 @@
 //!
 //! Unlike an export, that snapshot is named by the log, so it survives a restart. A metadata snapshot replaces it after
 //! the decision.
+//!
+//! A *metadata snapshot* lacks the state of a durable state machine, and a *whole* one has it. An *export* is a
+//! temporary whole snapshot for a peer. An *attempt* is this replica's run of `upgrade`, and the *ballot* decides from
+//! the voters' attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +47,7 @@ impl UpgradeSnapshots {
         self.plans.retain(|index, _| first_undecided.is_some_and(|first| *index >= first));
     }
 
+    /// Notes that `from` has the upgrade entry, if its report shows that.
     pub fn handle_report(&mut self, from: NodeId, report: &Report) {
         let Some(plan) = self.plans.get_mut(&report.index) else { return };
         // A replica asks only about an entry that it has applied.

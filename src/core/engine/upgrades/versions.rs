@@ -19,7 +19,8 @@ pub const FIRST: Version = 1;
 /// A digest of the normalized SQL of one version; 0 if it is unknown, or the state machine has no SQL.
 pub type SqlDigest = u64;
 
-/// The SQL for `version` among a build's digests, which begin with the first version.
+/// The SQL for `version` among a build's digests, which begin with the first version. It is 0, for unknown, if the
+/// build has none for that version.
 pub fn sql_of(version: Version, digests: &[SqlDigest]) -> SqlDigest {
     (FIRST..).zip(digests).find(|(of, _)| *of == version).map_or(0, |(_, digest)| *digest)
 }
@@ -186,7 +187,8 @@ impl VersionHistory {
         StoredField { versions }.encode_to_vec()
     }
 
-    /// The history in a snapshot, given its encoded state of the engine. The engine has checked that before.
+    /// The history in a snapshot, given its encoded state of the engine. The engine has checked that before. So an
+    /// undecodable one is not expected, and counts as empty.
     pub fn of_snapshot(meta: &[u8]) -> Self {
         let stored = StoredField::decode(meta).unwrap_or_default();
         Self::decode(stored.versions.as_slice()).unwrap_or_default()

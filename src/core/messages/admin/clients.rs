@@ -49,7 +49,8 @@ pub struct ClientConnection {
 }
 
 impl ClientList {
-    /// A list with as many of `clients` as fit into an answer.
+    /// A list with as many of `clients` as fit into an answer. Clients with a session come first, and among them those
+    /// that are connected to this node.
     pub fn new(mut clients: Vec<ListedClient>) -> Self {
         clients.sort_by_key(|client| (client.session == 0, client.connection.is_none(), client.session));
         let count = clients.len();

@@ -42,7 +42,8 @@ pub fn encode_range(range: &CommandRange, versions: Option<&VersionHistory>) -> 
     buffer
 }
 
-/// Decodes what [`encode_range`] has encoded; `None` if it is damaged.
+/// Decodes what [`encode_range`] has encoded; `None` if it is damaged. The history of the state machine's versions is
+/// empty if the host has sent none.
 pub fn decode_range(bytes: &[u8]) -> Option<(CommandRange, VersionHistory)> {
     let mut fields = Fields { rest: bytes };
     let mut versions = VersionHistory::default();
@@ -75,7 +76,7 @@ const GROUP: u8 = 6;
 
 /// Encodes the outcome of a command about locks, timers or groups, and the answers to
 /// [`ClientRead::WatchClaim`](crate::messages::client::ClientRead::WatchClaim) and
-/// [`ClientRead::WatchHolders`](crate::messages::client::ClientRead::WatchHolders).
+/// [`ClientRead::WatchHolders`](crate::messages::client::ClientRead::WatchHolders). A *claim* is a request for a lock.
 pub fn encode_claims(answer: &ClaimAnswer) -> Vec<u8> {
     let mut buffer = Vec::new();
     match answer {

@@ -65,7 +65,8 @@ impl From<Message> for OutgoingMessage {
 }
 
 impl OutgoingMessage {
-    /// The size of the message with its shared entries.
+    /// The size of the message with its shared entries. Its `weight` is the memory that the message takes once the peer
+    /// has decoded it.
     pub fn size(&self) -> Size {
         let mut size = size_of_message(&self.message);
         if let Some(entries) = &self.shared_entries {

@@ -7,6 +7,9 @@
 //! A reading is never ahead of the leader's time, except for the drift of clocks since it was taken. That drift must
 //! not shorten the time since any entry: a day's drift could exceed a lock's time to live. So a reading belongs to the
 //! position in the log at which it was taken, and is void once a later entry has a timestamp.
+//!
+//! *Boottime* is this machine's monotonic clock, which includes suspend. A *time entry* is an empty entry that only
+//! advances cluster time.
 
 use std::cmp::Reverse;
 
@@ -108,7 +111,8 @@ impl ClusterClock {
     }
 
     /// Adds the reading to a message that this replica sends now. Older builds ignore both fields: raft-rs reads them
-    /// only in other types of messages.
+    /// only in other types of messages. The leader's time goes into `deprecated_priority`, and a voter's whole reading
+    /// into `context`.
     pub fn attach(&self, message: &mut Message) {
         let Some(Reading { position: (index, term), timestamp_ns, age_ns }) = self.reading else { return };
         if is_from_leader(message) && message.term == term {

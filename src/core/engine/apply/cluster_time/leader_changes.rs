@@ -1,4 +1,8 @@
 //! Keeps cluster time running through changes of the leader (rule T1, [`super::carried_time`]).
+//!
+//! A *reading* is a replica's estimate of cluster time, taken at a position in the log. A *time entry* is an empty
+//! entry that only advances cluster time. The application's *alarm* is the cluster time at which it needs one, for its
+//! next timeout. *Boottime* is this machine's monotonic clock.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, Storage};
@@ -72,7 +76,8 @@ impl Engine {
     }
 
     /// If the entry with this timestamp has skipped time, the leader continues from there. Applications learn the new
-    /// time from a time entry.
+    /// time from a time entry. Only tests skip time (`aioraft.testing`): applying their entry moves cluster time beyond
+    /// the entry's own timestamp.
     pub(in crate::engine) fn follow_skipped_time(&mut self, timestamp_ns: u64) {
         let applied_ns = self.applier.state.timestamp_ns;
         let is_skipped = applied_ns > timestamp_ns && !mutants::on(Mutant::TimestampsIgnoreSkip);
@@ -105,6 +110,7 @@ impl Engine {
     }
 }
 
+/// Whether the log has this entry, or begins right after it.
 fn is_in_log(log: &LogView, (index, term): LogId) -> bool {
     (log.truncated_index()..=log.end()).contains(&index) && log.term(index).is_ok_and(|found| found == term)
 }

@@ -30,7 +30,7 @@ impl Now {
     /// [`Self::epoch_ns`] of the peers. The cluster's wall-clock time is the median of all clocks, so that one wrong
     /// clock changes nothing. With an even number of clocks, it is the later of the two middle ones. So a clock that is
     /// behind does not set the cluster's time back. If it did, timers would try to fire again for times that have
-    /// passed.
+    /// passed. Returns 0 if this machine has no valid wall clock.
     pub fn clock_skew_ns(&self, others: impl Iterator<Item = i64>) -> i64 {
         let Some(own) = self.epoch_ns() else { return 0 };
         let mut all: Vec<_> = others.chain([own]).collect();
@@ -83,7 +83,8 @@ impl Timestamper {
         }
     }
 
-    /// The timestamp for an entry that this node appends now, in the term of the last [`Self::begin_term`].
+    /// The timestamp for an entry that this node appends now, in the term of the last [`Self::begin_term`]. It is 0
+    /// before the first such call.
     pub fn timestamp(&mut self, now: Now) -> u64 {
         let Some(last) = &mut self.0 else { return 0 };
         let passed_ns = now.boottime_ns.saturating_sub(last.since_ns);

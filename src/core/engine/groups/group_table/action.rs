@@ -1,4 +1,7 @@
 //! The commands about groups, and their encoding in the log.
+//!
+//! The *table* lists all groups, and is part of the main log's state. A group's *hosts* are the members that should
+//! have a replica of it. A *level* numbers the formats that a release can read.
 
 use prost::Message;
 
@@ -99,6 +102,8 @@ pub enum TableAction {
     },
 }
 
+/// A `TableAction` in a command. `verb` selects the action. `group` is a node's id for `ABSENT` and `RETURNED`, and
+/// `settled` has the flattened tuples of `SETTLE` and `FINISH_LEAVING`.
 #[derive(Clone, PartialEq, Message)]
 struct WireTableAction {
     #[prost(uint32, tag = "1")]

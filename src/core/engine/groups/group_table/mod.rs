@@ -206,7 +206,8 @@ impl GroupTable {
         self.sizes.keys().next().is_some_and(|fewest| *fewest < voters as u64)
     }
 
-    /// The level that a node needs to read this table (rule R1).
+    /// The level that a node needs to read this table (rule R1). `former.last_index` is 0 until the table has used a
+    /// feature of the level `EPOCHS`.
     pub fn level(&self) -> Level {
         match (self.former.last_index, self.is_empty()) {
             (0, true) => feature_level::FIRST,
@@ -228,6 +229,8 @@ impl GroupTable {
     }
 
     /// As [`Self::create`], but `avoided` members, and then absent ones, become hosts if the others are too few.
+    /// `avoided` are the voters that were down when the command was proposed. `raise_level` keeps out the releases that
+    /// cannot read that command.
     pub fn create_avoiding(
         &mut self,
         index: u64,
@@ -242,7 +245,8 @@ impl GroupTable {
         self.create_on(index, group, replicas, &[running, present, eligible.ids.clone()], &eligible.zones)
     }
 
-    /// Takes the hosts from the first of `choices`, and those that are still missing from the next.
+    /// Implements `create`. Takes the hosts from the first of `choices`, and those that are still missing from the
+    /// next.
     fn create_on(
         &mut self,
         index: u64,
@@ -395,6 +399,7 @@ impl GroupTable {
 }
 
 /// Whether a replica that moves between these members shares its zone with more or fewer of the others afterwards.
+/// `Less` means fewer, so the move spreads the group better.
 fn crowding(placement: &Placement, zones: &Zones, from: NodeId, to: NodeId) -> Ordering {
     let after = zones.neighbours(to, &placement.hosts) - zones.neighbours(to, &[from]);
     after.cmp(&zones.neighbours(from, &placement.hosts))

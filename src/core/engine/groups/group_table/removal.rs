@@ -10,6 +10,9 @@
 //! The third step also records how long the group's log was, and which of its locks are held. Later groups begin their
 //! logs beyond that index, so that indexes and fencing tokens only grow. If one has the same name, it begins with these
 //! locks taken, until their leases have ended: a partitioned holder learns of the removal no sooner.
+//!
+//! Fencing tokens are *dated* once a recovery or restore has made them continue from a number that is derived from the
+//! date. Until then, they follow from the log's index.
 
 use std::collections::BTreeMap;
 
@@ -81,6 +84,7 @@ struct FormerLocks {
 }
 
 impl FormerLocks {
+    /// The locks whose leases still run at the cluster time `now_ns`, each with the time that is left then.
     fn held_at(&self, now_ns: u64) -> impl Iterator<Item = HeldLock> + '_ {
         let passed_ns = now_ns.saturating_sub(self.since_ns);
         let held = self.locks.iter().filter(move |lock| lock.left_ns > passed_ns);
@@ -126,7 +130,8 @@ impl FormerGroups {
         self.last_token = self.last_token.max(token);
     }
 
-    /// Records that there may have been a group of which nothing is known. `wall_ns` is the date.
+    /// Records that there may have been a group of which nothing is known. `wall_ns` is the date. Later groups begin
+    /// beyond any index that such a log can have reached by then.
     pub fn note_lost_group(&mut self, wall_ns: u64) {
         self.last_index = epoch::index_beyond_lost_log(self.last_index, wall_ns);
     }
@@ -158,6 +163,7 @@ impl FormerGroups {
 
 impl GroupTable {
     /// From now on, [`Self::level`] keeps out the releases that cannot read the entry that is being applied (rule R1).
+    /// It does so because `former.last_index` is no longer 0.
     pub(super) fn raise_level(&mut self) {
         self.former.last_index = self.former.last_index.max(BOOTSTRAP.0);
     }
@@ -173,7 +179,8 @@ impl GroupTable {
         self.get(id).is_some_and(|group| group.is_being_removed)
     }
 
-    /// Removes a sealed group at the cluster time `now_ns`. Returns whether it was there.
+    /// Removes a sealed group at the cluster time `now_ns`. Returns whether it was there. Remembers the end of its log
+    /// and its held `locks` for later groups, and drops earlier groups' locks that have expired.
     pub fn finish_removal(&mut self, id: GroupId, last_index: u64, locks: Vec<HeldLock>, now_ns: u64) -> bool {
         let Some(group) = self.groups.get(&id) else { return false };
         let former = &mut self.former;

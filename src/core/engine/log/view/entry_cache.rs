@@ -162,11 +162,13 @@ impl EntryCache {
         })
     }
 
+    /// The Readies that have an entry of `low..high` in the log, oldest first.
     fn overlapping(&self, low: u64, high: u64) -> impl Iterator<Item = &CachedReady> {
         let first = self.readies.partition_point(|ready| ready.in_log.end <= low);
         self.readies.range(first..).take_while(move |ready| ready.in_log.start.max(low) < high)
     }
 
+    /// The memory of the durable Readies. Only these can be evicted, so the limit applies only to them.
     #[cfg(feature = "sim")]
     pub fn durable_bytes(&self) -> usize {
         let not_durable = self.readies.iter().rev().take_while(|ready| ready.number > self.durable_ready);

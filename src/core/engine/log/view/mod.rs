@@ -124,7 +124,8 @@ impl LogView {
         self.drop_retained(index, term);
     }
 
-    /// No entry through `index` is retained once it is compacted. The log on disk must get the same order.
+    /// No entry through `index` is retained once it is compacted. The caller must also request that of the log on disk,
+    /// with `drops_retained` in the write.
     pub fn drop_retained(&mut self, index: u64, term: u64) {
         self.dropped_through = (index, term);
     }
@@ -232,6 +233,8 @@ impl LogView {
         self.committed.take().unwrap_or_default()
     }
 
+    /// As `read`. But after `begin_sharing_committed`, it keeps the entries for `take_committed`, and returns only a
+    /// placeholder.
     fn read_for_raft(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, crate::storage::StorageError> {
         if self.committed.take().is_none() {
             return self.read(low, high, max_bytes);
@@ -265,6 +268,7 @@ impl Storage for LogView {
         // instead.
         let is_in_snapshot = low <= self.origin + 1
             && (self.has_metadata_snapshot || self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low));
+        // raft-rs allows an asynchronous read only when it builds an append for a follower.
         let is_for_follower = context.can_async();
         let max_bytes = max_size.into();
         if is_for_follower && low <= self.truncated_index() {
@@ -308,6 +312,7 @@ impl Storage for LogView {
         }
     }
 
+    /// This may be a compacted entry, so that raft-rs asks for retained entries before it falls back to a snapshot.
     fn first_index(&self) -> raft::Result<u64> {
         Ok(self.resent_after() + 1)
     }
@@ -316,6 +321,8 @@ impl Storage for LogView {
         Ok(self.terms.last_index)
     }
 
+    /// The snapshot for the follower `to`. Its data is only the file's name: the node sends the file separately.
+    /// Without a usable snapshot, this asks the engine for a newer one.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let is_member = |conf: &ConfState| {
             conf.voters.contains(&to) || conf.learners.contains(&to) || conf.voters_outgoing.contains(&to)

@@ -1,6 +1,8 @@
 //! Lets a leader send retained entries instead of a snapshot, which would end the follower's history (rule A5).
 //!
 //! These entries can be deleted at any moment, and may be damaged. The follower then gets a snapshot.
+//!
+//! *Retained* entries are compacted ones that the disk still keeps for the configured retention.
 
 use std::cell::Cell;
 
@@ -22,7 +24,8 @@ pub(super) struct Resending {
 }
 
 impl LogView {
-    /// Call this after raft-rs has started, which takes the first index for its commit index.
+    /// Allows sending the retained entries after `after`, to followers that lack at most `bytes_max` of them. Call this
+    /// after raft-rs has started, which takes the first index for its commit index.
     pub fn resend_retained(&mut self, after: u64, bytes_max: u64) {
         self.resending = Resending { after: Some(after), bytes_max, ..Resending::default() };
     }

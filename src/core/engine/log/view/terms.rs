@@ -11,6 +11,7 @@ pub(super) struct Terms {
     /// The log begins after this (index, term).
     pub truncated: (u64, u64),
     pub last_index: u64,
+    /// The first index and the term of each run of entries with the same term, ascending.
     pub runs: VecDeque<TermRun>,
 }
 

@@ -281,7 +281,7 @@ impl Bootstrap {
         }
     }
 
-    /// The highest [`BootstrapReport::bootstrap_version`] that a peer has reported.
+    /// The highest [`BootstrapReport::bootstrap_version`] that a peer has reported. It is 0 if no report has one.
     pub fn reported_bootstrap_version(&self) -> u64 {
         self.reports.values().map(|report| report.bootstrap_version).max().unwrap_or(0)
     }
@@ -377,6 +377,7 @@ impl Bootstrap {
         Ok(())
     }
 
+    /// Checks that `node` is in a stored set, with this data directory.
     fn check_identity(stored: &Identities, node: NodeId, identity: Identity) -> Result<(), ClusterMismatch> {
         match stored.get(&node) {
             None => Err(ClusterMismatch::NotAMember(node)),
@@ -387,7 +388,8 @@ impl Bootstrap {
         }
     }
 
-    /// Checks this node against the members that a formed peer reports.
+    /// Checks this node against the members that a formed peer reports. An identity of 0 there means that the log does
+    /// not have it yet, so any data directory matches.
     fn check_own(&self, peer: NodeId, theirs: &Membership) -> Result<(), ClusterMismatch> {
         let me = self.id;
         let known = theirs.members.get(&me).map(|member| member.identity);
@@ -423,7 +425,8 @@ impl Bootstrap {
         }
     }
 
-    /// Checks a peer against the members of this formed node.
+    /// Checks a peer against the members of this formed node. A member whose identity is 0 is not bound to a data
+    /// directory yet, so any matches.
     fn check_peer(&self, peer: NodeId, report: &BootstrapReport) -> Result<(), ClusterMismatch> {
         let ours = &self.membership;
         // A peer is superseded if the cluster was recovered without it (`aioraft recover`). A peer that knows of fewer
