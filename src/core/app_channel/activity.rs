@@ -49,6 +49,7 @@ impl Work {
         !matches!(self, Self::Other | Self::LocalQuery | Self::WatchedQuery(_))
     }
 
+    /// Encodes the work for `Shared::work`: a tag and two values. `from_words` is the inverse.
     #[inline]
     fn to_words(self) -> [u64; 3] {
         match self {

@@ -119,6 +119,7 @@ impl Inbox {
         queue.is_woken = false;
     }
 
+    /// Changes the batch under the lock, and wakes the driver unless it was woken since its last `take`.
     fn push(&self, put: impl FnOnce(&mut InboxBatch)) {
         let mut queue = self.queue.lock();
         put(&mut queue.batch);
@@ -165,7 +166,8 @@ impl Completions {
         queue
     }
 
-    /// Called by the driver: moves `batch` to the queue, and wakes the application once.
+    /// Called by the driver: moves `batch` to the queue, and wakes the application once. Urgent completions, such as
+    /// the answer to a renewal of locks, go to the front.
     pub fn push(&self, batch: &mut Vec<Completion>) {
         if batch.is_empty() {
             return;

@@ -46,7 +46,8 @@ struct StoredResults {
 pub struct Results(Mutex<BTreeMap<NodeId, BTreeMap<u64, CommandOutcome>>>);
 
 impl Results {
-    /// Stores the result of the command at `index`, and removes those that the client has received.
+    /// Stores the result of the command at `index`, and removes those that the client has received: `header.floor` is
+    /// the lowest number among the client's pending commands.
     pub fn insert(&self, header: ClientHeader, index: u64, outcome: Vec<u8>) {
         let mut results = self.0.lock();
         let client_results = results.entry(header.client).or_default();

@@ -1,4 +1,8 @@
 //! Handles the answers of the host, the node that serves this client.
+//!
+//! A *worker* is a client whose own node is on a local socket. Before it uses another node, that node must pass a
+//! *trial*, a query without a session. A client *hibernates* while it has closed its session and only reads. A session
+//! ID or a leader of 0 means none.
 
 use prost::Message as _;
 
@@ -53,6 +57,8 @@ impl<C: Connection> Client<C> {
         if host.is_on_trial {
             return Ok(());
         }
+        // A session is needed after a trial, after the session has ended, or if the requested one is no longer this
+        // client's.
         if was_on_trial || was_open && !host.is_open || !was_open && host.session != self.session.id {
             self.request_session(link);
         } else if !was_open && link.host.is_open {
@@ -66,6 +72,7 @@ impl<C: Connection> Client<C> {
         Ok(())
     }
 
+    /// Handles one answer of a host that is not on trial. An error is the reason to close the connection.
     fn handle_answer(&mut self, answer: Reply<'_>, host: &mut Host) -> Result<(), String> {
         match answer {
             Reply::Open { session: session @ 1.., .. } if host.is_waking => self.on_woken(host, session),
@@ -107,6 +114,7 @@ impl<C: Connection> Client<C> {
                 self.hosts.follow_redirect(addresses.lines().map(|address| Address::Tcp(printable(address))).collect());
                 return Err(reason);
             }
+            // This answers a stale query that was sent before the session was open.
             Reply::Answered { call, index, answer } if call & SESSIONLESS != 0 => {
                 if self.accepts_without_session(host, index) {
                     self.handle_call_answer(host, call & !SESSIONLESS, index, answer);
@@ -132,6 +140,8 @@ impl<C: Connection> Client<C> {
             }
             Reply::Declined { number } => self.fail_declined_proposal(number),
             Reply::Checking => host.health.is_checking = true,
+            // The client's own calls have fixed numbers. `CATCH_UP` is the read barrier at a new host that may be
+            // behind, and `NUDGE` the one that makes a hibernating group elect a leader.
             Reply::Answered { call: CATCH_UP, .. } => host.is_catching_up = false,
             Reply::Failed { call: CATCH_UP, reason, .. } => return Err(printable(reason)),
             Reply::Answered { call: HEARTBEAT, answer, .. } => {
@@ -141,6 +151,7 @@ impl<C: Connection> Client<C> {
             Reply::Answered { call: NUDGE, .. } | Reply::Failed { call: NUDGE, problem: ReadFailure::TimedOut, .. } => {
                 host.is_nudged = false;
             }
+            // A thread of the host is running the query, and the real answer follows.
             Reply::Answered { call, .. } if call & DEFERRED_BIT != 0 => {
                 host.health.stuck_at = None;
                 self.calls.mark_deferred(call & !DEFERRED_BIT, self.now_ns);
@@ -207,6 +218,9 @@ impl<C: Connection> Client<C> {
 
     /// Gives the session up if the cluster was recovered since it was opened. The recovered log may lack the release of a
     /// lock, which this client would then renew for ever, or the grant of one (rule N1).
+    ///
+    /// `recoveries` and `lineage` come from a node's handshake. The lineage identifies a cluster, and changes when it
+    /// is restored from a backup.
     pub(super) fn check_recoveries(&mut self, recoveries: u64, lineage: u128) {
         let known = self.session.recoveries;
         if recoveries >= known {
@@ -224,8 +238,9 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    /// The same for a new member, which knew of no recovery in its handshake. It has caught up before it opened the
-    /// session, and sends its term next.
+    /// Ends a resumed session if the host's term shows a recovery that its handshake did not: the upper bits of a term,
+    /// its *epoch*, count recoveries. That happens with a new member. It has caught up before it opened the session,
+    /// and sends its term next.
     fn check_epoch(&mut self, term: u64, host: &mut Host) {
         if epoch::of_term(term) <= self.session.recoveries {
             return;
@@ -237,6 +252,8 @@ impl<C: Connection> Client<C> {
         }
     }
 
+    /// Forgets the session. Commands that were sent fail with an unknown outcome, because replicas detect a duplicate
+    /// only within one session. Watches of this client's locks end as not held.
     fn end_session(&mut self, cause: &str) {
         self.session.id = 0;
         tracing::warn!("this client's session has expired, and its locks are released: {cause}");
@@ -256,6 +273,8 @@ impl<C: Connection> Client<C> {
         }
     }
 
+    /// Ends the proposal with this sequence number, unless it has ended already. The outcome of a command about locks
+    /// or groups is decoded here. Any other is for the application to decode.
     fn handle_outcome(&mut self, number: u64, index: u64, outcome: &[u8]) {
         let Some(proposal) = self.proposals.take(number, self.now_ns) else { return };
         self.deliveries.advance(index);
@@ -278,6 +297,7 @@ impl<C: Connection> Client<C> {
         self.deliveries.push_result(AppliedCommand { index, term: self.leadership.term, command, token: Some(token) });
     }
 
+    /// Ends the read with this call number, unless it has ended already. `index` is the host's applied index.
     fn handle_call_answer(&mut self, host: &mut Host, number: u64, index: u64, answer: &[u8]) {
         let Some(call) = self.calls.take(number, self.now_ns) else { return };
         if matches!(call.read, ReadRequest::Query { .. }) {
@@ -310,6 +330,7 @@ impl<C: Connection> Client<C> {
         }
     }
 
+    /// Passes a new term or leader to the application, and decides whether to move to the leader.
     fn handle_leadership(&mut self, term: u64, leader: NodeId, address: &str, host: &Host) {
         let leader = Some(leader).filter(|leader| *leader != 0);
         let newest = Leadership { term, leader, leading_from: None };
@@ -348,6 +369,7 @@ impl<C: Connection> Client<C> {
         self.in_flight().for_each(InFlight::record_heartbeat_answer);
     }
 
+    /// Handles the status with which the host answers a heartbeat. One that cannot be decoded is ignored.
     fn handle_status(&mut self, host: &mut Host, answer: &[u8]) {
         let Ok(status) = Status::decode(answer) else { return };
         host.knows_no_leader &= status.leader == 0;
@@ -412,6 +434,7 @@ impl<C: Connection> Client<C> {
         status.peers.iter_mut().for_each(|peer| peer.connected = false);
     }
 
+    /// Copies the host's status into this client's. All members are a client's peers, and only the host is connected.
     fn refresh_status(&mut self, host: NodeId, from: Status) {
         let log_counters = from.log_counters();
         let peer = |id, address, known_version, stall: Option<String>| PeerStatus {

@@ -26,6 +26,7 @@ pub enum ReadRequest {
 }
 
 impl ReadRequest {
+    /// The request as it is sent. `WANTS_VERSIONS` is a flag that asks for the state machine's versions with a range.
     fn ask(&self) -> ClientRead<'_> {
         match self {
             Self::Barrier => ClientRead::Barrier,
@@ -98,6 +99,7 @@ pub struct PendingCall {
 }
 
 impl PendingCall {
+    /// The time left, rounded up; `u64::MAX` for no timeout.
     fn timeout_ms(&self, now_ns: u64) -> u64 {
         match self.deadline_ns {
             u64::MAX => u64::MAX,
@@ -149,6 +151,7 @@ impl Default for Calls {
 }
 
 impl Calls {
+    /// Adds an unsent call under the next number, by which the host's answer refers to it.
     pub fn push(&mut self, token: Token, read: ReadRequest, deadline_ns: u64, now_ns: u64) {
         self.last_number += 1;
         if matches!(read, ReadRequest::Wait { .. }) {
@@ -182,6 +185,9 @@ impl Calls {
 
     /// Passes unsent calls to `put`, as far as their budgets allow, and until it returns false. Removes and returns
     /// calls that are longer than `bytes_max`, with their length.
+    ///
+    /// A call that cannot be answered in time, or needs a local host, leaves its queue but stays pending: until its
+    /// deadline, or until the next connection queues it again.
     pub fn send(
         &mut self,
         now_ns: u64,

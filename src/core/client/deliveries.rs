@@ -24,7 +24,8 @@ impl Deliveries {
         self.through
     }
 
-    /// Advances the index up to which the results are complete.
+    /// Advances the index up to which the results are complete. `qualify` puts the epoch of the host's term, which
+    /// grows with each recovery of the cluster, into the index's upper bits.
     pub fn advance(&mut self, index: u64) {
         self.latest.0 = index;
         self.through = self.through.max(epoch::qualify(index, self.latest.1));
@@ -54,6 +55,8 @@ impl Deliveries {
         &mut self.completions
     }
 
+    /// Queues the collected results as one `Completion::Apply`. Even without results, that advances the application's
+    /// applied index.
     fn flush_results(&mut self) {
         if self.results.is_empty() && self.through == self.delivered_through {
             return;

@@ -62,6 +62,7 @@ impl Failover {
     }
 
     /// Whether the worker may use no other member any more, not even for a group of which its node has no replica.
+    /// Targets with a `lineage` (the cluster's ID) of 0 say so.
     pub fn is_confined(&self) -> bool {
         self.targets.as_ref().is_some_and(|targets| targets.lineage == 0)
     }
@@ -82,6 +83,7 @@ impl Failover {
 }
 
 impl<C: Connection> Client<C> {
+    /// Replaces the members that this worker may use. Addresses from earlier targets are forgotten.
     pub(super) fn set_failover_targets(&mut self, targets: &Arc<FailoverTargets>) {
         if self.failover.targets.as_ref().is_some_and(|known| Arc::ptr_eq(known, targets)) {
             return;
@@ -98,6 +100,7 @@ impl<C: Connection> Client<C> {
         }
     }
 
+    /// Closes all connections except those to the worker's own node.
     fn leave_other_members(&mut self) {
         self.links.next_host.take_if(|next| !next.host.address.is_local());
         if self.links.host.as_ref().is_some_and(|link| !link.host.address.is_local()) {
@@ -185,6 +188,7 @@ impl<C: Connection> Client<C> {
         let ask = ClientRead::Query { kind: CommandKind::Object, is_stale: false, payload: &targets.question };
         let timeout_ms = u64::try_from(self.settings.silence_timeout.as_millis()).unwrap_or(u64::MAX);
         link.host.is_on_trial = true;
+        // `Attach` allows reads without a session. The query asks whether the node runs this worker's code.
         link.put(&ClientRequest::Attach { group: MAIN_LOG, seen: 0 });
         if targets.member != 0 && !link.host.address.is_local() {
             link.put(&ClientRequest::Ask { call: TRIAL_MEMBERS, timeout_ms, ask: ClientRead::Status });

@@ -5,6 +5,8 @@
 //! and watches need none. It stays attached to its host, and sends no heartbeats while it awaits no answer: the host
 //! reports when the group changes, moves or is removed, and the connection, which all groups share, shows that the host
 //! runs.
+//!
+//! A *claim* is a request for a lock, whether it holds or waits. A session ID of 0 means none.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -104,6 +106,7 @@ impl<C: Connection> Client<C> {
         // The loss of a node unsettles thousands of groups. Their elections must not compete with their heartbeats.
         let is_electing = self.hibernation.is_hibernating && self.leadership.leader.is_none();
         let delay = if is_electing { self.settings.silence_timeout } else { Duration::ZERO };
+        // `unsettled_at` is `None` while the host's last status is current, and shows a leader and no waiting work.
         Some(at.max(host.unsettled_at? + delay))
     }
 }

@@ -186,6 +186,7 @@ impl Hosts {
         self.avoided = None;
     }
 
+    /// How many applications have hung in a row; 0 once the last one is no longer avoided.
     fn recent_hangs(&self, now: Duration) -> u32 {
         self.avoided.filter(|(_, until)| now < *until).map_or(0, |_| self.hangs)
     }

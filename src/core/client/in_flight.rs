@@ -2,6 +2,8 @@
 //!
 //! A connection delivers in order, so whatever is sent delays the renewals after it. And a request that was sent cannot
 //! be dropped at its deadline.
+//!
+//! The `SendBudget` is the number of bytes that may be in flight. It adapts to how fast answers arrive.
 
 use std::time::Duration;
 
@@ -51,7 +53,7 @@ impl InFlight {
         bytes < self.budget.bytes(now_ns).min(BYTES_MAX)
     }
 
-    /// See [`SendBudget::is_too_late`].
+    /// Whether a request has used most of its time waiting, and would probably be answered after its deadline.
     pub fn is_too_late(&self, made_ns: u64, deadline_ns: u64, now_ns: u64) -> bool {
         self.budget.is_too_late(made_ns, deadline_ns, now_ns)
     }
@@ -68,6 +70,8 @@ impl InFlight {
         self.awaited_bytes += bytes;
     }
 
+    /// Frees the `bytes` with which the request was sent. They are 0 for a request that was never counted, which must
+    /// not influence the budget.
     pub fn record_answer(&mut self, bytes: usize, times: RequestTimes, now_ns: u64) {
         if bytes > 0 {
             self.awaited_bytes -= bytes;

@@ -87,6 +87,7 @@ impl ReachedNode {
             nonce: hello.nonce,
             lineage: hello.lineage,
             // A node that has just started may not have applied its recovery yet. Its term shows that at once.
+            // Both the incarnation and the term count recoveries in their upper bits.
             recoveries: (hello.incarnation >> RECOVERY_SHIFT).max(epoch::of_term(hello.durable_state.term)),
             keepalive_interval: Duration::from_millis(hello.keepalive_interval_ms.into()),
         }
@@ -171,7 +172,7 @@ pub struct Host {
     pub hang_timeout: Duration,
     /// See [`ReachedNode::keepalive_interval`].
     pub keepalive_interval: Duration,
-    /// See [`super::sessionless`].
+    /// The stale queries that were sent before the session was open.
     pub sessionless: Sessionless,
     /// Whether the host has last reported that it knows no leader.
     pub knows_no_leader: bool,
@@ -219,7 +220,8 @@ impl Host {
         self.quiet_since.map_or(self.next_heartbeat, |since| self.next_heartbeat.min(since + self.hang_timeout / 4))
     }
 
-    /// When the connection is closed if nothing arrives; `None` if no answer is due.
+    /// When the connection is closed if nothing arrives; `None` if no answer is due. If a worker has kept the
+    /// connection although the session was overdue, the timeout counts from then (`kept_at`).
     pub fn silence_deadline(&self, silence_timeout: Duration) -> Option<Duration> {
         let kept_at = self.sessionless.kept_at.filter(|_| !self.is_open);
         self.waiting_since().map(|since| kept_at.map_or(since, |at| at.max(since)) + silence_timeout)

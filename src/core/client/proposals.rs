@@ -77,6 +77,8 @@ impl Default for Proposals {
 }
 
 impl Proposals {
+    /// Adds a proposal under the next number. `UNCHECKED_TOKEN` is a flag in `token`, and is not part of the token that
+    /// the completion has.
     pub fn push(&mut self, token: Token, command: Command, deadline_ns: u64, now_ns: u64) {
         self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
         if command.is_urgent() {
@@ -158,7 +160,9 @@ impl Proposals {
         Some((number, proposal))
     }
 
-    /// The number of the oldest unsent proposal that can still be committed in time.
+    /// The number of the oldest unsent proposal that can still be committed in time. Those that it skips stay pending
+    /// until their deadlines. One that an earlier host has got is never skipped, because only the answer can settle its
+    /// outcome.
     fn next_in_order(&mut self, now_ns: u64) -> Option<u64> {
         while self.first_unsent < self.first + (self.pending.len() as u64).min(WINDOW) {
             let number = self.first_unsent;

@@ -1,5 +1,8 @@
 //! The rounds of a client's loop. Each takes calls from the application, sends them to the host (the node that serves
 //! this client), and passes the results on.
+//!
+//! A *worker* is a client whose own node is on a local socket, and which may fail over to other members. The client of
+//! a group *hibernates* while it has closed its session and only reads.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -207,7 +210,8 @@ impl<C: Connection> Client<C> {
         unapplied_bytes <= self.settings.max_unapplied_bytes
     }
 
-    /// Adds the token of a cancelled query to `cancelled`, so that one pass over the calls ends all of them.
+    /// Queues a read, or carries out or refuses any other request of the application. Adds the token of a cancelled
+    /// query to `cancelled`, so that one pass over the calls ends all of them.
     fn take_request(&mut self, request: Request, cancelled: &mut BTreeSet<Token>) {
         let (token, deadline_ns, read) = match request {
             // Only a node's application answers clients.
@@ -347,6 +351,8 @@ impl<C: Connection> Client<C> {
         }
     }
 
+    /// Fails all pending calls. A proposal that was ever sent gets `Closed`, whose outcome is unknown. All other calls
+    /// get `ClosedUnsent`, and have certainly had no effect.
     fn fail_all_as_closed(&mut self) {
         for (_, PendingProposal { token, attempts, .. }) in self.proposals.take_where(|_| true) {
             self.fail(
@@ -396,6 +402,7 @@ impl<C: Connection> Client<C> {
             self.handle_next_host(Err(no_session()));
         }
         match &mut self.links.host {
+            // While this client does not read, the silence is not the host's fault.
             Some(link) if !is_reading && link.host.is_open => link.host.unanswered_since = None,
             Some(link) if is_silent(link) && link.host.is_open => {
                 self.handle_host(Err(format!("it has sent nothing for {timeout:?}")));
@@ -413,6 +420,8 @@ impl<C: Connection> Client<C> {
         self.send_heartbeat_if_due(now, is_reading);
     }
 
+    /// Sends a heartbeat when it is due. It is sent earlier if requests were given up: they count as in flight until
+    /// the answer to a later heartbeat shows that the host has read them.
     fn send_heartbeat_if_due(&mut self, now: Duration, is_reading: bool) {
         let due_at = self.links.host.as_ref().and_then(|link| self.heartbeat_at(&link.host));
         let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) else { return };
@@ -491,6 +500,8 @@ impl<C: Connection> Client<C> {
         }
     }
 
+    /// Chooses the address to dial now. With a healthy host, that is a worker's own node, or else the leader. Without
+    /// one, it is the next known address.
     fn dial(&mut self, now: Duration) -> Option<Address> {
         match &self.links.host {
             Some(link) if !link.host.needs_replacement() && self.failover.can_fail_over() => {
@@ -593,6 +604,7 @@ impl<C: Connection> Client<C> {
         link.put(&request);
     }
 
+    /// The request to resume this client's session, or to open a new one if its ID is 0.
     pub(super) fn open_request(&self) -> ClientRequest<'static> {
         let ttl_ns = u64::try_from(self.settings.session_ttl.as_nanos()).unwrap_or(u64::MAX);
         let group = self.settings.group.unwrap_or(crate::ids::MAIN_LOG);
@@ -624,6 +636,7 @@ impl<C: Connection> Client<C> {
         }
     }
 
+    /// Reads the host's answers after data has arrived (`Ok`), or drops the connection for the reason in `Err`.
     pub(super) fn handle_host(&mut self, received: Result<(), String>) {
         let Some(mut link) = self.links.host.take() else { return };
         match received.and_then(|()| self.handle_answers(&mut link)) {
@@ -632,6 +645,9 @@ impl<C: Connection> Client<C> {
         }
     }
 
+    /// As `handle_host`, for the node that is to replace the host. It takes over once it has opened the session, or if
+    /// the client has no session left to move. Its answers stay unread while the present host still has to answer a
+    /// query (rule H5).
     pub(super) fn handle_next_host(&mut self, received: Result<(), String>) {
         let Some(mut link) = self.links.next_host.take() else { return };
         let was_on_trial = link.host.is_on_trial;
@@ -652,6 +668,8 @@ impl<C: Connection> Client<C> {
         }
     }
 
+    /// Continues with the next host, if there is one. The caller has taken `link` out of `links`. A host that had not
+    /// opened the session counts as a failed dial.
     fn handle_host_lost(&mut self, link: &Link<C>, reason: &str) {
         let now = self.now;
         let id = link.host.id;
@@ -704,6 +722,7 @@ impl<C: Connection> Client<C> {
                 && self.settings.group.is_some()
                 && self.proposals.len() > 0
             {
+                // A read barrier makes a hibernating group elect a leader, while the proposals wait here.
                 link.nudge();
             }
             while let Some((number, proposal)) =
@@ -751,7 +770,7 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    /// Fails a proposal that the host has refused.
+    /// Fails a proposal that the host has refused. `is_unsent` says that this host has certainly not proposed it.
     pub(super) fn fail_refused_proposal(&mut self, number: u64, is_unsent: bool, refused: Failure) {
         let Some(PendingProposal { token, attempts, .. }) = self.proposals.take(number, self.now_ns) else { return };
         let is_first_attempt = attempts <= 1 || mutants::on(Mutant::ClientTrustsLastRefusal);

@@ -62,6 +62,7 @@ impl<C: Connection> Client<C> {
 
     /// Whether an answer that `host` has given without a session, at this index, may be passed on.
     pub(super) fn accepts_without_session(&self, host: &mut Host, index: u64) -> bool {
+        // `plain` strips the epoch, the count of recoveries in an index's upper bits.
         let has_caught_up = epoch::plain(index) >= epoch::plain(self.deliveries.through());
         if !has_caught_up {
             host.sessionless.retry_at.get_or_insert(self.now + RETRY_BACKOFF);

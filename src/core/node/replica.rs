@@ -115,8 +115,8 @@ impl Replica {
         DeliveryLimits { queue_bytes_max: tuning.max_unapplied_bytes, batch_bytes: self.apply_bytes }
     }
 
-    /// See [`Node::deliver_entries`](super::Node::deliver_entries). Returns how many bytes wait for the application
-    /// now.
+    /// Delivers entries, snapshots and upgrade steps to the application, in the order of the log, within `limits`.
+    /// `queued` bytes wait for it already. Returns how many bytes wait for it now.
     pub(super) fn deliver_entries(
         &mut self,
         queued: usize,
@@ -182,12 +182,13 @@ impl Replica {
         let record = Box::new(self.engine.replay_record().clone());
         let snapshot = self.engine.pending_restore();
         let version = self.engine.delivered_version();
+        // This is the index of an upgrade that the cluster has yet to confirm; 0 for none.
         let unconfirmed_upgrade = self.engine.unconfirmed_upgrade().unwrap_or(0);
         let replay = Completion::Replay { record, snapshot, version, unconfirmed_upgrade };
         outputs.push_back(Output::Deliver(self.group, replay));
     }
 
-    /// Removes the results of clients whose sessions have ended.
+    /// Removes the results of clients whose sessions have ended. Only a session that exists has a `floor`.
     pub(super) fn sweep_results(&self) {
         self.results.retain(|client| self.engine.clients().floor(client).is_some());
     }
@@ -206,7 +207,8 @@ impl Replica {
         self.engine.handle_proposal(token, command, deadline_ns.unwrap_or(u64::MAX));
     }
 
-    /// See [`Engine::handle_change`].
+    /// Requests membership changes, in one step. If `is_guarded`, the leader refuses them unless the new voters have a
+    /// reachable majority.
     pub(super) fn change_members(&mut self, token: Token, changes: &[Change], is_guarded: bool, deadline_ns: u64) {
         self.spans.begin_change(self.group, token, changes.len());
         self.engine.handle_change(token, changes, is_guarded, deadline_ns);
@@ -269,9 +271,9 @@ impl Replica {
                 let reason = "a group's members follow the cluster's: change the cluster's members".to_owned();
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
-            // `Node` handles answers to clients, and the end of the application. The driver handles `OpenGroup` and
-            // the two reports, since it keeps the applications' queues and the status. Only clients need `Follow`: a
-            // node always has its own application's applied index.
+            // `Node` handles answers to clients, and the end of the application. It shares `OpenGroup` and the reports
+            // with the driver, which keeps the applications' queues and the status. The others are for clients only,
+            // such as `Follow`: a node always has its own application's applied index.
             Request::ApplicationAnswers(_)
             | Request::TimeOutQuery { .. }
             | Request::OfferGroups { .. }
@@ -328,6 +330,7 @@ impl Replica {
             }
             // These effects matter only in the main log, where `Node` handles them.
             Effect::Membership | Effect::Groups(_) => return,
+            // No caller waits for the read barrier by which a closing node catches up.
             Effect::Ended(CATCH_UP_TOKEN, _) => return,
             Effect::Ended(token, end) => Completion::Ended(token, end),
             Effect::Leadership(leadership) => Completion::Leadership(leadership),
@@ -349,6 +352,7 @@ impl Replica {
         self.answer_overtaken(|_| true, outputs);
     }
 
+    /// Ends the calls in `overtaken` that are due, with the failure that says "applied, but the result is lost".
     fn answer_overtaken(&mut self, is_due: impl Fn(&Overtaken) -> bool, outputs: &mut VecDeque<Output>) {
         let overtaken = std::mem::take(&mut self.overtaken).into_iter();
         let (due, waiting) = overtaken.partition::<Vec<_>, _>(is_due);

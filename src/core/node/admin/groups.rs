@@ -114,6 +114,8 @@ impl Node {
         if group.has_replica_on(me) && self.group(id).is_some() {
             return Ok(id);
         }
+        // The error redirects the tool to another member with a replica, preferably a connected one. That member need
+        // not lead, despite the field's name. The ID is 0 if there is none.
         let hosts = group.placement.as_ref().map_or(&group.initial_members, |placement| &placement.hosts);
         let others = hosts.iter().copied().filter(|host| *host != me);
         let leader = others.min_by_key(|host| !routes.is_connected(*host)).unwrap_or_default();

@@ -53,6 +53,7 @@ impl Node {
                  {left:.1} s"
             ));
         }
+        // A lock's owner is a node ID, or a client's session ID, which has `CLIENT_BIT` set.
         if owner & CLIENT_BIT != 0 {
             let others = engine.coordination().claim_count(owner).saturating_sub(1);
             if others > 0 && !with_others {

@@ -23,6 +23,7 @@ impl Node {
         Ok(())
     }
 
+    /// Builds the answer to `find_log`. `committed` is the leader's read index, or 0 if the leader was not asked.
     pub(super) fn log_range_answer(&self, group: GroupId, committed: u64) -> Answer {
         match self.log_range(group) {
             Ok(Some(range)) => Answer::LogRange(LogRange { committed, ..range }),
@@ -41,6 +42,8 @@ impl Node {
             _ if group == MAIN_LOG => true,
             // A replica that has moved away keeps its log, but gets no more entries.
             Some(row) => row.has_replica_on(me),
+            // A group's ID is the index of the entry that created it. This node is past that entry, so the group was
+            // removed.
             None if main_log.has_passed(group) => return Ok(None),
             None => false,
         };
@@ -50,6 +53,7 @@ impl Node {
         let members = self.members.borrow();
         let initial_members =
             members.record.stage.identities().into_iter().flat_map(|initial_members| initial_members.values().copied());
+        // An identity is the random ID of a member's data directory.
         let identities = initial_members.chain(main_log.membership().members.values().map(|member| member.identity));
         Ok(Some(LogRange {
             node: me,
@@ -70,7 +74,8 @@ impl Node {
         }))
     }
 
-    /// Reads a page of a group's log.
+    /// Reads a page of a group's log: at most `count` entries after the index `after`. An entry that is longer than a
+    /// page is read in parts, and `offset` is the byte of its data at which this part begins.
     ///
     /// # Errors
     /// This node does not have these entries, or cannot read them.

@@ -1,4 +1,6 @@
 //! Operators' requests about the cluster's members and clients, and the requests of new nodes to join by name.
+//!
+//! An *identity* is the random ID of a node's data directory; 0 means unknown.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +28,8 @@ const WAS_REMOVED: &str = "this id is retired";
 const MEMBER_ID_KEY: &str = "member_id";
 
 impl Node {
-    /// Requests the membership changes that an operator has sent.
+    /// Requests the membership changes that an operator has sent. The leader refuses *guarded* changes if the new
+    /// voters would have no reachable majority.
     pub(super) fn change_for_operator(
         &mut self,
         request: ToolRequest,
@@ -45,9 +48,12 @@ impl Node {
     pub(super) fn join(&mut self, request: ToolRequest, join: &Join, routes: &dyn Routes) -> Result<(), Problem> {
         if let Some(Ok(id)) = join.metadata.get(MEMBER_ID_KEY).filter(|_| join.address.is_empty()).map(|id| id.parse())
         {
+            // This keeps a node that has no cluster yet from bootstrapping a second one. `check_join` then refuses the
+            // request, because it has no address.
             self.members.borrow_mut().living_member = Some((id, printable(&join.name)));
         }
         let change = self.check_join(join, routes)?;
+        // A cluster at its member limit begins to remove members that have closed.
         self.make_room();
         tracing::info!(node = self.id, "{:?} at {} requested to join the cluster", join.name, join.address);
         let token = self.admin_calls.begin(request.caller, Purpose::Join);
@@ -108,9 +114,11 @@ impl Node {
         metadata.extend(known.flat_map(|member| policy::part_of(&member.metadata)));
         let address = join.address.clone();
         let member = membership::Member { identity, address, metadata, auto_promote: true, ..Default::default() };
+        // With ID 0 the cluster chooses the ID. `auto_promote` lets the learner become a voter once it has caught up.
         Ok(Change::AddLearner { id: 0, member })
     }
 
+    /// The answer to a node that has joined as `id`: the other members whose addresses are known.
     pub(super) fn join_answer(&self, id: NodeId, routes: &dyn Routes) -> Joined {
         let members = self.replica.engine.membership().members.keys().filter(|member| **member != id);
         let addresses =
@@ -129,6 +137,8 @@ impl Node {
         ClientList::new(used.flat_map(|replica| self.sessions_in(replica, routes)).collect())
     }
 
+    /// Lists all sessions in a group's replicated state, each with its connection if this node serves that client.
+    /// Outside the main log, connected clients without a session follow, with session ID 0.
     fn sessions_in(&self, replica: &Replica, routes: &dyn Routes) -> Vec<ListedClient> {
         let ns = |ago: Duration| u64::try_from(ago.as_nanos()).unwrap_or(u64::MAX);
         let connected = replica.clients.iter().flat_map(|clients| clients.connected_clients(self.now.uptime));
@@ -149,6 +159,7 @@ impl Node {
         sessions.chain(readers).collect()
     }
 
+    /// The members as of this node's applied index. The list's `leader` is 0 if none is known.
     pub(super) fn members_for_operators(&self, routes: &dyn Routes) -> MemberList {
         let conf = self.replica.engine.conf_state();
         let member = |(id, member): (&NodeId, &membership::Member)| Member {

@@ -93,6 +93,7 @@ pub(super) struct AdminCalls {
 }
 
 impl AdminCalls {
+    /// Registers a pending call of a tool, and returns the token to pass to the engine.
     fn begin(&mut self, caller: Caller, purpose: Purpose) -> Token {
         self.call_count += 1;
         let token = DRIVER_TOKEN | self.call_count;
@@ -213,6 +214,8 @@ impl Node {
                     Some(id) if purpose == Purpose::Join => Answer::Joined(self.join_answer(*id, routes)),
                     _ => Answer::Changed(Changed { index, ids }),
                 },
+                // Apart from backups, tools propose only the removal of a group and the release of a lock. A removal is
+                // answered with the group's ID, or with 0 if there is no such group.
                 (CallEnd::Answered { answer: ClaimAnswer::Group(0), .. }, _) => {
                     Answer::Problem(refused("there is no such group: `aioraft groups` lists all"))
                 }

@@ -24,6 +24,7 @@ use crate::node::{Node, Routes};
 pub(super) struct PendingQuorumRecovery {
     request: ToolRequest,
     group: GroupId,
+    /// False for a dry run, which only returns the plan.
     is_confirmed: bool,
     /// Set once the engine has begun.
     begun: Option<QuorumRecovery>,
@@ -35,6 +36,8 @@ enum Progress {
 }
 
 impl Node {
+    /// Registers the request, and asks the peers where their logs of the group end (step 1). `tick_quorum_recovery`
+    /// continues it, and answers the tool.
     pub(super) fn begin_quorum_recovery(
         &mut self,
         request: ToolRequest,
@@ -55,6 +58,8 @@ impl Node {
         Ok(())
     }
 
+    /// Continues the pending recovery, and answers the tool once it has finished, failed or timed out. After a timeout,
+    /// the outcome of a confirmed request is unknown, because steps 2 and 3 may have begun.
     pub(in crate::node) fn tick_quorum_recovery(&mut self, routes: &dyn Routes) {
         let Some(mut pending) = self.admin_calls.quorum_recovery.take() else { return };
         let answer = match self.continue_quorum_recovery(&mut pending, routes) {
@@ -73,6 +78,8 @@ impl Node {
         self.answer(pending.request.caller, answer);
     }
 
+    /// Takes the next step that is possible. Until the engine has begun, each call makes the plan again from the
+    /// current reports.
     fn continue_quorum_recovery(
         &mut self,
         pending: &mut PendingQuorumRecovery,
@@ -109,6 +116,9 @@ impl Node {
         Ok(Progress::WaitsFor("the cluster to remove the lost members".into()))
     }
 
+    /// Step 1: checks that the group has lost its majority, and that this node has its best log. Changes nothing. In
+    /// the plan, `lost` lists the disconnected members that have a replica, according to the main log or to the group's
+    /// own membership.
     fn plan_quorum_recovery(&self, group: GroupId, info: &Group, routes: &dyn Routes) -> Result<Progress, Problem> {
         if !self.replica.engine.knows_members() {
             return Ok(Progress::WaitsFor(
@@ -157,8 +167,12 @@ impl Node {
     /// Requests the next entry that the main log needs before a quorum recovery. Returns whether it has all of them.
     fn prepare_cluster(&mut self, lost: &[NodeId]) -> bool {
         let (engine, deadline_ns) = (&self.replica.engine, self.internal_deadline_ns());
+        // `leaving_since` is 0 until a member's removal has begun. `undated_token` is the main log's current fencing
+        // token, unless its tokens are *dated* already: a recovery makes them continue from the wall time, so that they
+        // exceed all tokens of a lost log.
         let stays = |id: &NodeId| engine.membership().members.get(id).is_some_and(|it| it.leaving_since == 0);
         let (staying, undated) = (lost.iter().copied().find(stays), engine.undated_token());
+        // This node's previous call is still pending, or has failed and is in its backoff.
         if !self.replica.internal_calls.may_begin(self.now.uptime) {
             return staying.is_none() && undated.is_none();
         }

@@ -33,6 +33,7 @@ impl Node {
         takes_snapshots: bool,
         routes: &dyn Routes,
     ) -> Result<(), Fatal> {
+        // A sealed group has applied its last entry, and is about to be removed.
         let found = self.groups.get(group).filter(|replica| !replica.engine.is_sealed());
         let Some(replica) = found else { return Err(Fatal::new("the group was removed".into())) };
         if self.groups.has_moved_away(group) {
@@ -82,6 +83,7 @@ impl Node {
         };
         let must_wake = group == self.replica.group || proposals.peek().is_some() || !requests.iter().all(is_local);
         if must_wake {
+            // This call wakes the group if it hibernates. `poll_soon` does not.
             self.replica_of(group);
         } else {
             self.groups.poll_soon(group);
@@ -92,6 +94,9 @@ impl Node {
         requests.into_iter().try_for_each(|request| self.handle_request(group, request, routes))
     }
 
+    /// Handles the requests that need more than one replica's state, and passes all others to the group's replica.
+    /// `Close` closes the node if it comes from the main log's application. From another group's application, it counts
+    /// as the failure of that replica.
     fn handle_request(&mut self, group: GroupId, request: Request, routes: &dyn Routes) -> Result<(), Fault> {
         let is_main_log = group == self.replica.group;
         match request {
@@ -144,7 +149,8 @@ impl Node {
         Ok(())
     }
 
-    /// Ends a group's application for `reason`, and sends the group's clients to other members.
+    /// Ends a group's application for `reason`, which is `None` if the application has asked for it. The group's
+    /// clients get `problem` and `reason_for_clients`, with the other members that have a replica.
     pub(in crate::node) fn close_application(
         &mut self,
         group: GroupId,
@@ -161,6 +167,7 @@ impl Node {
         self.redirect_group_clients(group, problem, reason_for_clients);
     }
 
+    /// Begins a graceful shutdown. Pending calls have `drain` to end.
     fn handle_close(&mut self, drain: Duration) {
         self.push_output(Output::RedirectClients);
         self.prepare_last_checkpoints(drain);

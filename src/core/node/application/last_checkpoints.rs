@@ -1,4 +1,6 @@
 //! The checkpoints of a closing node: its next run then replays nothing, whatever its code is (rule E1).
+//!
+//! A *checkpoint* is a snapshot that does not compact the log. It is taken only if a replay would apply a command.
 
 use std::time::Duration;
 
@@ -26,13 +28,15 @@ pub(in crate::node) struct LastCheckpoints {
 }
 
 impl LastCheckpoints {
+    /// Whether the node may end: the checkpoints that began after the last call have finished, or have run out of time.
     pub fn is_done(&self, now: Duration) -> bool {
         self.is_final && (self.waiting.is_empty() && self.running.is_empty() || now >= self.end_at)
     }
 }
 
 impl Node {
-    /// Whether the application of a group takes part in rules E1 and E2. One that is durable by itself replays nothing.
+    /// Whether the application of a group takes a checkpoint when it closes (rule E1), and checks that a replay
+    /// reproduces its state (rule E2). One that is durable by itself replays nothing.
     pub(in crate::node) fn checks_replays(&self, replica: &Replica) -> bool {
         self.settings.checks_replays && !(self.settings.has_durable_state && replica.group == self.replica.group)
     }

@@ -30,7 +30,8 @@ impl Node {
         Some(self.replica.engine.groups().get(group).and_then(of_kind).unwrap_or(versions::FIRST))
     }
 
-    /// What a connected member, or this node, has stated in its report.
+    /// What a connected member, or this node, has stated in its report about its state machines, by kind of group.
+    /// `None` if the member has sent no report.
     pub(in crate::node) fn builds(&self, member: NodeId) -> Option<&BTreeMap<String, Build>> {
         self.groups.status_reports.builds((member != self.id).then_some(member))
     }
@@ -44,12 +45,15 @@ impl Node {
         // This node may have gone back to an older build since the cluster was formed.
         engine.set_bootstrap_version(members.record.bootstrap_version.min(members.known_version));
         members.upgrades.has_entries = engine.log_end().last_index > BOOTSTRAP.0;
+        // A handshake has shown that the cluster's database was created with other SQL. A node whose log is still empty
+        // stops for that (rule E23).
         if let Some(peer) = members.other_schema_on.take().filter(|_| !members.upgrades.has_entries) {
             self.fault = Some(Fault::OtherSchema { peer });
         }
     }
 
-    /// Release 0.3.0 has let members with other SQL join. Neither side can tell which one is right.
+    /// Warns if the peer's handshake shows that it has created its database with other SQL; `first_sql` is a digest of
+    /// that. Release 0.3.0 has let such members join. Neither side can tell which one is right.
     pub(in crate::node) fn warn_of_other_schema(&mut self, peer: NodeId, stated: UpgradeFacts) {
         let own_sql = self.members.borrow().upgrades.first_sql;
         if !versions::is_same_sql(own_sql, stated.first_sql) && self.may_log(("schema", peer)) {

@@ -34,7 +34,8 @@ pub(super) struct Check {
 
 impl HostedClients {
     /// Proposes a command after its check, and after the client's earlier commands: the release of a lock must not
-    /// overtake what was proposed under it.
+    /// overtake what was proposed under it. Only urgent commands, such as renewals of locks, skip the queue. No command
+    /// has a deadline here: the client reports when it gives one up.
     pub(super) fn propose_in_order(
         &mut self,
         context: &mut ClientContext<'_>,
@@ -72,7 +73,8 @@ impl HostedClients {
         self.connected.entry(connection).and_modify(|client| client.checks = checks);
     }
 
-    /// Takes the application's answer to a check.
+    /// Takes the application's answer to a check. Answers may come in any order, so commands are proposed or declined
+    /// only up to the first check that still has none.
     pub(super) fn end_check(&mut self, context: &mut ClientContext<'_>, connection: u64, token: Token, admits: bool) {
         let Some(checks) = self.connected.get_mut(&connection).map(|client| &mut client.checks) else { return };
         if let Some(check) = checks.iter_mut().find(|check| check.token == Some(token)) {

@@ -77,7 +77,8 @@ impl Node {
         self.hosting.group_clients.kinds.insert(kind, replicas);
     }
 
-    /// Handles the requests of a client.
+    /// Handles the requests of a client. `Open` and `Attach` choose the connection's group: the first asks for a
+    /// session, and the second for reads without one. All other requests go to that group.
     pub(in crate::node) fn handle_client_requests(
         &mut self,
         connection: u64,
@@ -101,7 +102,7 @@ impl Node {
         });
     }
 
-    /// A client has disconnected.
+    /// A client has disconnected. Its session stays open, and is remembered briefly for `handle_client_exit`.
     pub(in crate::node) fn handle_client_disconnect(&mut self, connection: u64, routes: &dyn Routes) {
         self.hosting.group_clients.pending_opens.remove(&connection);
         let Some(group) = self.hosting.group_clients.groups.remove(&connection) else { return };
@@ -149,6 +150,8 @@ impl Node {
         }
     }
 
+    /// Serves or refuses the connection's pending `Open` or `Attach`, unless it must still wait for its group. A
+    /// connection uses one group at a time, so it first leaves any other.
     fn open_pending_session(&mut self, connection: u64, routes: &dyn Routes) {
         let pending = self.hosting.group_clients.pending_opens.get(&connection);
         let Some(&(group, request)) = pending else { return };
@@ -209,11 +212,15 @@ impl Node {
         hosts
     }
 
+    /// Decides whether this node serves a client of `group`. The client waits if this node has yet to apply the group's
+    /// creation, or if its application has yet to open the group. `Refused` is final for the client, whereas
+    /// `Elsewhere` makes it try another member.
     fn access_to(&self, group: GroupId) -> GroupAccess {
         if group == self.replica.group {
             return GroupAccess::Granted;
         }
         let engine = &self.replica.engine;
+        // A sealed group has applied its last entry, and counts as removed.
         let Some(Group { kind, .. }) = engine.groups().get(group).filter(|_| !self.groups.is_sealed(group)) else {
             // A group's id is the index of the entry that created it.
             return match engine.has_passed(group) || engine.is_of_another_cluster(group) {
@@ -222,6 +229,7 @@ impl Node {
             };
         };
         let elsewhere = |reason| GroupAccess::Refused(ReadFailure::Elsewhere, reason, self.other_members_of(group));
+        // `None`: this node has no replica. `Some(false)`: it has one, but no application has it open.
         match self.groups.is_in_use(group) {
             Some(_) if engine.hangs(self.id) && !self.other_members_of(group).is_empty() => {
                 elsewhere(format!("the event loop of node {} hangs", self.id))
@@ -274,6 +282,7 @@ impl Node {
         let (counts, kinds) = (&mut self.hosting.counts, &self.hosting.group_clients.kinds);
         let context = &mut ClientContext { host: *id, now: *now, settings, replica, outputs, routes, counts, kinds };
         let result = act(&mut clients, context);
+        // `act` may have changed whether the group's clients need ticks, and how many calls they have pending.
         let Hosting { groups, group_clients: GroupClients { call_counts, call_count, .. }, .. } = &mut self.hosting;
         let _ = if clients.needs_ticks() { groups.insert(group) } else { groups.remove(&group) };
         *call_count = *call_count + clients.call_count() - call_counts.insert(group, clients.call_count()).unwrap_or(0);

@@ -117,6 +117,7 @@ impl ClientContext<'_> {
         self.send(connection, ToClient::Failed { call, problem, reason });
     }
 
+    /// Counts an applied command and its latency, unless it is of a kind that is not measured (`None`).
     fn count_applied(&mut self, arrived_ns: Option<u64>) {
         if let Some(arrived_ns) = arrived_ns {
             let now_ns = self.now.clock.boottime_ns;
@@ -183,16 +184,20 @@ impl ConnectedClient {
 /// A pending call of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ClientCall {
+    /// The proposal that opens a new session.
     Open {
         connection: u64,
     },
+    /// The read barrier before an existing session is looked up.
     Resume {
         connection: u64,
         session: NodeId,
     },
+    /// The read barrier before a client without a session is served.
     Attach {
         connection: u64,
     },
+    /// The application's check of commands before they are proposed.
     Check {
         connection: u64,
     },
@@ -280,6 +285,7 @@ impl HostedClients {
         }
     }
 
+    /// A new token. `CLIENT_TOKEN` makes the node route the call's end to `handle_call_end`.
     fn next_token(&mut self) -> Token {
         self.last_token += 1;
         CLIENT_TOKEN | self.last_token
@@ -378,7 +384,7 @@ impl HostedClients {
         self.propose_session_action(context, &SessionAction::Close { client: session });
     }
 
-    /// Returns whether the call was such a watch.
+    /// Cancels the call if it is a watch of a lock's holders. Returns whether it was.
     fn cancel_holder_watch(&mut self, context: &mut ClientContext<'_>, connection: u64, call: u64) -> bool {
         let Some(token) = self.holder_watches.remove(&(connection, call)) else { return false };
         self.calls.remove(&token);
@@ -386,6 +392,8 @@ impl HostedClients {
         true
     }
 
+    /// Drops the matching calls without an answer, and their watches of locks in the engine. Their proposals stay in
+    /// the engine, and may still be applied.
     fn forget_calls(&mut self, context: &mut ClientContext<'_>, predicate: impl Fn(&ClientCall) -> bool) {
         let Self { calls, waiting, holder_watches, .. } = self;
         waiting.retain(|(_, waiting)| !predicate(&waiting.call));
@@ -402,6 +410,8 @@ impl HostedClients {
 
     // Sessions
 
+    /// Opens a new session if `session` is 0, and otherwise resumes that one. The client has no session on this
+    /// connection until `on_session_opened` runs.
     pub(super) fn open_session(
         &mut self,
         context: &mut ClientContext<'_>,
@@ -436,6 +446,7 @@ impl HostedClients {
         context.replica.engine.handle_read(Reader { token, deadline_ns });
     }
 
+    /// Proposes a new session. The engine answers with its ID once the entry is applied.
     fn open_new_session(&mut self, context: &mut ClientContext<'_>, connection: u64, ttl: Duration) {
         let ttl_ns = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
         let token = self.register_call(ClientCall::Open { connection });
@@ -446,6 +457,7 @@ impl HostedClients {
         );
     }
 
+    /// Lets the client begin its calls, and sends it the current leader. `session` is 0 for a client that only reads.
     fn on_session_opened(&mut self, context: &mut ClientContext<'_>, connection: u64, session: NodeId) {
         let Some(client) = self.connected.get_mut(&connection) else { return };
         client.session = session;
@@ -466,6 +478,7 @@ impl HostedClients {
         context.send(connection, ToClient::Expired);
     }
 
+    /// Proposes a change of sessions for which no client waits. Its token is not registered, so no answer is sent.
     fn propose_session_action(&mut self, context: &mut ClientContext<'_>, action: &SessionAction) {
         let token = self.next_token();
         // Only renewals have a deadline: they are repeated, and would pile up while there is no leader.
@@ -489,6 +502,7 @@ impl HostedClients {
         !self.given_up.is_empty() || !self.orphaned.is_empty()
     }
 
+    /// One entry renews the sessions of all connected clients, so the shortest time to live sets the interval.
     fn is_renewal_due(&self, now: Duration) -> bool {
         let shortest = self.connected.values().filter_map(|client| client.ttl).min();
         let is_due =
@@ -547,6 +561,9 @@ impl HostedClients {
 
     // Calls
 
+    /// Validates a client's command, and proposes or refuses it. `number` is its sequence number in the session, by
+    /// which replicas skip duplicates. A command without a session is dropped: the client sends its pending commands
+    /// again when a session opens.
     fn handle_propose(
         &mut self,
         context: &mut ClientContext<'_>,
@@ -558,6 +575,7 @@ impl HostedClients {
     ) {
         let Some(client) = self.session_of(connection) else { return };
         let bytes_max = context.settings.tuning.max_entry_bytes;
+        // The idempotency key and the fence, which precede the user's data, do not count towards the limit.
         let bytes = payload.len() - kind.prefix_len();
         let mut completed_action = Vec::new();
         let refusal = if !context.routes.client_may_write(connection) {
@@ -602,6 +620,7 @@ impl HostedClients {
     /// every node would stop at it.
     fn why_lock_refused(&mut self, context: &mut ClientContext<'_>, client: NodeId, payload: &[u8]) -> Option<String> {
         match locks::CoordinationAction::decode(payload) {
+            // Only a restarted node proposes `Disown`, for the locks of its earlier run (rule L4).
             None | Some(locks::CoordinationAction::Disown) => {
                 Some(format!("node {} does not know this request about a lock: upgrade it", context.host))
             }
@@ -621,6 +640,7 @@ impl HostedClients {
         }
     }
 
+    /// Begins or answers a client's call that adds nothing to the log. `call` is the client's number for it.
     fn handle_ask(
         &mut self,
         context: &mut ClientContext<'_>,
@@ -637,6 +657,7 @@ impl HostedClients {
             }
             ClientRead::Range { after, max_bytes } => {
                 let engine = &context.replica.engine;
+                // A client sets this bit in `max_bytes` if it can decode the state machine's versions in the answer.
                 let versions = (max_bytes & WANTS_VERSIONS != 0).then(|| engine.versions());
                 let range = engine.read_applied(after, (max_bytes & !WANTS_VERSIONS).min(APPLY_BATCH_BYTES as u64));
                 match range.map(|range| encode_range(&range, versions)) {
@@ -645,6 +666,7 @@ impl HostedClients {
                 }
             }
             ClientRead::WatchClaim { claim, until } => {
+                // A claim is a request for a lock. 0 stands for a client without a session, which has no claims.
                 let client = self.session_of(connection).unwrap_or(0);
                 let token = self.register_call(ClientCall::Ask { connection, call });
                 context.replica.engine.handle_client_claim_watch(token, client, claim, until);
@@ -678,6 +700,7 @@ impl HostedClients {
                         client.status_index = Some(context.replica.engine.applied());
                     }
                 }
+                // The status does not show pending checks, and the client needs them to detect a hung application.
                 if self.connected.get(&connection).is_some_and(|client| !client.checks.is_empty()) {
                     context.send(connection, ToClient::Checking);
                 }
@@ -686,6 +709,7 @@ impl HostedClients {
         }
     }
 
+    /// Passes a query to the application. Any read barrier must have ended before.
     fn deliver_query(
         &mut self,
         context: &mut ClientContext<'_>,
@@ -711,6 +735,7 @@ impl HostedClients {
         }
         match (end, call) {
             (CallEnd::Answered { answer, .. }, Some(ClientCall::Open { connection })) => match answer {
+                // Session 0 means that the cluster has reached its limit of sessions.
                 locks::ClaimAnswer::Session(0) => self.refuse_session(context, connection),
                 locks::ClaimAnswer::Session(session) => self.on_session_opened(context, connection, session),
                 _ => self.reopen_later(connection),
@@ -759,6 +784,7 @@ impl HostedClients {
         }
     }
 
+    /// Retries a failed call, or reports the failure to its client, depending on the kind of call.
     fn fail_client_call(&mut self, context: &mut ClientContext<'_>, call: ClientCall, failure: Failure) {
         match (call, failure) {
             // The node closes. The client sends the call to another node.
@@ -824,6 +850,7 @@ impl HostedClients {
                 (Some(ClientCall::DeliveredQuery { connection, call, .. }), Some(answer)) => {
                     context.send(connection, ToClient::Answered { call, index, answer });
                 }
+                // A thread is running the query. `DEFERRED_BIT` informs the client that the real answer follows.
                 (Some(deferred @ ClientCall::DeliveredQuery { connection, call, .. }), None) => {
                     self.calls.insert(token, deferred);
                     context.answer_call(connection, call | DEFERRED_BIT, Vec::new());
@@ -876,6 +903,8 @@ impl HostedClients {
         waiting.chain(followed).min().unwrap_or(u64::MAX)
     }
 
+    /// Answers a call, or takes its next step, now that the application has applied `index`. Only calls about locks or
+    /// groups come with the engine's `answer`. The result of any other command comes from the application.
     fn answer_waiting_call(
         &mut self,
         context: &mut ClientContext<'_>,
@@ -895,6 +924,7 @@ impl HostedClients {
             ClientCall::Query { connection, call, kind, payload, deadline_ns } => {
                 self.deliver_query(context, connection, call, kind, payload, deadline_ns);
             }
+            // The replicated state has a floor only for a session that still exists.
             ClientCall::Resume { connection, session } if context.replica.engine.clients().floor(session).is_some() => {
                 self.on_session_opened(context, connection, session);
             }

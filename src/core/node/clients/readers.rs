@@ -14,6 +14,10 @@ impl HostedClients {
     /// Serves a hibernating client, once the application has applied the qualified index `seen`: the client's stale
     /// reads must not go back. Usually it has, so the loss of a node does not wake all groups that its clients had
     /// open.
+    ///
+    /// A *qualified* index has the epoch, which grows with each recovery of the cluster, in its upper bits.
+    /// `epoch::plain` removes them. Indexes of different epochs cannot be compared, so such a client gets a read
+    /// barrier.
     pub(in crate::node) fn attach(&mut self, context: &mut ClientContext<'_>, connection: u64, seen: u64) {
         self.connected.insert(connection, ConnectedClient::new(context.now.uptime));
         context.replica.sync_applied_index();
@@ -25,7 +29,7 @@ impl HostedClients {
         }
     }
 
-    /// Closes the session of a client that stays connected.
+    /// Closes the session of a client that stays connected. It keeps reading, and needs no renewals.
     pub(super) fn handle_hibernate(&mut self, context: &mut ClientContext<'_>, connection: u64) {
         let Some(client) = self.connected.get_mut(&connection) else { return };
         let own_session = client.own_session();

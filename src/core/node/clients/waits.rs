@@ -24,6 +24,8 @@ pub(super) struct Waits {
 }
 
 impl Waits {
+    /// Passes a wait to the application, in place of an earlier one with the same call number. Refuses it if the client
+    /// has used up its memory limit.
     pub fn begin(&mut self, context: &mut ClientContext<'_>, connection: u64, call: u64, token: Token, query: &[u8]) {
         self.cancel(context, connection, call..=call);
         let bytes = WAIT_BYTES + query.len();
@@ -37,6 +39,7 @@ impl Waits {
         }
         self.bytes_by_connection.insert(connection, used + bytes);
         self.tokens.insert((connection, call), token);
+        // The application holds only the weak reference, so it sees at once when this wait is removed.
         let waiting = Arc::new(());
         let caller = Arc::downgrade(&waiting);
         self.calls.insert(token, (connection, call, bytes, waiting));
@@ -58,6 +61,7 @@ impl Waits {
         let tokens = found.map(|(_, token)| *token).collect::<Vec<_>>();
         for token in &tokens {
             self.take(*token);
+            // A wait without a payload is a cancellation.
             context.deliver(Completion::Wait { token: *token, payload: None, caller: Weak::new() });
         }
         !tokens.is_empty()

@@ -1,6 +1,9 @@
 //! What a node does for a replica whose application has failed (rule G9): it hands the leadership over, and *rebuilds*
 //! the state. A rebuild is a repair that the node orders itself (rule E3). It replaces the log by a healthy replica's
 //! snapshot, which lies beyond the entry that has failed here. Then a new application can use the group.
+//!
+//! A *turn* is a slot in which a hibernating group may wake. `turns.request_at` queues the group for one at the given
+//! time.
 
 use std::time::Duration;
 
@@ -74,7 +77,8 @@ impl Node {
         engine.set_application_failed(true);
         let recent = local.failure.as_ref().filter(|last| now < last.at + 2 * BACKOFF_MAX);
         let backoff = recent.map_or(BACKOFF_MIN, |last| (2 * last.backoff).min(BACKOFF_MAX));
-        // A replay that fails its check shows edited code. The operator chooses the fix (rule E2).
+        // `stop` is the stored record of why the application has stopped. A replay that fails its check shows edited
+        // code, and the operator chooses the fix (rule E2).
         let is_by_check = engine.replay_record().stop.as_ref().is_some_and(|stop| stop.is_check);
         local.failure = Some(Box::new(Failure {
             is_current: true,
@@ -127,6 +131,7 @@ impl Node {
         let mut sources = [conf.voters, conf.learners].concat();
         sources.retain(|id| engine.is_healthy_peer(*id));
         sources.sort_by_key(|id| Some(*id) != engine.leader().0);
+        // Each failed attempt moves on to the next source. There is none only if no peer is healthy.
         let Some(source) = sources.iter().cycle().nth(failure.attempts as usize) else {
             failure.retry_at = now + BACKOFF_MIN;
             return self.groups.turns.request_at(failure.retry_at, group);
@@ -138,7 +143,8 @@ impl Node {
         self.groups.wake(group);
     }
 
-    /// A rebuild has ended.
+    /// A rebuild has ended. `CallEnd::Snapshot` means that it has succeeded. After any other end, it is retried with a
+    /// backoff.
     pub(in crate::node) fn finish_rebuild(&mut self, group: GroupId, end: &CallEnd) {
         let (node, now) = (self.id, self.now.uptime);
         let failure = self.groups.replicas.get_mut(&group).and_then(|local| local.failure.as_mut());

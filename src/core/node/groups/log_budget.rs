@@ -13,6 +13,10 @@
 //!
 //! Commands can come faster than snapshots are written. Then the longer logs stop growing briefly ([`LogCapacity`]),
 //! but only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
+//!
+//! That part is the engine's `log_allowance`: the size of the group's last snapshot, or 0 if the disk is too full for
+//! it. A *trail* is the entries that a compaction leaves for followers that lag a little. A *purge* rewrites the log's
+//! files, which all groups share, without the compacted entries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,6 +58,7 @@ impl LogSize {
         }
     }
 
+    /// Subtracts `other` from each of the two figures, down to 0.
     fn excess_over(self, other: Self) -> Self {
         Self { bytes: self.bytes.saturating_sub(other.bytes), entries: self.entries.saturating_sub(other.entries) }
     }
@@ -86,6 +91,7 @@ pub(super) struct LogBudget {
 }
 
 impl LogBudget {
+    /// Whether a log of this size may grow. Short logs always may, because they do not cause the excess.
     pub fn capacity_for(&self, size: LogSize) -> LogCapacity {
         if size.bytes > self.short_bytes {
             self.capacity
@@ -94,6 +100,8 @@ impl LogBudget {
         }
     }
 
+    /// Sets the backpressure on the longer logs. From 5/4 of the budget (`Tight`), leaders let commands wait. From 6/4
+    /// (`Full`), followers also drop entries, which their leaders send again.
     fn update_capacity(&mut self, tuning: &Tuning, groups: usize, now: Duration) {
         if std::mem::take(&mut self.has_progressed) || self.running.is_empty() {
             self.progressed_at = now;
@@ -110,14 +118,16 @@ impl LogBudget {
         };
     }
 
-    /// Counts the log of a replica that was just polled.
+    /// Updates what a replica that was just polled adds to `used`, and notes the end of its forced compaction. A log
+    /// that cannot be compacted now, or whose group is being removed, adds nothing.
     pub fn recount(&mut self, local: &mut GroupReplica, now: Duration) {
         let (engine, mut size) = (&local.replica.engine, LogSize::default());
         let may_rebuild = local.failure.as_ref().is_some_and(|failure| failure.may_rebuild(now));
         if (engine.can_force_compaction() || may_rebuild) && !local.is_ending() {
             let usage = engine.usage();
             size.bytes = local.load.log_bytes(&usage);
-            // As for one group: entries alone cause no snapshot that is larger than they are.
+            // Entries count only once the log is larger than the snapshot that would replace them. `truncated` is the
+            // index before the log's first entry.
             if size.bytes > usage.snapshot_bytes {
                 size.entries = usage.applied.saturating_sub(usage.truncated).saturating_sub(FREE_ENTRIES);
             }
@@ -164,6 +174,7 @@ impl Node {
             // Choosing looks at all groups, so it frees more than it must.
             let target = LogSize { bytes: budget.bytes / 8 * 7, entries: budget.entries / 8 * 7 };
             let mut excess = logs.used.excess_over(target);
+            // A log is chosen if it reduces the remaining excess.
             self.choose_logs(false, |local| {
                 let left = excess.excess_over(local.log_size);
                 std::mem::replace(&mut excess, left) != left

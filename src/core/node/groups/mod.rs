@@ -87,6 +87,8 @@ pub struct GroupReplicas {
     due: BTreeSet<GroupId>,
     /// When groups must be polled without an event, in nanoseconds of boottime.
     alarms: BTreeSet<(u64, GroupId)>,
+    /// The queue that limits how many hibernating groups wake at once. A group's *turn* lasts until it hibernates
+    /// again.
     turns: Turns,
     /// The turns in which leaders send the state to new replicas.
     transfer_turns: Turns,
@@ -157,7 +159,8 @@ impl GroupReplicas {
         self.replicas.get(&group).is_some_and(|local| local.has_failed())
     }
 
-    /// Whether this node's replica of a group has applied the seal.
+    /// Whether this node's replica of a group has applied the *seal*, the entry that ends a group's log before its
+    /// removal (rule G6).
     pub(super) fn is_sealed(&self, group: GroupId) -> bool {
         self.replicas.get(&group).is_some_and(|local| local.replica.engine.is_sealed())
     }
@@ -260,7 +263,7 @@ impl GroupReplicas {
         !self.due.is_empty()
     }
 
-    /// See [`engine::Engine::idle_ticks`].
+    /// How many ticks all groups that are awake can sleep through; `usize::MAX` if none is awake.
     pub(super) fn idle_ticks(&self) -> usize {
         let mut min_ticks = usize::MAX;
         for local in self.awake.iter().filter_map(|group| self.replicas.get(group)) {
@@ -319,6 +322,9 @@ fn tick_stride(awake: usize, turns_at_once: usize, heartbeats_per_election: usiz
 
 impl Node {
     /// Decides when a replica that was just polled is polled again, and whether it hibernates until then (rule G3).
+    ///
+    /// It also updates what the replica contributes to the node's figures: the log budget, the load, the status report
+    /// and the counts of groups.
     pub(super) fn reschedule(&mut self, group: GroupId) {
         if self.groups.has_stopped(group) && self.groups.is_awake(group) {
             self.rebuild_if_due(group);

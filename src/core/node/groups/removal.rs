@@ -1,5 +1,7 @@
 //! A replica's part in the removal of its group: the leader seals the group, and a replica that has applied the seal
 //! removes the group from the table (rule G6). [`crate::engine::groups::group_table`] has the other steps.
+//!
+//! The *seal* is an entry in the group's own log, after which no command takes effect.
 
 use std::time::Duration;
 
@@ -42,6 +44,7 @@ impl Node {
         if now >= *remove_at {
             let action = engine.removal_action().encode();
             let fits = action.len() <= REMOVAL_BYTES_MAX;
+            // Until the table drops the group, the proposal is repeated whenever the last one has timed out.
             *remove_at = now + if fits { INTERNAL_CALL_TIMEOUT } else { FOLLOWER_DELAY };
             if fits {
                 self.replica.engine.handle_proposal(

@@ -53,12 +53,15 @@ impl Turns {
         !self.waiting.is_empty() && self.running.len() < at_once
     }
 
+    /// Removes the next waiting group from the queue, unless `at_once` turns are running. The caller adds it to
+    /// `running` if it really wakes.
     fn take_next(&mut self, at_once: usize) -> Option<GroupId> {
         let next = self.waiting.range(self.last.saturating_add(1)..).next().or(self.waiting.first());
         self.last = next.copied().filter(|_| self.can_begin(at_once))?;
         self.waiting.take(&self.last)
     }
 
+    /// Ends the turns that have expired, and queues the groups in `later` whose time has come.
     fn tick(&mut self, now: Duration) {
         self.running.retain(|_, ends_at| now < *ends_at);
         while let Some((_, group)) = self.later.first().copied().filter(|(at, _)| *at <= now) {
@@ -132,7 +135,7 @@ impl Node {
             && hosts.any(|id| !replica.engine.has_replicated(*id, 1) && routes.is_connected(*id))
     }
 
-    /// When a turn that begins now ends at the latest.
+    /// When a turn that begins now ends at the latest: one election timeout after a replica stops looking for a leader.
     fn end_of_turn(&self) -> Duration {
         self.now.uptime + self.settings.tuning.election_timeout * (SEEKING_ELECTION_TIMEOUTS + 1)
     }

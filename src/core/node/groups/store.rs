@@ -33,7 +33,7 @@ pub struct StoredGroup {
 
 impl GroupStore {
     /// Makes the replica of a group, from its log if there is one. For a new group, also returns the first write to its
-    /// log.
+    /// log. The replica gets one of `shares` equal parts of the memory for entries.
     pub(super) fn open(
         &mut self,
         id: GroupId,

@@ -1,4 +1,7 @@
 //! Adds and removes this node's replicas when the table of groups changes.
+//!
+//! The *table of groups* is part of the main log's state, and says which members have a replica of each group. A *turn*
+//! is a slot in which a hibernating group may wake, so that not all wake at once.
 
 use super::{Application, GroupReplica, Load, Observed, LEADER_TRANSFER_INTERVAL};
 use crate::app_channel::{Completion, Fatal};
@@ -61,6 +64,8 @@ impl Node {
         Ok(())
     }
 
+    /// Creates this node's replica of a group. The new engine has missed all earlier events, so it gets the present
+    /// state of the connections, the disks and the applications.
     fn add_group(&mut self, id: GroupId, group: &Group, routes: &dyn Routes) -> Result<(), Fault> {
         let (mut replica, first_write) = self.groups.store.open(id, group, self.groups.shares)?;
         // A node that starts or joins may have thousands of groups, so each waits for its turn, or for its leader.
@@ -70,11 +75,14 @@ impl Node {
         if let Some(persist) = first_write {
             self.push_output(Output::Write(WriteTask::Ready(id, persist)));
         }
+        // Work may go on under the locks of this node's runs up to that boot number, so they must not be freed (rule
+        // L4).
         replica.engine.protect_locks_through(self.members.borrow().record.lingering_boot);
         replica.engine.set_hung_nodes(self.hung_nodes());
         replica.engine.set_stalled_nodes(&self.progress_watchdog.members());
         self.disk.inform(&mut replica.engine);
         for peer in routes.connected_peers() {
+            // This says whether the peer's release takes part in the vote on an upgrade's outcome (rule E19).
             replica.engine.set_peer_joins_ballots(peer, self.members.borrow().joins_ballots(peer));
             replica.engine.handle_connected(peer);
         }
@@ -103,7 +111,8 @@ impl Node {
         Ok(())
     }
 
-    /// The replica of a group has moved to another member.
+    /// The replica of a group has moved to another member. Its calls and its application end, but its log stays, in
+    /// case it returns (rule G4).
     fn leave_group(&mut self, group: GroupId, routes: &dyn Routes) {
         let for_clients = "the group has moved to other nodes";
         self.end_failure(group);
@@ -115,6 +124,8 @@ impl Node {
         self.close_application(group, Some(Fatal::replica_moved()), ReadFailure::Elsewhere, for_clients);
     }
 
+    /// Deletes all that this node has of a removed group, which may be only a stored log, or nothing. The snapshot
+    /// files stay until the deletion of the log is durable.
     fn remove_group(&mut self, group: GroupId) {
         self.members.borrow_mut().groups.remove(&group);
         let stored = self.groups.store.stored.remove(&group);

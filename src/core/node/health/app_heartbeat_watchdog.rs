@@ -44,6 +44,8 @@ impl Node {
         &self.heartbeat_watchdog.nodes
     }
 
+    /// Updates which nodes count as hung, from this node's heartbeats and the peers' reports. Passes any change to all
+    /// engines, and to the peers.
     pub(in crate::node) fn tick_heartbeat_watchdog(&mut self) {
         let (heartbeat_watchdog, me, now) = (&mut self.heartbeat_watchdog, self.id, self.now.uptime);
         let passed = now.saturating_sub(std::mem::replace(&mut heartbeat_watchdog.ticked_at, now)).min(TICK_GAP_MAX);

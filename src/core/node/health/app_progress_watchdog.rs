@@ -6,6 +6,9 @@
 //!
 //! All groups share one event loop, so the node watches it once for all of them. Time counts in ticks, which stand still
 //! while the whole process is suspended.
+//!
+//! During a `Pause`, entries wait for the application's database while the event loop keeps running: for a checkpoint,
+//! or for a slow write in a thread.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -70,7 +73,8 @@ impl ProgressWatchdog {
         self.members.keys().copied().collect()
     }
 
-    /// See [`ReplicaHealth::keeps_up`](crate::messages::ReplicaHealth::keeps_up).
+    /// Whether this node's application keeps up with the main log. `None` unless some member is stalled, so that a busy
+    /// cluster sends no reports about it.
     pub fn keeps_up(&self) -> Option<bool> {
         (!self.members.is_empty()).then_some(self.pace.keeps_up)
     }
@@ -92,6 +96,8 @@ struct Pace {
 }
 
 impl Pace {
+    /// The application keeps up if it reaches each target within `ticks_max`. The current commit index then becomes the
+    /// next target.
     fn tick(&mut self, tick: u64, committed: u64, applied: u64, ticks_max: u64) {
         let is_in_time = tick - self.target_tick <= ticks_max;
         if applied >= self.target {
@@ -147,6 +153,7 @@ impl Node {
         progress_tick.saturating_sub(pause_tick) > self.ticks_in(self.stall_period() * STALL_PERIODS)
     }
 
+    /// Whether the event loop has made no progress for too long. False before its first progress.
     fn is_application_stalled(&self) -> bool {
         let mut limit = self.stall_period() * STALL_PERIODS;
         if !self.progress_watchdog.activity.work.is_from_driver() {
@@ -166,6 +173,7 @@ impl Node {
         }
     }
 
+    /// Updates which members are stalled, from this node's application and the peers' reports.
     pub(in crate::node) fn tick_progress_watchdog(&mut self) {
         if self.closing.has_begun() {
             return;
@@ -187,6 +195,7 @@ impl Node {
         self.wake_groups_for_successors();
     }
 
+    /// Describes stalled work for operators. Peers get this text, and parse it to choose their advice.
     fn describe_work(&self, work: Work, group: GroupId) -> String {
         let running = match work {
             Work::Other => return "other code on its event loop".to_owned(),
@@ -203,6 +212,7 @@ impl Node {
         }
     }
 
+    /// Logs the stalls that have begun or ended, and passes the new set to all engines and to the next report.
     fn set_stalled_members(&mut self, members: BTreeMap<NodeId, String>) {
         let (me, before) = (self.id, std::mem::replace(&mut self.progress_watchdog.members, members.clone()));
         for (&peer, work) in members.iter().filter(|(id, _)| !before.contains_key(id)) {
@@ -236,6 +246,7 @@ impl Node {
     /// the record once the entry is applied. If the entry is interrupted instead, as by Ctrl-C, it stays.
     fn record_stall(&mut self) {
         let Some((work, group)) = self.stalled_work() else { return };
+        // A `Stop` is the stored record of where the application has stopped: its method, and a range of entries.
         let stop = match work {
             Work::Entries { first, last } => Stop::stalled("apply", first, last),
             Work::Upgrade(index) => Stop::stalled("upgrade", index, index),
@@ -259,7 +270,8 @@ impl Node {
         self.progress_watchdog.peers_keeping_up = peers;
     }
 
-    /// The members to which this node transfers no group while it is stalled.
+    /// The members to which this node transfers no group while it is stalled: those with priority 0, which are not
+    /// meant to lead, and those that report that they do not keep up.
     pub(in crate::node) fn unfit_successors(&self) -> Vec<NodeId> {
         if self.progress_watchdog.of(self.id).is_none() {
             return Vec::new();

@@ -6,6 +6,7 @@ use crate::node::{Node, Routes};
 impl Node {
     /// Why the cluster is not formed yet.
     pub fn why_not_formed(&self, routes: &dyn Routes) -> String {
+        // A restraint is this node's own reason not to bootstrap, such as `join_only`.
         if let Some(restraint) = self.restraint() {
             return format!("the cluster is not formed yet: {restraint}");
         }

@@ -15,12 +15,12 @@ pub(in crate::node) struct DiskWatch {
     is_hung: bool,
     /// The nodes whose disk hangs, as the engines know them.
     hung_nodes: Vec<NodeId>,
-    /// See [`Engine::set_reached_by_peers`].
+    /// While a disk hangs: the nodes with a working disk to which some peer is connected.
     reached_by_peers: Vec<NodeId>,
 }
 
 impl DiskWatch {
-    /// The environment gets a write.
+    /// Counts a write that the node passes to the disk at this tick.
     pub fn begin_write(&mut self, tick: u64) {
         if self.pending_writes == 0 {
             self.waiting_since = tick;

@@ -221,7 +221,7 @@ impl Node {
         self.groups.status_reports.request();
     }
 
-    /// See [`Request::ReportRefusal`](crate::app_channel::Request::ReportRefusal).
+    /// The application reports whether its build is refused in any group. While it is, this node does not count.
     pub(in crate::node) fn handle_refusal_in_groups(&mut self, is_refused: bool) {
         self.impairments.is_refused = is_refused;
         self.groups.status_reports.request();

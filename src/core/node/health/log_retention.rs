@@ -25,7 +25,8 @@ impl Node {
         self.reporting.is_status_changed |= std::mem::replace(&mut self.history, history) != history;
     }
 
-    /// See [`Status::retained_since_ns`](crate::app_channel::Status::retained_since_ns).
+    /// The wall time from which this node has all entries of all its logs; `None` without a retention. The `since_ns`
+    /// fields of `history` are the times after which the logs have lost no entry, or 0 if they have lost none.
     pub(in crate::node) fn retained_since_ns(&self) -> Option<u64> {
         let (engine, lost_until_ns) = (&self.replica.engine, self.history.main_log_since_ns);
         // A quiet log may have no entry left, or only late ones, and still lack none since its last loss.
@@ -50,6 +51,8 @@ impl Node {
             Some((*id, self.groups.status_reports.report_of(*id)?.reach_ns?, member.departure().is_none()))
         });
         let peers = peers.collect::<Vec<_>>();
+        // Each log reaches back as far as its best replica (the minimum), and the whole as far as its worst log (the
+        // maximum). `of_staying_peers` covers only this node's logs, and leaves out peers that close or leave.
         let (mut of_all, mut of_staying_peers) = (0, 0);
         let mut count_log = |has_replica_on: &dyn Fn(NodeId) -> bool| {
             let holders = || peers.iter().filter(|(id, ..)| has_replica_on(*id));

@@ -5,6 +5,9 @@
 //! directory was copied may admit the copy, and the others the original. That member then has two votes, and the logs
 //! may diverge. To prevent that, a restart would need all members. So the members only compare which starts they have
 //! admitted, and report an error.
+//!
+//! A *start* is one run of a node. It has a boot number, which grows by one each time, and a random nonce. Two starts
+//! of one directory with the same boot number and different nonces are clones.
 
 use super::peer_record::PeerRecord;
 use crate::engine::NodeId;
@@ -22,7 +25,8 @@ fn is_clone(theirs: &AdmittedStart, ours: &PeerRecord, earlier_nonces: &[u64]) -
 }
 
 impl Node {
-    /// See [`GroupReport::admitted`](crate::messages::GroupReport::admitted).
+    /// The latest start of each member that this node has admitted, for its report to the peers. The report has only
+    /// the low half of each directory's identity.
     pub(in crate::node) fn admitted_starts(&self) -> Vec<AdmittedStart> {
         let (members, membership) = (self.members.borrow(), self.replica.engine.membership());
         let of_members = members.record.peers.iter().filter(|(id, _)| membership.members.contains_key(id));

@@ -246,6 +246,7 @@ impl NodeRecord {
         record.encode_to_vec()
     }
 
+    /// Returns `None` if the record is damaged, or has another format than `VERSION`.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let record = WireRecord::decode(bytes).ok().filter(|record| record.version == VERSION)?;
         let stage = BootstrapStage::decode(record.stage, record.identities)?;

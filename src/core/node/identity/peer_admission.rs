@@ -2,6 +2,9 @@
 //!
 //! A *start* is one run of a node, identified by a boot number and a nonce. A node stores the latest start of each peer
 //! in its record (`NodeRecord`), so that it can refuse a peer whose data directory was rolled back or copied.
+//!
+//! An *identity* is the random ID of a data directory. A *level* is a number that says which formats a release of
+//! aioraft can read. A `Hello` is a node's message in the handshake.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -231,7 +234,7 @@ impl Members {
         gone
     }
 
-    /// From now on, a peer with a lower level is refused.
+    /// From now on, a peer with a lower level is refused. The required level never falls.
     pub fn require_level(&mut self, level: Level) {
         self.level_in_use = self.level_in_use.max(level);
     }
@@ -244,7 +247,7 @@ impl Members {
         }
     }
 
-    /// [`UpgradeFacts::presence`] in the last handshake of each peer.
+    /// Whether each peer has a state machine for the main log, according to its last handshake (rule D7).
     pub(in crate::node) fn stated_machines(&self) -> Vec<(NodeId, MachinePresence)> {
         let presence = |facts: &UpgradeFacts| match facts.presence {
             // Release 0.4.0 states only the schema. A state machine that has one cannot run beside objects.
@@ -254,7 +257,8 @@ impl Members {
         self.stated_versions.iter().map(|(peer, (_, facts))| (*peer, presence(facts))).collect()
     }
 
-    /// [`UpgradeFacts::joins_ballots`] in the last handshake of `peer`.
+    /// Whether the release of `peer` takes part in the vote on an upgrade's outcome (rule E19), according to its last
+    /// handshake.
     pub(in crate::node) fn joins_ballots(&self, peer: NodeId) -> bool {
         self.stated_versions.get(&peer).is_some_and(|(_, facts)| facts.joins_ballots)
     }
@@ -334,6 +338,8 @@ impl Members {
         Err(Refusal::new(RefusalCode::Formation, reason))
     }
 
+    /// Refuses a peer whose release, build or schema does not fit, or whose data directory was rolled back. Otherwise
+    /// records its start. The caller must have checked that the peer belongs to this cluster.
     fn admit(&mut self, hello: &Hello) -> Result<(), Refusal> {
         if hello.level() < self.level_in_use {
             let reason = format!(
@@ -392,6 +398,7 @@ impl PeerAdmission {
 }
 
 impl messages::PeerAdmission for PeerAdmission {
+    /// This node's handshake message to the peer `to`.
     fn hello(&self, to: NodeId) -> Hello {
         let members = self.members.borrow();
         let record = &members.record;
@@ -421,6 +428,7 @@ impl messages::PeerAdmission for PeerAdmission {
         }
     }
 
+    /// Remembers a member of a formed cluster of this name, so that this node does not bootstrap another (rule M5).
     fn notice(&self, hello: &Hello) {
         let mut members = self.members.borrow_mut();
         if hello.lineage != 0 && hello.cluster == members.record.cluster {
@@ -428,6 +436,8 @@ impl messages::PeerAdmission for PeerAdmission {
         }
     }
 
+    /// Decides whether a peer may connect. Its report of the members may show instead that this node was removed. The
+    /// driver is woken in that case, and if the peer's start must be written.
     fn admit(&self, hello: &Hello) -> Result<(), Refusal> {
         let mut members = self.members.borrow_mut();
         if hello.cluster != members.record.cluster {
@@ -478,6 +488,7 @@ impl messages::PeerAdmission for PeerAdmission {
         Ok(())
     }
 
+    /// Decides whether a client, an operator's tool or a joining node may connect.
     fn admit_non_node(&self, hello: &Hello, is_local: bool) -> Result<(), Refusal> {
         let members = self.members.borrow();
         let (me, cluster) = (members.record.id, &members.record.cluster);
@@ -504,6 +515,7 @@ impl messages::PeerAdmission for PeerAdmission {
         Ok(())
     }
 
+    /// Whether the log gives the address of `peer` to another member too.
     fn is_replaced(&self, peer: NodeId) -> bool {
         let members = self.members.borrow();
         let all = &members.bootstrap.membership().members;
@@ -526,6 +538,7 @@ impl messages::PeerAdmission for PeerAdmission {
         Ok(())
     }
 
+    /// Whether the peer's start is durable here. The handshake waits for that (rule S2).
     fn has_recorded(&self, hello: &Hello) -> bool {
         self.members.borrow().is_start_durable(hello.from)
     }

@@ -82,6 +82,8 @@ impl PeerRecord {
         })
     }
 
+    /// Checks that the restarted peer's main log still has the term, the vote and the entries that it has claimed. The
+    /// error says what is missing.
     fn check_durable_state(&self, me: NodeId, hello: &Hello) -> Result<(), String> {
         let held = hello.durable_state;
         if held.term < self.term {
@@ -99,6 +101,8 @@ impl PeerRecord {
     /// Checks that the peer's log, which all groups share, still had `self.batch` when the run after `self.boot` began.
     /// Later runs prove nothing: each writes to the log, so an older copy would soon reach that batch number too.
     fn check_log(&self, starts_since: usize, hello: &Hello) -> Result<(), String> {
+        // The list has the last batch that each of the peer's starts found, latest first. `starts_since` is at least 1
+        // here. A start that is missing from the list proves nothing.
         match hello.found_batches.get(starts_since - 1) {
             Some(found) if *found < self.batch => {
                 Err(format!("it had written batch {} of its log, which ended at batch {found} on restart", self.batch))

@@ -1,6 +1,9 @@
 //! Decides when to write the node record, which the data directory stores about this node. It contains the bootstrap
 //! stage, and for each peer the last *start* (one run of its process) that this node has accepted and what the peer's
 //! disk holds.
+//!
+//! The bootstrap stages are `Unformed`, `Prepared` (this node has stored the data directories of all initial members)
+//! and `Formed` (all initial members have stored them).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,6 +70,7 @@ impl Node {
         self.records.stages.insert(number, stage);
     }
 
+    /// The node records up to this number are durable, so the bootstrap stages in them take effect.
     pub(in crate::node) fn handle_record_durable(&mut self, number: u64) {
         self.members.borrow_mut().set_record_durable(number);
         let later = self.records.stages.split_off(&(number + 1));
@@ -75,6 +79,7 @@ impl Node {
         }
     }
 
+    /// Reports a stage to the peers, which is safe only now that it is durable, and stores the next one if it is due.
     fn handle_stage_durable(&mut self, stage: BootstrapStage) {
         let initial_members = match &stage {
             BootstrapStage::Formed(initial_members) => Some(initial_members.clone()),
@@ -125,6 +130,7 @@ impl Node {
         }
     }
 
+    /// Runs at each tick until the cluster is formed: repeats this node's reports, and warns of what is missing.
     pub(in crate::node) fn tick_bootstrap(&mut self, routes: &dyn Routes) {
         self.continue_bootstrap();
         let now = self.now.uptime;
@@ -220,6 +226,7 @@ impl Node {
         }
     }
 
+    /// Whether `report_durable` has nothing new to send.
     pub(in crate::node) fn has_reported_durable(&self) -> bool {
         let Records { reported_durable, durable_batch, reported_batch, .. } = self.records;
         reported_durable == self.replica.engine.durable_index() && reported_batch == durable_batch

@@ -46,6 +46,8 @@ impl Node {
                 // This node's stage of forming the cluster may have advanced since it sent its handshake.
                 self.send_reports(peer);
             }
+            // The peer stays connected, but one of its connections has begun or ended. If messages may be `lost`, the
+            // peer is treated as if it had just connected.
             NetworkEvent::Rerouted { peer, lost, .. } => {
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
                 self.remember_dialled_address(peer, routes);
@@ -102,6 +104,8 @@ impl Node {
                     self.send_reports(from);
                 }
             }
+            // Two pseudo group IDs reuse this frame. With `WHOLE_LOG`, it has the number of the peer's last durable
+            // write. With `LED_GROUPS`, it has the load of the groups that the peer leads.
             NetworkEvent::Durable { from, group: WHOLE_LOG, index } if formed => {
                 self.members.borrow_mut().update_peer_record(from, |peer| peer.note_durable_batch(index));
             }
@@ -207,6 +211,9 @@ impl Node {
         }
     }
 
+    /// Passes a message to its group's engine, and wakes the group, unless the message only answers a heartbeat of a
+    /// leader that hibernates. For the main log, it also records the term and the vote that the sender's disk must
+    /// hold, to detect a later rollback (rule S2).
     fn handle_raft_message(&mut self, from: NodeId, group: GroupId, message: Message) {
         let kind = message.msg_type;
         let claim = DiskClaim::of(&message);
@@ -335,8 +342,8 @@ impl Node {
         }
     }
 
-    /// Dials a peer at the address that it advertises itself. The address in `members=` only serves for the first
-    /// contact.
+    /// Passes the address that a peer advertises to the network, which uses it when it next dials that peer. The
+    /// address in `members=` only serves for the first contact.
     fn learn_advertised_address(&mut self, peer: NodeId, advertised: &str, routes: &dyn Routes) {
         if advertised.is_empty() {
             return;

@@ -13,6 +13,8 @@ pub(in crate::node) struct OpenSpans {
 }
 
 impl OpenSpans {
+    /// Opens the span of a call with this many membership changes. A span ends when it is dropped, and counts as a
+    /// success only after `spans::succeed`.
     pub fn begin_change(&mut self, group: GroupId, token: Token, changes: usize) {
         let span = spans::change_members(group, changes);
         if !span.is_disabled() {

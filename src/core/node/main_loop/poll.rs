@@ -10,11 +10,14 @@ use crate::node::membership::OWN;
 use crate::node::{Node, Routes};
 
 impl Node {
+    /// Polls a group's engine, carries out its effects, and sends the answers that have become due. Does nothing if
+    /// this node has no replica of the group.
     pub(in crate::node) fn poll_group(&mut self, group: GroupId, routes: &dyn Routes) -> Result<(), Fault> {
         let now = self.now.clock;
         let Some(effects) = self.poll_engine(group, now, routes)? else { return Ok(()) };
         self.run_effects(group, effects, routes)?;
         let Some((replica, outputs)) = self.replica_and_outputs(group) else { return Ok(()) };
+        // An *overtaken* proposal was applied within an installed snapshot. Its call still ends at its deadline.
         replica.answer_expired_overtaken(now.boottime_ns, outputs);
         self.polled.push(group);
         self.reschedule(group);
@@ -45,6 +48,8 @@ impl Node {
         Ok(Some(effects))
     }
 
+    /// Carries out effects in order. A write in a format that the oldest supported release cannot read also makes this
+    /// node refuse such peers from now on.
     fn run_effects(&mut self, group: GroupId, effects: Vec<Effect>, routes: &dyn Routes) -> Result<(), Fault> {
         let is_main_log = group == self.replica.group;
         for effect in effects {
@@ -66,6 +71,8 @@ impl Node {
         std::mem::take(&mut self.polled)
     }
 
+    /// Routes the end of a call by its token: `OWN` marks this node's own calls, and `DRIVER_TOKEN` those for clients
+    /// and tools. All other effects go to the replica, which turns them into outputs.
     pub(in crate::node) fn run_effect(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
         match effect.caller() {
             Some(OWN) => return self.finish_internal_call(group, &effect),
@@ -117,7 +124,8 @@ impl Node {
         }
     }
 
-    /// A call of a client or of an operator's tool has ended.
+    /// A call with `DRIVER_TOKEN` has ended: that of a client or an operator's tool, or this node's own change of the
+    /// table of groups, or its rebuild of a failed replica.
     fn answer_client_or_tool(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
         // `HostedClients` holds a client's answer until the application has reached its index. A tool is answered in
         // this round.

@@ -21,6 +21,7 @@ impl Node {
     /// unused, and at each tick.
     pub(in crate::node) fn remove_unused_snapshots(&mut self) {
         let SnapshotFiles { has_unused, removed_at } = &mut self.snapshot_files;
+        // An export is a snapshot that the engine keeps for a backup or a repair. Its file is unused once it has gone.
         *has_unused |= self.replica.engine.take_export_change();
         let is_early = removed_at.is_some_and(|at| self.now.uptime.saturating_sub(at) < REMOVAL_INTERVAL);
         if !*has_unused || is_early {

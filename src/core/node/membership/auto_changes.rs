@@ -6,6 +6,10 @@
 //! - A node that has lent its vote requests it again (rule V7).
 //! - A node whose address or metadata have changed corrects them in the log, because the other nodes dial the address
 //!   in the log.
+//!
+//! In a `Member` and in a `Change::Update`, an identity of 0 and an empty address mean "not given". `wanted_voters` is
+//! the member's `voters=` setting. `auto_promote` marks a learner that is promoted once it has caught up, and
+//! `leaving_since` is 0 unless a member's removal has begun.
 
 use crate::engine::membership::bootstrap::Identity;
 use crate::engine::membership::policy::{self, Departure, DEPARTURE_KEY, DRAIN_KEY, LENDS_VOTE_KEY};
@@ -89,6 +93,7 @@ impl AutoChanges<'_> {
         Some(std::iter::once(Change::Promote(me)).chain(removals).collect())
     }
 
+    /// Requests the vote again that this node lent when it closed, now that it is back and knows the current members.
     fn reclaim_vote(&self) -> Option<Change> {
         let own = self.engine.membership().members.get(&self.id())?;
         let is_back = self.departure.is_none() && own.leaving_since == 0 && self.engine.knows_members();

@@ -27,6 +27,7 @@ pub(in crate::node) enum Restraint {
 }
 
 impl Node {
+    /// Why this node does not bootstrap a cluster now; `None` if it may.
     pub(in crate::node) fn restraint(&self) -> Option<Restraint> {
         let tuning = &self.settings.tuning;
         let listens = self.settings.name.is_some()
@@ -39,7 +40,8 @@ impl Node {
         }
     }
 
-    /// A node without a name cannot ask to join, so it has no use for one.
+    /// The ID and address of a member of an existing cluster that has reached this node. Always `None` for a node
+    /// without a name, which cannot ask to join.
     fn living_member(&self) -> Option<(NodeId, String)> {
         let is_used = self.settings.name.is_some() && !mutants::on(Mutant::BootstrapBesideCluster);
         self.members.borrow().living_member.clone().filter(|_| is_used)
@@ -55,7 +57,8 @@ impl Node {
         }
     }
 
-    /// The answer of a node without a cluster to a request to join.
+    /// The answer of a node without a cluster to a request to join. Its `leader` fields name a member of the existing
+    /// cluster, which need not lead, or are 0 and empty if none is known.
     pub(in crate::node) fn forming_problem(&self, routes: &dyn Routes) -> Problem {
         let (leader, leader_address) = self.living_member().unwrap_or_default();
         Problem { leader, leader_address, ..Problem::new(ProblemKind::Forming, self.why_not_formed(routes)) }

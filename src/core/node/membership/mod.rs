@@ -131,6 +131,7 @@ impl Node {
                 self.replica.engine.membership().members.iter().filter(|(_, member)| member.address.is_empty());
             let updates = without_address.filter_map(|(id, _)| {
                 let address = if *id == self.id { self.advertised() } else { routes.address_of(*id)? };
+                // An identity of 0 and no metadata leave both as they are.
                 let change = Change::Update { id: *id, identity: 0, address: address.clone(), metadata: None };
                 (!address.is_empty()).then_some(change)
             });
@@ -153,6 +154,8 @@ impl Node {
         for token in std::mem::take(&mut self.changes.self_removals) {
             self.deliver(Completion::Ended(token, CallEnd::Changed { index, ids: ids.clone() }));
         }
+        // Changes whose joint configuration the cluster has left have succeeded too, although this node will not apply
+        // that entry.
         for effect in self.replica.engine.finish_joint() {
             self.run_effect(self.replica.group, effect, routes);
         }
@@ -202,6 +205,7 @@ impl Node {
             return;
         }
         let engine = &self.replica.engine;
+        // This command frees or disowns the locks of this node's previous run (rule L4).
         let for_earlier_claims = engine.command_for_earlier_claims();
         if let Some(command) = for_earlier_claims.filter(|_| engine.leader().0.is_some()) {
             self.replica.internal_calls.begin(now);
@@ -229,6 +233,7 @@ impl Node {
             }
             .next()
         };
+        // With nothing left to correct, a leader chooses the voters and removes absent members (`voter_selection`).
         let Some(changes) = changes else { return self.follow_policy() };
         self.request_internal_change(changes, false, self.internal_deadline_ns());
     }
@@ -237,6 +242,8 @@ impl Node {
         self.now.clock.boottime_ns.saturating_add(INTERNAL_CALL_TIMEOUT.as_nanos() as u64)
     }
 
+    /// Requests a change for which no caller waits. If `is_guarded`, the leader refuses it unless the new voters have a
+    /// reachable majority.
     pub(super) fn request_internal_change(&mut self, changes: Vec<Change>, is_guarded: bool, deadline_ns: u64) {
         self.replica.internal_calls.begin(self.now.uptime);
         self.replica.change_members(OWN, &changes, is_guarded, deadline_ns);

@@ -210,6 +210,7 @@ impl Claims {
         })
     }
 
+    /// Sends a request that adds nothing to the log. Its future resolves with the cluster's answer about the lock.
     fn watch<'py, T>(&self, py: Python<'py>, request: impl FnOnce(Token) -> Request) -> PyResult<FutureOf<'py, T>> {
         let handle = self.handle.get();
         let app_channel = handle.channel_for_call(py)?;

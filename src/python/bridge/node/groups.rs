@@ -301,6 +301,8 @@ impl Groups {
         let number = next_number();
         let waker = Arc::new(node.waker_of_group(number));
         let event_loop = node.futures.event_loop(py);
+        // The group has no driver of its own. It shares the node's thread, log queue, counters and cache of idempotency
+        // keys, and runs from the start.
         let mut handle = DriverHandle::new_unstarted(
             event_loop,
             Arc::clone(&node.settings),

@@ -283,6 +283,8 @@ impl DriverHandle {
             capture.get().abandon();
             self.futures.resolve(py, future.bind(py), py.None());
         }
+        // `commitment` is what is known of a call's outcome. `closed_error` takes `Some(false)` for "not committed",
+        // and `None` for unknown.
         let error = |commitment| match &reason {
             Some(reason) => {
                 let error = errors::stopped_error(py, reason, commitment);
@@ -294,6 +296,7 @@ impl DriverHandle {
         for (future, commitment) in futures {
             self.futures.fail(py, future.bind(py), error(commitment));
         }
+        // A call of `propose_many` does not fail as a whole: each item without a result gets the exception.
         for list in lists {
             let fill = |result: Option<Py<PyAny>>| {
                 result.unwrap_or_else(|| error(PendingOutcome::Unknown).into_value(py).into_any())

@@ -90,7 +90,8 @@ pub struct State {
 }
 
 impl State {
-    /// Forgets what became of this log's keyed commands so far.
+    /// Forgets what became of this log's commands with idempotency keys so far. The cache finds an outcome only under
+    /// the `stretch` with which it was stored.
     pub fn begin_stretch(&mut self) {
         self.stretch = self.idempotency_cache.lock().new_stretch();
     }
@@ -114,6 +115,7 @@ impl State {
                     futures.push((future, PendingOutcome::Unknown))
                 }
                 Waiter::Call(future, _) => futures.push((future, PendingOutcome::NoProposal)),
+                // An item of `propose_many` has no future of its own. The caller ends its list.
                 Waiter::Item { .. } => (),
             }
         }

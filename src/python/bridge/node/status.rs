@@ -47,6 +47,7 @@ pub fn clear_connections(status: &mut Status, role: &'static str) {
 pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationStatus) -> PyResult<Bound<'py, PyDict>> {
     let connected = status.peers.iter().filter(|peer| peer.connected);
     let peers = status.peers.iter().map(|peer| peer_to_dict(py, peer, status.term)).collect::<PyResult<Vec<_>>>()?;
+    // Python sees indexes with the count of the cluster's recoveries in their upper bits (rule N1).
     let qualify = |index| epoch::qualify(index, status.term);
     let dict = dict!(py, {
         id: status.id,

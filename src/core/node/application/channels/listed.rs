@@ -12,6 +12,8 @@ impl AppChannelService<'_> {
         self.published_status()
     }
 
+    /// Converts the last published status, without refreshing it. All current problems are joined into `trouble`, and
+    /// `leader` is 0 if none is known.
     fn published_status(&self) -> Status {
         let status = self.app_channels.main_log.status.lock().clone();
         let of_groups = status.group_health.as_ref().and_then(|health| health.trouble.clone());
@@ -69,6 +71,8 @@ impl AppChannelService<'_> {
         Status { running_query: self.running_query(group, connection), ..self.status_of_group(group) }
     }
 
+    /// The query that the application is running in `group`, if it may be this client's. A client stays at the node
+    /// that runs its query (rule H5). Several clients can share a watched query, so all get its checksum.
     fn running_query(&self, group: GroupId, connection: u64) -> Option<RunningQuery> {
         let activity = self.node.progress_watchdog.activity;
         match activity.work {
@@ -79,6 +83,8 @@ impl AppChannelService<'_> {
         }
     }
 
+    /// The node's status, with the Raft state of `group` in place of the main log's. Without a replica of `group`, it
+    /// is the node's status unchanged.
     fn status_of_group(&mut self, group: GroupId) -> Status {
         let Some(replica) = self.node.group(group).filter(|_| group != MAIN_LOG) else {
             return self.status_for_operators();

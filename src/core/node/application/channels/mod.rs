@@ -156,6 +156,7 @@ impl AppChannelService<'_> {
         let results = app_channel.results.clone();
         match self.node.open_group(group, cursor, results, takes_snapshots, self.network.routes()) {
             Ok(()) => {
+                // If the group still has an earlier application's channel, that application must stop first.
                 self.app_channels.close(group, Some(Fatal::replica_moved()));
                 self.app_channels.insert(group, app_channel);
             }
@@ -224,6 +225,8 @@ impl AppChannelService<'_> {
     /// that the driver holds entries back until the application has applied the earlier ones.
     pub fn update_group_channel(&self, group: GroupId, has_withheld: bool) {
         let Some(app_channel) = self.app_channels.app_channels.get(&group) else { return };
+        // Each setter returns true if the application may have got there already, without waking this thread. The
+        // driver then wakes itself in the application's place.
         let has_reached = app_channel.app_channel.cursor.set_awaited(self.node.next_awaited_index(group));
         let has_applied_all = app_channel.app_channel.completions.set_withheld(has_withheld);
         if has_reached || has_applied_all {

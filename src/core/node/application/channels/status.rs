@@ -132,6 +132,9 @@ impl AppChannelService<'_> {
     }
 
     /// Returns a status with the members of a group.
+    ///
+    /// Addresses and metadata come from the main log, and the votes from the group. A `level` says which formats a
+    /// peer's release can read. It is 0 if unknown, as is `known_version`.
     fn members_status(&self, replica: &Replica, engine: &EngineStatus) -> Status {
         let membership = self.node.main_log().engine.membership();
         let conf = replica.engine.conf_state();
@@ -253,6 +256,7 @@ impl AppChannelService<'_> {
             return;
         };
         *count = engine.uncommitted_refusals;
+        // `may_log` limits the rate of this warning.
         if std::mem::replace(&mut self.app_channels.reported.uncommitted_refusals, *count) < *count
             && self.node.may_log("uncommitted")
         {

@@ -32,7 +32,8 @@ impl Node {
         }
     }
 
-    /// Finds the missing replicas. The `dead` groups ascend. Returns when the result changes by itself.
+    /// Finds the missing replicas. The `dead` groups, which ascend, have no leader or no working state, so they cannot
+    /// send one. Returns when the result changes by itself.
     pub(in crate::node::groups) fn scan_arrivals(&mut self, dead: &[GroupId]) -> Option<Duration> {
         let (main_log, now) = (&self.replica.engine, self.now.uptime);
         let mut missing = Vec::new();
@@ -40,6 +41,7 @@ impl Node {
             // A leader gives a replica its vote only when it has caught up.
             let engine = &local.replica.engine;
             let has_arrived = if main_log.is_voter() { engine.is_voter() } else { engine.is_in_configuration() };
+            // `Presence::Host` means that the table assigns a replica to this node.
             local.is_arriving = local.presence == Presence::Host && !has_arrived && !local.is_ending();
             missing.extend(local.is_arriving.then_some(*group));
         }
@@ -49,7 +51,8 @@ impl Node {
         let grace = self.settings.tuning.election_timeout * DEAD_ELECTION_TIMEOUTS;
         let due_at = arrival.dead_since.map(|since| since + grace).filter(|at| now < *at);
         let oldest = missing.into_iter().find(|group| due_at.is_some() || !is_dead(group));
-        // A node that has joined by name is about to get its vote, and replicas with it.
+        // A node that has joined by name (`auto_promote`) is about to get its vote, and replicas with it. With
+        // `voters=` (`wanted_voters`) it may stay a learner.
         let own = main_log.membership().members.get(&self.id);
         let is_joining =
             own.is_none_or(|it| it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none());

@@ -105,6 +105,7 @@ impl LeaderBalancer {
         self.peers.remove(&peer);
     }
 
+    /// Whether this round may transfer a group: the warm-up is over, and the last transfer has had time to show.
     fn may_choose(&self) -> bool {
         self.reported.is_some() && self.rounds % ROUNDS_PER_TRANSFER == 0
     }
@@ -134,6 +135,7 @@ impl LeaderBalancer {
                 // The other node must not become nearly as busy as this one was: it would transfer the group again.
                 let helps =
                     is_much_busier(self.own_load, peer_load) && *load >= self.own_load / 32.0 && *load <= gap * 0.75;
+                // This is proportional to how much the transfer lowers the sum of the two nodes' squared loads.
                 let gain = load * (gap - load);
                 if helps && best.is_none_or(|(most, ..)| gain > most) {
                     best = Some((gain, *group, to));

@@ -1,6 +1,10 @@
 //! The last step of a move (rule G8). A previous host loses its vote, but stays a learner while its application has
 //! calls or locks in the group: only a member learns their outcomes. New calls go to a session on a host meanwhile
 //! ([`crate::caller::Route`]). Then the previous host proposes its own withdrawal.
+//!
+//! A group's `Placement`, in the main log, lists its `hosts`, which should have a replica, and the previous hosts that
+//! are still `leaving`. Its `version` is the index of the entry that last changed the hosts. `claim_count` counts the
+//! locks that a node holds or waits for.
 
 use std::time::Duration;
 
@@ -17,6 +21,7 @@ const CALLS_ELECTION_TIMEOUTS: u32 = 10;
 /// Whether the leader of `group` lets the previous host `id` withdraw by itself. It does not wait for a node that is
 /// absent, nor for one whose removal from the cluster would then wait for the end of a lock.
 pub(super) fn withdraws_by_itself(main_log: &Engine, group: &Engine, id: NodeId, may_have_calls: bool) -> bool {
+    // `leaving_since` is 0 unless the member's removal from the cluster has begun.
     main_log.membership().members.get(&id).is_some_and(|member| member.leaving_since == 0)
         && !main_log.groups().absent.contains(&id)
         && (may_have_calls || group.coordination().claim_count(id) > 0)
@@ -33,6 +38,7 @@ pub(super) fn waits_for_locks(placement: &Placement, group: &Engine) -> bool {
 /// The previous hosts that have left a group whose move cannot end yet. They get no entries any more, so their replicas
 /// must end now.
 pub(super) fn departed_hosts(placement: &Placement, group: &Engine) -> Vec<NodeId> {
+    // The group keeps a withdrawn member as `is_former`. Until a joint configuration has ended, it may still vote.
     let has_left = |id: &NodeId| match group.membership().members.get(id) {
         Some(member) => member.is_former && group.conf_state().voters_outgoing.is_empty(),
         None => waits_for_locks(placement, group),

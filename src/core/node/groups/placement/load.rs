@@ -67,6 +67,7 @@ impl Load {
 
     /// Measures the log if it is new here, or was compacted. `bytes` returns the size of the entries `low..high`.
     pub fn measure_log(&mut self, volume: &ReplicaUsage, bytes: impl FnOnce(u64, u64) -> u64) {
+        // `truncated` is the index before the log's first entry.
         if self.measured.is_none_or(|(then, _)| then.truncated != volume.truncated) {
             let (low, high) = (volume.truncated.saturating_add(1), volume.applied.saturating_add(1));
             self.measured = Some((*volume, if low < high { bytes(low, high) } else { 0 }));

@@ -1,6 +1,10 @@
 //! What a node does for its groups by itself, at each tick: it adapts their members, spreads their leaders over the
 //! nodes, and records unreachable voters in the table of groups. That table lists the groups and their hosts (the
 //! members that should have a replica). It is part of the state of the main log.
+//!
+//! A group without a `Placement` has a replica on every member. Otherwise the placement lists its `hosts`, and the
+//! previous hosts that are still `leaving`. `OWN` is the token of calls that the node makes by itself, and
+//! `internal_calls` allows one of them at a time in each group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +34,8 @@ impl Node {
         if engine.leader().0 != Some(self.id) {
             return false;
         }
+        // `leaving_since` is the index at which a member's removal began, or 0. A group's ID is the index of its
+        // creation, so a later group never had that member. An earlier one must have retired the member's ID.
         let has_retired = |group: &Engine, id| group.has_durable_members() && group.membership().retired.contains(id);
         let (mut departed, mut needed_by) = (BTreeSet::new(), BTreeMap::new());
         for (id, member) in engine.membership().members.iter().filter(|(_, member)| member.leaving_since > 0) {
@@ -51,6 +57,7 @@ impl Node {
         }
         let removals = departed.iter().map(|id| Change::Remove(*id)).collect::<Vec<_>>();
         engine.handle_departed(departed, needed_by);
+        // A requested removal that waits on this leader first needs the change that makes its members leave.
         let before = engine.change_before_removal();
         let next = before.or_else(|| (!removals.is_empty()).then_some((removals, false)));
         let Some((changes, is_guarded)) = next else { return false };
@@ -68,6 +75,7 @@ impl Node {
         self.tick_turns(routes);
         self.tick_absence(routes);
         let chosen = self.tick_balance(routes);
+        // This is empty unless this node's application is stalled.
         let unfit = self.unfit_successors();
         let now_ns = self.now.clock.boottime_ns;
         let (me, now, deadline_ns) = (self.id, self.now.uptime, self.internal_deadline_ns());
@@ -84,6 +92,7 @@ impl Node {
             };
             let engine = &mut local.replica.engine;
             let Some(leader) = engine.leader().0 else { continue };
+            // This command frees or disowns the locks of this node's previous run (rule L4).
             if let Some(command) = engine.command_for_earlier_claims() {
                 local.replica.internal_calls.begin(now);
                 engine.handle_proposal(OWN, command, deadline_ns);
@@ -102,6 +111,7 @@ impl Node {
             let is_connected = |id| id == me || routes.is_connected(id);
             let placement = table.get(*group).and_then(|group| group.placement.as_ref());
             let is_absent_voter = |id: &NodeId| table.absent.contains(id) && conf.voters.contains(id);
+            // An unreachable host that no member can replace keeps its vote, although the table has dropped it.
             let kept = placement.and_then(|it| with_irreplaceable_voters(it, &group_conf, is_absent_voter));
             let placement = kept.as_ref().or(placement);
             let has_time = local.waits_for_calls(placement, now, self.settings.tuning.election_timeout);
@@ -140,6 +150,8 @@ impl Node {
             let is_healthy = |id| id == me && !engine.hangs(me) || engine.is_healthy_peer(id) && !unfit.contains(&id);
             let mut leaders = cluster.possible_leaders(&group_conf.voters, is_healthy);
             leaders.retain(|id| *id != me || is_healthy(me));
+            // This leader is unhealthy, or a healthy voter has a higher priority. It then hands over sooner, and
+            // whatever the load is.
             let is_outranked = group_conf.voters.contains(&me) && !leaders.contains(&me);
             if is_outranked {
                 leaders.retain(|id| is_healthy(*id));
@@ -176,6 +188,7 @@ impl Node {
                         if now >= local.next_transfer_at {
                             local.next_transfer_at = now + LEADER_TRANSFER_INTERVAL;
                         }
+                        // The group hibernates now, and wakes again when the transfer is due.
                         turns.request_at(local.next_transfer_at, *group);
                     }
                 }

@@ -1,6 +1,10 @@
 //! The next membership changes of a group: pure functions of the group's members and the cluster's members.
 //!
 //! A cluster can run many Raft groups. Each has its own list of members, which must follow the cluster's list.
+//!
+//! A member is *bound* once its `identity`, the random ID of its data directory, is recorded; until then that is 0.
+//! `Remove` retires a member's ID for good, whereas after `Withdraw` the member may get a replica again.
+//! `leaving_since` is 0 unless a member's removal from the cluster has begun.
 
 use raft::eraftpb::ConfState;
 

@@ -33,11 +33,15 @@ pub(super) fn judge(
         let reports = || replicas().filter_map(|(node, report)| Some((*node, (*report)?)));
         // Followers that hibernate do not notice that their leader has lost its majority, so the voters are counted
         // too.
+        // `spare` is how many more voters may fail, and `None` means no leader. A group without a placement has the
+        // cluster's voters. While replicas move, `u64::MAX` leaves the figure to the leader's report.
         let spare = match &group.placement {
             None => spare_voters(voters, runs),
             Some(placement) if placement.leaving.is_empty() => spare_voters(&placement.hosts, runs),
             Some(_) => Some(u64::MAX),
         };
+        // The leader is missed if there are reports, and all of them say so. A group `grows` if its leader still has a
+        // majority, although the hosts in the table have none because new ones are down.
         let is_missed = reports().map(|(_, report)| report.leaderless.binary_search(&id).is_ok()).min() == Some(true);
         let grows = || reports().any(|(_, report)| report.growing.binary_search(&id).is_ok());
         let spare = spare.or_else(|| grows().then_some(u64::MAX)).filter(|_| !is_missed && replicas().next().is_some());
@@ -63,6 +67,7 @@ pub(super) fn judge(
     (health, dead)
 }
 
+/// The text for operators about leaderless groups, failed replicas and hung nodes; `None` if there are none.
 fn describe(
     leaderless: &[&Group],
     failed: &[(&Group, Vec<NodeId>)],

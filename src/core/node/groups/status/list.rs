@@ -50,6 +50,7 @@ impl GroupReplicas {
 }
 
 impl GroupReplica {
+    /// Whether the replica's application has failed, and no new one has replaced it yet.
     pub(in crate::node::groups) fn has_failed(&self) -> bool {
         self.failure.as_ref().is_some_and(|failure| failure.is_current())
     }
@@ -60,6 +61,7 @@ impl GroupReplica {
         self.load.log_bytes(&volume) + volume.snapshot_bytes
     }
 
+    /// This replica's figures in the list of groups. `leader` is 0 if none is known.
     fn describe(&self, now_ns: u64) -> ListedReplica {
         let (engine, volume) = (&self.replica.engine, self.replica.engine.usage());
         ListedReplica {
@@ -117,6 +119,8 @@ impl Node {
         self.replica.engine.groups().iter().filter(|(_, group)| filter.matches(&group.kind, &group.name))
     }
 
+    /// A group's row in the list. Its members come from this node's replica, or else from the table of groups, in which
+    /// a group without a placement is on all members.
     fn describe(&self, id: GroupId, group: &Group) -> ListedGroup {
         let replica = self.groups.hosted_replica(id);
         let members = match (replica, &group.placement) {

@@ -17,6 +17,8 @@ impl Node {
         let reports = self.groups.status_reports.peers.values().filter(|_| counts.copies < counts.known);
         let is_elsewhere = |lock: &&GroupLock| table.get(lock.id).is_some_and(|group| !group.has_replica_on(self.id));
         let reported = reports.clone().flat_map(|report| &report.locks.locks).filter(is_elsewhere).cloned();
+        // One holder more than `most` shows that the list is truncated. A search must read all, because it filters
+        // afterwards.
         let read_max = if text.is_empty() { most.saturating_add(1) } else { usize::MAX };
         let all = self.own_locks(read_max, |_, _| true).chain(reported);
         let mut list = GroupLockList::first(all.filter(|it| it.lock.name.contains(text)), most);
@@ -34,7 +36,8 @@ impl Node {
         timers.take(most).collect()
     }
 
-    /// The holders that some peers cannot see, in the groups that this node leads.
+    /// The holders that some peers cannot see, in the groups that this node leads. Only a group with a placement can
+    /// lack a replica on a peer. `fitting` shortens the list to the size of a message.
     pub(super) fn locks_to_report(&self) -> GroupLockList {
         let is_reported =
             |group: &Group, engine: &Engine| group.placement.is_some() && engine.leader().0 == Some(self.id);

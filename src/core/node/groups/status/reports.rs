@@ -81,7 +81,7 @@ pub(in crate::node) struct StatusReports {
 }
 
 impl StatusReports {
-    /// Something has changed on which the health of the groups depends.
+    /// Requests a scan, because something has changed on which the health of the groups depends.
     pub fn request(&mut self) {
         self.due_at = Some(Duration::ZERO);
         self.have_locks_changed = true;
@@ -94,6 +94,8 @@ impl StatusReports {
         self.request();
     }
 
+    /// Stores a peer's report, and requests a scan if the result may change. A peer numbers its reports, so one that
+    /// was overtaken is dropped. `copied` grows while the peer's new replicas receive data.
     pub fn handle_report(&mut self, peer: NodeId, report: GroupReport, now: Duration) {
         let before = self.peers.get(&peer);
         if before.is_some_and(|before| before.number > report.number) {
@@ -113,7 +115,8 @@ impl StatusReports {
         self.peers.insert(peer, report);
     }
 
-    /// See [`Request::ReportFailedJobs`](crate::app_channel::Request::ReportFailedJobs).
+    /// Sets the application's counts of dead-lettered jobs: in the logs that all nodes have, and in the other groups
+    /// that this node leads. Peers get only the second, so that no job counts twice.
     pub fn set_failed_jobs(&mut self, in_common_logs: u64, in_led_groups: u64) {
         (self.common_failed_jobs, self.led_failed_jobs) = (in_common_logs, in_led_groups);
         if in_led_groups != self.own.failed_jobs {
@@ -127,7 +130,7 @@ impl StatusReports {
         self.peers.values().fold(own, |sum, report| sum.saturating_add(report.failed_jobs))
     }
 
-    /// See [`GroupReport::schedule_trouble`].
+    /// Sets why scheduled commands fail on this node, for the next report; `None` if they do not.
     pub fn set_schedule_trouble(&mut self, trouble: Option<String>) {
         if trouble != self.schedule_trouble {
             self.schedule_trouble = trouble;
@@ -141,7 +144,7 @@ impl StatusReports {
         self.schedule_trouble.iter().chain(of_peers).next().map(|trouble| printable(trouble))
     }
 
-    /// See [`GroupReport::snapshot_trouble`].
+    /// Sets why snapshots fail on this node, for the next report; `None` if they do not.
     pub fn set_snapshot_trouble(&mut self, trouble: Option<String>) {
         if trouble != self.snapshot_trouble {
             self.snapshot_trouble = trouble;
@@ -155,7 +158,7 @@ impl StatusReports {
         self.snapshot_trouble.iter().chain(of_peers).next().map(|trouble| printable(trouble))
     }
 
-    /// See [`GroupReport::sqlite_release`].
+    /// Sets the SQLite release that this node runs, for the next report.
     pub fn set_sqlite_release(&mut self, release: Option<String>) {
         if release != self.sqlite_release {
             self.sqlite_release = release;
@@ -185,7 +188,8 @@ impl StatusReports {
         }
     }
 
-    /// See [`Request::StateBuild`](crate::app_channel::Request::StateBuild).
+    /// Records what the application states about its state machine for this kind of group (rule E18). The empty kind
+    /// stands for the main log.
     pub fn set_build(&mut self, kind: String, build: Build) {
         // A kind's version and its readiness are stated apart. Each statement has the lowest values for the other.
         let stated = self.builds.entry(kind).or_default();
@@ -198,7 +202,8 @@ impl StatusReports {
         self.request();
     }
 
-    /// See [`GroupReport::builds`]: those of a peer that has sent a report, or without a `peer`, this node's.
+    /// What a node has stated about its state machines, by kind of group: `peer`, or this node if that is `None`.
+    /// Returns `None` for a peer that has sent no report.
     pub fn builds(&self, peer: Option<NodeId>) -> Option<&BTreeMap<String, Build>> {
         peer.map_or(Some(&self.builds), |peer| self.peers.get(&peer).map(|report| &report.builds))
     }
@@ -324,7 +329,8 @@ impl Node {
         }
     }
 
-    /// Returns whether this node's report has changed.
+    /// Rebuilds this node's report, and judges the members and all groups from it and from the peers' reports. Also
+    /// answers the peers' inquiries, and schedules the next scan. Returns whether this node's report has changed.
     fn scan(&mut self, routes: &dyn Routes) -> bool {
         let connected = routes.connected_peers();
         let me = self.id;
@@ -396,8 +402,9 @@ impl Node {
         })
     }
 
-    /// Also returns when the next replica will have been without a leader for too long. A new group, or one whose
-    /// leadership is transferred, has none for a short time.
+    /// The health of this node's application, disk and replicas, for its report. Also returns when the next replica
+    /// will have been without a leader for too long. A new group, or one whose leadership is transferred, has none for
+    /// a short time.
     fn scan_replicas(&self, runs: impl Fn(NodeId) -> bool) -> (ReplicaHealth, Option<Duration>) {
         let main_log = &self.replica.engine;
         let mut health = ReplicaHealth {
@@ -424,6 +431,8 @@ impl Node {
             }
             if leads {
                 lagging.extend(local.replica.engine.lagging_voters());
+                // Peers count the hosts in the table, and would take the group for leaderless if too few of them run.
+                // `growing` says that its present voters still have a majority.
                 let placement = self.replica.engine.groups().get(*group).and_then(|it| it.placement.as_ref());
                 let lacks_hosts = placement.is_some_and(|it| spare_voters(&it.hosts, &runs).is_none());
                 health.growing.extend((has_majority && lacks_hosts).then_some(*group));
@@ -433,7 +442,8 @@ impl Node {
         (health, due_at)
     }
 
-    /// See [`ReplicaHealth::failures_tolerated`].
+    /// How many more working voters the weakest group that this node leads may lose; `None` if it leads none. Both
+    /// halves of a joint configuration count, and one without a majority gives 0.
     fn spare_voters_of_led_groups(&self, works: impl Fn(NodeId) -> bool) -> Option<u64> {
         let led = self.groups.replicas.values().filter(|local| local.observed.leads && !local.has_moved_away());
         let confs = led.map(|local| local.replica.engine.conf_state());
@@ -441,9 +451,11 @@ impl Node {
         halves.map(|voters| spare_voters(&voters, &works).unwrap_or(0)).min()
     }
 
-    /// Returns whether this node's report has changed.
+    /// Renews the figures that change without an event: the rate of commits, the holders of locks, how far back the
+    /// logs reach, and the data that new replicas have received. Returns whether the report must be sent again.
     fn measure_activity(&mut self, routes: &dyn Routes) -> bool {
         let mut members = self.replica.engine.membership().members.iter();
+        // Only a departing member needs the progress of transfers, to see that its hand-over has not stalled.
         let is_awaited = members.any(|(id, it)| it.departure().is_some() && routes.is_connected(*id));
         let locks = std::mem::take(&mut self.groups.status_reports.have_locks_changed).then(|| self.locks_to_report());
         let reach_ns = self.reach_ns();

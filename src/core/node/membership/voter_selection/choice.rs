@@ -1,4 +1,8 @@
 //! Which members should vote, lead, and be forgotten: pure functions of the members and their health.
+//!
+//! A member's settings are in the log: `wanted_voters` is its `voters=`, and its `departure` says that it closes and
+//! may return, or leaves for good. A member that *lends* its vote offers it until it returns. `Change::Leave` begins a
+//! removal, and `leaving_since` is 0 until then.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -128,6 +132,8 @@ impl View<'_> {
         chosen
     }
 
+    /// Whether one of `voters` can go without a replacement. That is so only without `voters=`, and while there are
+    /// more voters than the cluster began with, and more than three.
     fn has_spare_voter(&self, voters: &[NodeId]) -> bool {
         self.agreed(Member::wanted_voters).is_none() && voters.len() > self.initial_members.max(TOLERANT_VOTERS)
     }
@@ -147,6 +153,7 @@ impl View<'_> {
         let mut chosen = Vec::new();
         while chosen.len() < wanted {
             let candidates = if fit.is_empty() { &mut unfit } else { &mut fit };
+            // The lowest key wins. `neighbours` counts the chosen members in the same zone.
             let best = candidates.iter().enumerate().min_by_key(|(_, (id, member))| {
                 let leaves_no_leader = chosen.is_empty() && member.priority() == 0;
                 let neighbours = if mutants::on(Mutant::IgnoreZones) { 0 } else { zones.neighbours(*id, &chosen) };
@@ -218,6 +225,7 @@ impl View<'_> {
         self.away(id).is_some() && later.any(|(other, it)| self.is_ready(other) && is_same(it))
     }
 
+    /// The member of `among` with the highest priority that votes already, is ready, and stays.
     fn best_leader(&self, among: &[NodeId]) -> Option<(NodeId, &Member)> {
         let voters = self.members().filter(|(id, _)| among.contains(id) && self.voters.contains(id));
         let healthy = voters.filter(|(id, member)| self.is_ready(*id) && member.departure().is_none());

@@ -1,4 +1,8 @@
 //! A drain: a hand-over that an operator begins or cancels, while the node goes on serving (rules V5, V6).
+//!
+//! A drain is a `Departure`: the node `Closes` and may return, or `Leaves` for good. They are ordered so that a later
+//! request can only turn the first into the second. To *linger* is a seed node's delay before it announces its
+//! departure.
 
 use std::collections::BTreeSet;
 
@@ -68,7 +72,8 @@ impl Node {
         }
     }
 
-    /// See [`Request::WatchDrain`](crate::app_channel::Request::WatchDrain).
+    /// The application has `recorded` this drain for the machine's next node. Its call ends once the drain differs from
+    /// that.
     pub(in crate::node) fn watch_drain(&mut self, token: Token, recorded: Option<Departure>) {
         self.roles.drain_record = Some(DrainRecord { drain: recorded, watch: Some(token) });
         self.end_outdated_watch();
@@ -80,6 +85,8 @@ impl Node {
         self.end_outdated_watch();
     }
 
+    /// Ends the application's watch if the drain differs from the recorded one. The answer reuses `Changed`: `ids` is
+    /// empty for no drain, `[0]` if the node closes, and `[1]` if it leaves.
     fn end_outdated_watch(&mut self) {
         let drain = self.roles.drain;
         let outdated = self.roles.drain_record.as_mut().filter(|it| it.drain != drain);
@@ -129,6 +136,7 @@ impl Node {
         }
     }
 
+    /// The answer while the drain waits for `left`. It is a failure if there has been no progress for too long.
     fn report_wait(&mut self, left: Remainder) -> Drain {
         match self.has_stalled(left) {
             true => self.report_end(Err(self.describe_stall(left))),
@@ -136,6 +144,8 @@ impl Node {
         }
     }
 
+    /// The final answer: `Ok` has a note for the operator, and `Err` the reason for the failure. A success waits until
+    /// the application has recorded the drain, which it shows by watching again.
     fn report_end(&mut self, end: Result<String, String>) -> Drain {
         // Rule V5: this process may be killed right after the answer.
         if end.is_ok() && self.roles.drain_record.as_ref().is_some_and(|it| it.watch.is_none()) {

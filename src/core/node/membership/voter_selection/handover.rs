@@ -35,7 +35,8 @@ impl HandOver {
     }
 }
 
-/// See [`Request::HandOver`](crate::app_channel::Request::HandOver).
+/// The application's call that waits for the hand-over. With `goes_on`, it outlasts its deadline as long as there is
+/// progress.
 struct Call {
     token: Token,
     deadline_ns: u64,
@@ -69,7 +70,8 @@ pub(super) enum Stage {
 }
 
 impl Node {
-    /// See [`Request::HandOver`](crate::app_channel::Request::HandOver).
+    /// Begins to give this node's votes to other members, because it closes or leaves for good. `tick_hand_over` ends
+    /// the call.
     pub(in crate::node) fn begin_hand_over(
         &mut self,
         token: Token,
@@ -112,6 +114,7 @@ impl Node {
         }
     }
 
+    /// Whether this node leaves for good, and does not just close.
     pub(super) fn leaves(&self) -> bool {
         self.roles.departure() == Some(Departure::Leaves)
     }
@@ -131,6 +134,8 @@ impl Node {
         format!("{left}, and there is no progress: {cause}")
     }
 
+    /// How far the hand-over is. The main log must first have this node's departure and the voters that the policy
+    /// chooses. Then each group must have only voters of the cluster.
     pub(super) fn hand_over_stage(&self, routes: &dyn Routes) -> Stage {
         let engine = &self.replica.engine;
         if !engine.has_quorum_without(&self.closing.closed_peers) || mutants::on(Mutant::CloseWithoutHandOver) {

@@ -48,6 +48,7 @@ pub(in crate::node) struct Roles {
 }
 
 impl Roles {
+    /// How this node ends its run, if it has begun to. Leaving for good outranks closing.
     fn departure(&self) -> Option<Departure> {
         self.closing.max(self.drain)
     }
@@ -60,6 +61,8 @@ impl Node {
         self.tick_hand_over(routes);
     }
 
+    /// Updates how long each member has been away, and samples the index that a member needs to count as keeping up. A
+    /// cluster in which no member states a policy needs neither.
     fn observe_members(&mut self, routes: &dyn Routes) {
         let (engine, roles, now) = (&self.replica.engine, &mut self.roles, self.now.uptime);
         if !engine.membership().has_policy() {
@@ -79,6 +82,8 @@ impl Node {
         }
     }
 
+    /// The input of `choice`. `keeps_up` says whether a connected member has enough of the log. Returns `None` while
+    /// the members are uncertain: without a leader, before this node has caught up, or in a joint configuration.
     fn view(&self, keeps_up: impl Fn(NodeId) -> bool) -> Option<View<'_>> {
         let engine = &self.replica.engine;
         let (membership, conf) = (engine.membership(), engine.sorted_conf_state());
@@ -115,6 +120,7 @@ impl Node {
             return;
         }
         let Some(view) = self.view(|id| engine.has_replicated(id, self.roles.commits[0])) else { return };
+        // A new leader removes no member for its absence until it has led for this long.
         let delay = view.replace_after;
         let step = view
             .step_for_voters()

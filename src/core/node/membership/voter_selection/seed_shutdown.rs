@@ -25,7 +25,8 @@ pub(super) struct Linger {
 }
 
 impl Node {
-    /// Only the first call counts. At least half of the time until the deadline is left for the hand-over.
+    /// Sets how long a seed lingers; does nothing on other nodes. Only the first call counts. At least half of the time
+    /// until the deadline is left for the hand-over.
     pub(super) fn begin_to_linger(&mut self, deadline_ns: u64) {
         let is_seed = self.settings.metadata.as_ref().is_some_and(|it| it.contains_key(SEED_KEY));
         if is_seed && self.roles.linger.is_none() && !mutants::on(Mutant::SeedsCloseAtOnce) {
@@ -49,6 +50,7 @@ impl Node {
         Some(departure)
     }
 
+    /// Whether a connected member that is not a seed may yet begin to close, or closes and still has its vote.
     fn waits_for_others(&self, linger: Linger, routes: &dyn Routes) -> bool {
         let (engine, now) = (&self.replica.engine, self.now.uptime);
         let conf = engine.conf_state();

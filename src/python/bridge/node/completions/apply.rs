@@ -1,4 +1,8 @@
 //! Applies committed entries to the user's state machine, and records their outcomes.
+//!
+//! A *slice* is one bounded run of this work on the event loop. The *cursor* is the application's applied index. On a
+//! client, an entry holds the result of a command, and `apply` only decodes it. `reported` reports an error that has no
+//! caller, and turns it into `None`.
 
 use pyo3::prelude::*;
 
@@ -59,6 +63,8 @@ impl Dispatcher<'_> {
         Ok(())
     }
 
+    /// Applies entries until the batch or the slice ends, and adds this process's own to `proposals`. Once the node has
+    /// stopped applying, it drops the rest, so that the cursor does not pass them.
     fn apply_entries<'py>(
         &mut self,
         py: Python<'py>,
@@ -124,6 +130,8 @@ impl Dispatcher<'_> {
         Ok(())
     }
 
+    /// Passes the next part of the batch to the state machine's `apply_batch`. That may return fewer outcomes than it
+    /// got entries, and none if it pauses within the first. The other entries stay in the batch.
     fn apply_next_batch<'py>(
         &mut self,
         py: Python<'py>,
@@ -153,6 +161,8 @@ impl Dispatcher<'_> {
         Ok(())
     }
 
+    /// Calls `apply_batch`, and warns if it was slow: of single entries if the state machine has reported its progress
+    /// to the `BatchScope`, and otherwise of the whole batch.
     fn call_apply_batch<'py>(
         &mut self,
         py: Python<'py>,
@@ -172,6 +182,8 @@ impl Dispatcher<'_> {
         Ok(outcomes)
     }
 
+    /// Marks that the state machine runs `work`. Until the guard is dropped, calls that would wait for the node are
+    /// refused.
     pub(super) fn enter_apply(&self, work: Work) -> ApplyGuard<'_> {
         self.handle.enter_apply(&self.app_channel.activity, work)
     }
@@ -230,6 +242,8 @@ impl Dispatcher<'_> {
     fn remember_first_call(&self, applied: &AppliedCommand, key: Key, is_accepted: bool, kept: Option<Box<[u8]>>) {
         let call = FirstCall { index: epoch::qualify(applied.index, applied.term), is_accepted, kept };
         let state = self.handle.state.lock();
+        // An entry that an operator has ordered this node to skip may have used the key again (rule E4), so outcomes up
+        // to it are not kept. `stretch` ties the outcome to this log since its last restore.
         if applied.index > state.last_skip {
             state.idempotency_cache.lock().insert(state.stretch, key, call, self.slice.now_ns);
         }

@@ -1,4 +1,8 @@
 //! Ends calls with the driver's answer: reads, lock requests, failures, and all others except applied proposals.
+//!
+//! The *cursor* is the application's applied index. `qualify` adds the count of the cluster's recoveries to an index,
+//! as Python sees it (rule N1). The `resolver` resumes the tasks of consecutive calls together, in one callback of the
+//! loop. Replacing it ends that run, so that later calls do not overtake one that ends in another way.
 
 use pyo3::prelude::*;
 use pyo3::types::PyList;
@@ -57,6 +61,8 @@ impl Dispatcher<'_> {
 
     /// Resolves a read barrier with its read `index`, or lets it wait until the application has applied that index.
     pub(super) fn handle_read_index(&mut self, py: Python<'_>, token: Token, index: u64) {
+        // `unconfirmed` is the index of an upgrade that the cluster has yet to confirm, or 0. The state that it has
+        // produced must not be read before.
         let index = index.max(self.handle.state_machine.versions.unconfirmed());
         let is_reached = self.app_channel.cursor.applied() >= index;
         let waiter = self.handle.state.lock().calls.take(token);
@@ -151,7 +157,8 @@ impl Dispatcher<'_> {
 }
 
 impl DriverHandle {
-    /// Resolves the call of `waiter`.
+    /// Resolves or fails the call of `waiter`. An `Item` is one proposal of `propose_many`: its result or exception
+    /// goes into the list, whose future resolves with the last item.
     pub(crate) fn resolve<'py>(&self, py: Python<'py>, waiter: Waiter, outcome: PyResult<Bound<'py, PyAny>>) {
         match waiter {
             Waiter::Item { list, position, .. } => {

@@ -96,6 +96,8 @@ struct Dispatcher<'a> {
 }
 
 impl Dispatcher<'_> {
+    /// Runs the slice. All three steps run even if the state machine fails, so that the backlog and the waker stay
+    /// consistent.
     fn run(mut self, this: &Bound<'_, DriverHandle>) -> PyResult<bool> {
         let py = this.py();
         let mut backlog = std::mem::take(&mut self.handle.state.lock().backlog);
@@ -135,6 +137,9 @@ impl Dispatcher<'_> {
         }
     }
 
+    /// Handles urgent completions, and then the backlog. New completions normally wait in the channel until the backlog
+    /// is empty. While a thread works on the state machine they are fetched at once, because some may overtake the
+    /// entries that wait for it.
     fn receive_and_handle(&mut self, this: &Bound<'_, DriverHandle>, backlog: &mut Backlog) -> Result<(), ApplyFailed> {
         let py = this.py();
         self.handle_urgent(py);
@@ -211,6 +216,7 @@ impl Dispatcher<'_> {
         }
     }
 
+    /// Handles one completion. Entries and a restore may take several slices, so their rest goes into `backlog`.
     fn handle_completion(
         &mut self,
         this: &Bound<'_, DriverHandle>,
@@ -242,11 +248,13 @@ impl Dispatcher<'_> {
                 self.handle.state.lock().last_skip = record.skips.iter().copied().max().unwrap_or(0);
                 self.handle.state_machine.replay.begin(py, *record, snapshot)?;
             }
+            // The state is hidden until a replay is checked, an upgrade is confirmed, or a slow write is committed.
             query @ (Completion::Query { .. } | Completion::Check { .. } | Completion::Wait { .. })
                 if self.is_state_hidden() =>
             {
                 backlog.deferred_queries.push(query)
             }
+            // The client no longer waits for this query.
             Completion::Query { caller, .. } if caller.strong_count() == 0 => {}
             Completion::Query { token, kind, payload, caller: call, deadline_ns } => {
                 let apply_guard = self.enter_apply(Work::ClientQuery(token));
@@ -292,6 +300,8 @@ impl Dispatcher<'_> {
         Ok(())
     }
 
+    /// Queues the answer to a client's query or check. `None` says that a thread is running the query, and that its
+    /// answer follows.
     fn answer_client(&mut self, token: Token, answer: Option<Vec<u8>>) {
         self.client_answers.push(ApplicationAnswer { token, index: self.app_channel.cursor.applied(), answer });
         self.slice.read_clock();
@@ -331,6 +341,7 @@ impl DriverHandle {
         if let Some(app_channel) = self.app_channel.get() {
             // Only the exception's type leaves the process: its text may quote a command.
             let raised = || Some(format!("its code raised {}", cause.as_ref()?.get_type(py).name().ok()?));
+            // `failed.stop` is the record of where and why the application has stopped, which the node stores.
             let words = failed.stop.as_ref().map(|stop| stop.reason.clone()).or_else(raised);
             let reports = [
                 failed.stop.map(|stop| ReplayRequest::Stopped(*stop)),

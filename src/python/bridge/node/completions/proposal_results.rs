@@ -1,6 +1,9 @@
 //! Passes the outcomes of applied entries to the calls that proposed them.
 //!
 //! A slice collects the outcomes, and then ends all their calls under one lock. No task could run in between anyway.
+//!
+//! An entry has a token only if a call on this node waits for it. The `resolver` resumes the tasks of consecutive calls
+//! together. Replacing it ends that run, so that later calls do not overtake one that ends in another way.
 
 use pyo3::prelude::*;
 
@@ -117,6 +120,8 @@ impl Dispatcher<'_> {
         }
     }
 
+    /// Ends a call whose `apply` has raised, with `ApplyError`. If the caller was cancelled, the exception is logged,
+    /// because it would be lost otherwise.
     #[cold]
     fn fail_proposal<'py>(
         &mut self,
@@ -157,6 +162,7 @@ impl DriverHandle {
             return;
         }
         let index = applied.index;
+        // Only SQL errors have this method. Their full text may quote a parameter, so only the summary is logged.
         if let Ok(summary) = error.get_type(py).call_method1("__sql_error_summary__", (error.value(py),)) {
             let message = "the SQL of the entry at index %d has failed (%s), and has changed nothing: `aioraft log \
                            --sql` shows it";
@@ -168,6 +174,7 @@ impl DriverHandle {
         self.logs.loggers.error(py, "apply", (message, index), ("index", index), Some(error));
     }
 
+    /// Whether the caller no longer waits. For an item of `propose_many`, the future of the whole list decides.
     fn is_cancelled(&self, py: Python<'_>, waiter: &Waiter) -> bool {
         if let Waiter::Item { list, .. } = waiter {
             let future = self.state.lock().calls.lists.get_mut(*list).map(|list| list.future.clone_ref(py));

@@ -1,4 +1,7 @@
 //! Ends a slice so that the event loop runs the next one exactly if there is work for it.
+//!
+//! While the *waker* is set, the event loop runs slices. The *backlog* has the completions that were received and are
+//! not handled yet. A *capture* is a snapshot that the application is writing.
 
 use pyo3::prelude::*;
 

@@ -22,6 +22,8 @@ impl Dispatcher<'_> {
             return Ok(());
         }
         self.handle.state_machine.replay.on_capture(this.py(), capture.index())?;
+        // Each call appends to the snapshot's head: the results of clients' commands, and then the state machine's
+        // versions.
         capture.set_extra_meta(self.app_channel.results.encode_for_snapshot());
         capture.set_extra_meta(self.handle.state_machine.versions.encode_for_snapshot(capture.index()));
         let apply_guard = self.enter_apply(Work::Snapshot);
@@ -61,9 +63,13 @@ impl Dispatcher<'_> {
         }
         let head = rest.file.head();
         self.app_channel.results.restore(&head.meta);
+        // The snapshot skips entries, so the remembered outcomes of idempotency keys, and the entries that are kept for
+        // readers, are no longer valid.
         self.handle.state.lock().begin_stretch();
         self.fresh_entries = None;
         self.app_channel.cursor.set_applied(head.index);
+        // A point-in-time backup has a *tail* of commands after its state, which the restore has applied. The node then
+        // takes an ordinary snapshot (rule A3).
         if rest.tail.is_some() {
             let reports =
                 self.handle.state_machine.versions.report_after_tail().into_iter().chain([ReplayRequest::TailApplied]);

@@ -1,4 +1,8 @@
 //! Resolves the calls that wait for a condition: an applied index, a leadership change, or capacity for proposals.
+//!
+//! A *slice* is one bounded run of this work on the event loop. `qualify` adds the *epoch*, the count of the cluster's
+//! recoveries, to an index (rule N1). `fresh_entries` keeps the entries that were just applied for readers that wait,
+//! so that they need not read the log.
 
 use pyo3::prelude::*;
 use pyo3::IntoPyObjectExt;
@@ -115,6 +119,7 @@ impl Dispatcher<'_> {
     /// Records a new term or leader, and wakes the calls that wait for it.
     pub(super) fn handle_leadership(&mut self, py: Python<'_>, newest: Leadership) {
         let applied = self.app_channel.cursor.applied();
+        // Qualifying a fixed index before and after shows whether the new term begins another epoch.
         let qualified_before = self.handle.qualify(1);
         let has_changed = self.handle.state.lock().leadership.set(newest, applied);
         if self.handle.qualify(1) != qualified_before {

@@ -65,12 +65,13 @@ impl DriverHandle {
         Ok(())
     }
 
+    /// Raises unless the node accepts calls: it has started, and has neither failed nor begun to close.
     pub(super) fn check_running(&self, py: Python<'_>) -> PyResult<()> {
         let admitted = self.state.lock().lifecycle.check_running();
         admitted.map_err(|refusal| self.refusal_with_cause(py, refusal))
     }
 
-    /// The port of a running node.
+    /// The queues to and from the driver of a running node. Raises as `check_running` does.
     pub(crate) fn running_channel(&self, py: Python<'_>) -> PyResult<&AppChannel> {
         let admitted = self.admit_call(&self.state.lock());
         admitted.map_err(|refusal| self.refusal_with_cause(py, refusal))
@@ -97,7 +98,7 @@ impl DriverHandle {
         PyErr::from_value(failure?.into_bound(py).into_any()).cause(py)
     }
 
-    /// The port of a running node, for a call that waits.
+    /// As `running_channel`, for a call that waits: it must also pass `check_call`.
     pub(crate) fn channel_for_call(&self, py: Python<'_>) -> PyResult<&AppChannel> {
         self.check_call(py)?;
         self.running_channel(py)
@@ -137,6 +138,7 @@ pub(super) fn is_expired(timeout: Option<f64>) -> bool {
     timeout.is_some_and(|seconds| seconds <= 0.0)
 }
 
+/// The exception for a refused call. Each `false` says that nothing was committed.
 pub(super) fn refusal_error(refusal: Refusal) -> PyErr {
     match refusal {
         Refusal::New => NodeClosedError::new_err(("the node has not been started: await start() first", false)),

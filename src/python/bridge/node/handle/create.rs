@@ -72,6 +72,7 @@ impl DriverHandle {
         let waker = Arc::new(new_waker()?);
         let mut settings = Settings::read(config)?;
         settings.tuning.catch_up_entries = catch_up_entries;
+        // `retention_memory_bytes` limits the configured retention, or else the one that the data directory remembers.
         let given = settings.tuning.retention.as_mut().map(|retention| &mut retention.memory_bytes);
         let limit = given.or(settings.tuning.remembered_retention_memory_bytes.as_mut());
         if let Some((limit, bytes)) = limit.zip(retention_memory_bytes) {
@@ -91,6 +92,7 @@ impl DriverHandle {
             tls: handle.settings.tls.clone(),
             takes_snapshots: snapshots,
             has_objects: objects,
+            // Python's indexes have the count of the cluster's recoveries in their upper bits, and the log's do not.
             durable_applied: durable_applied.map(|(index, term)| (epoch::plain(index), term)),
             has_durable_state: durable,
             takes_metadata_snapshots: metadata_snapshots,
@@ -235,6 +237,7 @@ impl DriverHandle {
     }
 }
 
+/// The waker by which the driver wakes the event loop: that of the simulation if one runs, or else a real one.
 fn new_waker() -> std::io::Result<LoopWaker> {
     simulated_hosts::new_waker().map_or_else(LoopWaker::new, Ok)
 }

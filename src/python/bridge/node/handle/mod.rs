@@ -152,7 +152,9 @@ impl DriverHandle {
         }
     }
 
-    /// An index of the log as the application sees it: qualified with the current epoch (rule N1).
+    /// An index of the log as the application sees it: qualified with the current epoch (rule N1). The *epoch* counts
+    /// the cluster's recoveries, and goes into the upper bits, so that no index is used twice. It comes from the last
+    /// known term.
     pub(super) fn qualify(&self, index: u64) -> u64 {
         epoch::qualify(index, self.state.lock().leadership.view().1)
     }

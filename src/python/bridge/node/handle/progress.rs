@@ -1,4 +1,8 @@
 //! Following the applied index, the applied entries, cluster time and leadership.
+//!
+//! Python sees *qualified* indexes, whose upper bits have the *epoch*: the count of the cluster's recoveries (rule N1).
+//! `epoch::plain` strips it. So `qualify(1)` is 1 until the first recovery, and shows the current epoch after it. The
+//! flag `IS_QUALIFIED` informs a node that an index has an epoch.
 
 use std::sync::atomic::Ordering;
 
@@ -123,6 +127,7 @@ impl DriverHandle {
     fn leads(&self) -> PyResult<bool> {
         self.check_process()?;
         let state = self.state.lock();
+        // The view's last field is the leading term: see `leadership`.
         Ok(state.lifecycle.phase() == Phase::Running && state.leadership.view().3.is_some())
     }
 

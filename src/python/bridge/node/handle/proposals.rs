@@ -1,4 +1,7 @@
 //! Proposals and their backpressure.
+//!
+//! A *token* identifies a pending call in the driver's answer, and some of its bits are flags. The *outbox* batches the
+//! proposals of several tasks, so that the driver is woken once.
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -131,6 +134,7 @@ impl DriverHandle {
             return Ok(None);
         }
         let state = self.state.lock();
+        // All groups share the cache. `stretch` selects this log's entries since its last restore.
         let found = state.idempotency_cache.lock().find(state.stretch, digest, duplicate).cloned();
         drop(state);
         let Some(call) = found else { return Ok(None) };
@@ -292,6 +296,8 @@ impl DriverHandle {
         Ok(true)
     }
 
+    /// Builds the command from the arguments of `propose`. A command with a `key` has a kind of its own, so `kind` is
+    /// unused then.
     fn make_command(
         &self,
         data: &Data<'_, '_>,
@@ -319,6 +325,7 @@ impl DriverHandle {
         }
     }
 
+    /// Copies `data` into a command, and counts the refusal if it exceeds `max_entry_bytes`.
     fn copy_command(&self, py: Python<'_>, data: &Bound<'_, PyAny>, prefix: Prefix<'_>) -> PyResult<Command> {
         payload::copy(data, prefix, self.settings.tuning.max_entry_bytes).inspect_err(|error| {
             if error.is_instance_of::<ProposalTooLargeError>(py) {

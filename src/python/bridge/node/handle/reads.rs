@@ -108,6 +108,8 @@ impl DriverHandle {
 
     /// For clients: no later query is answered from a state before `index`, which this process has read directly.
     fn note_seen(&self, index: u64) -> PyResult<()> {
+        // A worker can read its own node's replica without this client, which must then not use a host that is behind
+        // that index (rule W2).
         self.check_process()?;
         if let Some(app_channel) = self.app_channel.get() {
             app_channel.inbox.request(Request::Seen(index));
@@ -201,7 +203,8 @@ impl DriverHandle {
         }
     }
 
-    /// Records what a task is running, unless that task runs eagerly inside `apply`.
+    /// Records what a task is running, so that the driver can name it if the event loop stalls (rule H4). Does nothing
+    /// if that task runs eagerly inside `apply`.
     fn set_work(&self, work: Work) {
         if self.callbacks.is_applying.load(Ordering::Relaxed) {
             return;

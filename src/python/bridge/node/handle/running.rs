@@ -142,9 +142,11 @@ impl DriverHandle {
 
     /// Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
     fn _dispatch(slf: &Bound<'_, Self>) -> PyResult<()> {
+        // The interpreter's exit waits for each `PythonCall`. Once it does, no new slice may begin.
         let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };
         let handle = slf.get();
         handle.check_owner()?;
+        // `share` chooses how long this slice of work may block the event loop.
         let length = handle.state.lock().share.begin(now_ns());
         let main_log = completions::run(slf, length);
         let other_groups = groups::dispatch(slf, length);

@@ -1,4 +1,7 @@
 //! Passing calls to the driver, one by one or in batches.
+//!
+//! A *token* identifies a pending call in the driver's answer. An *outbox* collects the calls of the tasks that run in
+//! one turn of the event loop, so that the driver is woken once for all.
 
 use pyo3::prelude::*;
 
@@ -79,7 +82,8 @@ impl DriverHandle {
         Ok((future, token))
     }
 
-    /// Makes the loop call `_flush` after all callbacks that are ready now.
+    /// Makes the loop call `_flush` after all callbacks that are ready now. If that cannot be scheduled, it flushes at
+    /// once, so that no call is left in an outbox.
     pub(crate) fn schedule_flush(&self, this: &Bound<'_, Self>) {
         let _call = PythonCall::begin();
         let event_loop = self.futures.event_loop(this.py());
@@ -89,6 +93,7 @@ impl DriverHandle {
         }
     }
 
+    /// Sends the driver all that both outboxes have collected.
     pub(crate) fn flush(&self) {
         let proposals = self.state.lock().outbox.flush();
         if let (false, Some(app_channel)) = (proposals.is_empty(), self.app_channel.get()) {

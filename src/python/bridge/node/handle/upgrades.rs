@@ -61,6 +61,7 @@ impl DriverHandle {
     #[pyo3(signature = (kind: "str", types: "int"))]
     fn has_ready_peer_with_other_types(&self, kind: &str, types: u64) -> PyResult<bool> {
         self.check_process()?;
+        // `ready_types` is a digest, or 0 until the peer is ready. Releases below the level `VERSIONS` state no builds.
         let has_others = |peer: &PeerStatus| match peer.builds.get(kind) {
             Some(build) => ![0, types].contains(&build.ready_types),
             None => peer.level < crate::engine::upgrades::feature_level::VERSIONS && peer.impairment.is_none(),
