@@ -1,5 +1,7 @@
 //! A model of every machine's log, from what its engine appended and what its node found on the disk each time it
 //! started.
+//!
+//! A new log begins after the (index, term) `BOOTSTRAP`.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +54,7 @@ impl Logs {
         }
     }
 
+    /// Replaces the machine's log by an empty one that begins after this (index, term).
     fn begin(&mut self, machine: MachineId, begin: (u64, u64)) {
         let (index, term) = begin;
         let known = if begin == BOOTSTRAP { Some(EMPTY_LOG_HASH) } else { self.seen.get(&begin).copied() };
@@ -61,6 +64,7 @@ impl Logs {
             .insert(machine, Log { begin: (index, ChainedEntry { term, chain }), chained_entries: Vec::new() });
     }
 
+    /// Adds entries to the machine's log. Each replaces the entries from its index on.
     fn append(&mut self, machine: MachineId, entries: &[Entry]) {
         let Some(log) = self.machines.get_mut(&machine) else { return };
         for entry in entries {

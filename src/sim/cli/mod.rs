@@ -1,5 +1,8 @@
 //! The command line of `make sim` and `make sim-mutants`, and the check of histories for `make chaos`.
 //!
+//! A *mutant* is a deliberate bug, which the checkers must find. An *edition* is a version of the rules by which a seed
+//! is turned into a plan.
+//!
 //! | module | what it is |
 //! |---|---|
 //! | `shrink` | the search for a shorter schedule of faults that still fails |
@@ -216,6 +219,7 @@ pub fn find_mutant(mutant: Mutant, by: Option<&str>, seeds: u64) -> Option<(u64,
     found
 }
 
+/// Runs seeds against the mutant with this name, or against each one, and fails if no checker finds one of them.
 fn mutants(name: Option<&str>) -> ExitCode {
     let all = Mutant::ALL.into_iter().filter(|mutant| name.is_none_or(|name| name == format!("{mutant:?}")));
     let all = all.collect::<Vec<_>>();

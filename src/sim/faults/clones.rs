@@ -36,12 +36,14 @@ impl Plan {
 }
 
 impl World {
+    /// Restarts the machine from the copy of its disk that was taken at the time `copied`, if there is one.
     pub(super) fn start_clone(&mut self, machine: MachineId, copied: Time) {
         if let Some(image) = self.machines[machine].storage.copies.remove(&copied) {
             self.replace_disk(Target::Machine(machine), image, 100 * MS);
         }
     }
 
+    /// Kills the clone, and cancels its restart.
     pub(super) fn stop_clone(&mut self, machine: MachineId) {
         self.kill(machine, 0);
         (self.machines[machine].should_run, self.machines[machine].starts_at) = (false, None);

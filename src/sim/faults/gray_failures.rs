@@ -3,6 +3,8 @@
 //! the status of some node, and stops as many healthy machines as it tolerates. `checkers::liveness::progress` checks
 //! that commands commit nevertheless. In other runs, applications stall, and `checkers::liveness::stalls` checks who
 //! leads.
+//!
+//! The plan's faults end at `HEALED_AT`.
 
 use std::time::Duration;
 
@@ -174,7 +176,8 @@ impl World {
         sound.into_iter().take(tolerated).for_each(|machine| self.kill(machine, FOR_GOOD));
     }
 
-    /// Whether a machine could carry the cluster. The simulator knows that by itself, and asks no node.
+    /// Whether a machine could carry the cluster: its process runs, its disk does not hang, it waits for no slow
+    /// snapshot, and its build will not be refused. The simulator knows that by itself, and asks no node.
     fn is_sound(&self, machine: MachineId) -> bool {
         let state = &self.machines[machine];
         let is_hung = state.faults.slow_disk.is_some_and(|(fsync, _)| fsync == FOR_GOOD);

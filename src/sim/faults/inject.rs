@@ -1,4 +1,8 @@
 //! Begins and ends the faults of a plan.
+//!
+//! A new log begins after the (index, term) `BOOTSTRAP`. The plan's faults end at `HEALED_AT`. A machine is *written
+//! off* if its node is no longer expected to take part, for example because its disk was wiped, rolled back or cloned.
+//! The numbers in `trace.note` only feed the run's hash; the first tags the kind of event.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,6 +24,7 @@ use crate::world::{ScheduledEvent, World};
 const FAR_AHEAD: u64 = 1_000_000;
 
 impl World {
+    /// Begins the fault at position `number` in the plan. Most faults that last for a while schedule their `end_fault`.
     pub(crate) fn begin_fault(&mut self, number: usize) {
         let fault = self.plan.faults[number].fault;
         self.trace.note(self.now, &[12, number as u64], || format!("FAULT {fault:?}"));
@@ -129,6 +134,7 @@ impl World {
         }
     }
 
+    /// Ends the fault at position `number` in the plan. Pauses end by their deadlines, so they are only reported.
     pub(crate) fn end_fault(&mut self, number: usize) {
         let fault = self.plan.faults[number].fault;
         self.trace.note(self.now, &[13, number as u64], || format!("end of FAULT {fault:?}"));
@@ -210,6 +216,7 @@ impl World {
         self.rng.u32(0..one_in) == 0 && self.is_unreliable()
     }
 
+    /// Calls `change` with the process on the target's machine, if one runs. Returns that machine.
     fn update_process(
         &mut self,
         target: Target,
@@ -222,6 +229,7 @@ impl World {
         machine
     }
 
+    /// The links, as (from, to), that a partition or a cut blocks. A partition's `mask` has one bit for each machine.
     fn links_blocked_by(&self, fault: Fault) -> Vec<(MachineId, MachineId)> {
         let all = 0..self.machines.len();
         match fault {
@@ -238,6 +246,8 @@ impl World {
         }
     }
 
+    /// Kills the machine's process at once, if one runs. It is started again after `down`, or once the faults have
+    /// ended.
     pub(crate) fn kill(&mut self, machine: MachineId, down: u64) {
         if let Some(mut process) = self.machines[machine].process.take() {
             process.planned_end.down = down;
@@ -251,6 +261,8 @@ impl World {
         self.keeps_quorum(|id| id != lost && self.is_healthy(id))
     }
 
+    /// Kills the target's process, and replaces all that its machine stores by `image`, which is empty or an earlier
+    /// copy. Does nothing if the cluster would lose its quorum.
     pub(super) fn replace_disk(&mut self, target: Target, image: StorageImage, down: u64) {
         let machine = self.resolve(target);
         if !self.may_lose(machine) {
@@ -331,6 +343,8 @@ impl World {
         }
     }
 
+    /// Starts a second process of the target's node for the time `lasts`, on an additional machine with the earlier
+    /// copy of its disk.
     fn run_clone(&mut self, number: usize, target: Target, copied: u64, lasts: u64) {
         let Some((machine, image)) = self.take_copy(target, copied) else { return };
         let clock = Clock::new(&mut self.rng);
@@ -429,6 +443,7 @@ impl World {
         self.wake_soon(to);
     }
 
+    /// Stops all clones permanently. Their machines come after those of the plan.
     fn end_clones(&mut self) {
         for machine in self.plan.machines()..self.machines.len() {
             self.kill(machine, 1000 * SECOND);
@@ -436,6 +451,7 @@ impl World {
         }
     }
 
+    /// Restarts an initial member with a list in which one peer is missing (`fewer`), or has a wrong address.
     fn start_with_wrong_members(&mut self, number: usize, target: Target, fewer: bool, down: u64) {
         let machine = self.resolve_fixed(target);
         let id = self.machines[machine].node;

@@ -1,4 +1,7 @@
 //! The members as the simulator knows them, and the faults that come with membership changes.
+//!
+//! The plan's faults end at `HEALED_AT`. A machine is *written off* if its node is no longer expected to take part, for
+//! example because its disk was wiped, rolled back or cloned.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +35,8 @@ impl World {
         }
     }
 
-    /// In some runs, processes often crash when a membership change is appended or takes effect.
+    /// In some runs, processes often crash when a membership change is appended or takes effect. This schedules such a
+    /// crash, a random number of the process's steps from now.
     pub(crate) fn crash_in_change(&mut self, process: &mut Process) {
         if self.plan.has_change_faults
             && self.now < HEALED_AT

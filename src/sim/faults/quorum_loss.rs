@@ -1,5 +1,9 @@
 //! The permanent loss of a majority of the voters. The operator recovers the cluster from one data directory, by
 //! running the code of `aioraft recover`. The simulator may crash that command too.
+//!
+//! The plan's faults end at `HEALED_AT`. A machine is *written off* if its node is no longer expected to take part, for
+//! example because its disk was wiped, rolled back or cloned. The numbers in `trace.note` only feed the run's hash; the
+//! first tags the kind of event.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -47,7 +51,8 @@ impl World {
         self.schedule(self.now + LEADER_TIMEOUT, ScheduledEvent::Recover(survivor));
     }
 
-    /// Whether this machine runs a member whose disk was not wiped, rolled back or cloned.
+    /// Whether this machine runs a current member that has completed the bootstrap, is meant to run, and is not written
+    /// off.
     fn is_intact(&self, machine: MachineId) -> bool {
         let machine_state = &self.machines[machine];
         let process =
@@ -69,7 +74,7 @@ impl World {
         })
     }
 
-    /// The operator recovers the cluster from this machine.
+    /// The operator recovers the cluster from this machine. All other machines are written off afterwards.
     pub(crate) fn recover(&mut self, machine: MachineId) {
         // A pending change may still alter the members, and a node that has not started yet may know other members: the
         // operator tries again later.
@@ -120,6 +125,7 @@ impl World {
         self.start_at(machine, begins);
     }
 
+    /// Opens the log and the snapshots of a machine on which no process runs.
     fn open_stopped(&mut self, machine: MachineId) -> OpenLog {
         let MachineStorage { disk, snapshots, .. } = &mut self.machines[machine].storage;
         let mut opened = disk.open(self.plan.tuning.retention).expect("the directory is unused and undamaged");
@@ -137,6 +143,7 @@ impl World {
             let wall_ns = self.machines[machine].clock.now(self.now).wall_ns;
             let batch = match plan_recovery(Path::new(DIR), &opened, wall_ns) {
                 Ok((batch, _)) => batch,
+                // The node is the only member: an earlier pass has written the recovery, or none was needed.
                 Err(RecoverError::Alone(_)) => return before,
                 Err(RecoverError::Removed(_)) => return None,
                 Err(error) => panic!("machine {machine} cannot be recovered: {error}"),
@@ -149,6 +156,7 @@ impl World {
                 // `aioraft recover` is killed before it writes anything.
                 0 => {}
                 1 => {
+                    // It crashes during its write, which may or may not reach the disk.
                     let power_fails = self.rng.bool();
                     let disk = &mut self.machines[machine].storage.disk;
                     disk.begin(&batch);

@@ -23,7 +23,8 @@ impl Plan {
 }
 
 impl World {
-    /// The additional time of a snapshot of this group that is sent now.
+    /// The additional time of a snapshot of this group that is sent now. In a run with `has_slow_snapshots`, a snapshot
+    /// that is sent during the faults is delayed until `SLOW_SNAPSHOTS_ARRIVE`.
     pub(crate) fn move_time(&self, group: GroupId) -> Time {
         if self.plan.has_slow_snapshots && self.now >= FAULTS_BEGIN {
             return SLOW_SNAPSHOTS_ARRIVE.saturating_sub(self.now);

@@ -103,6 +103,7 @@ impl Drop for MemoryCapture {
 }
 
 impl World {
+    /// Returns the object into which the application of process `pid` writes the snapshot that `marker` requests.
     pub(super) fn begin_capture(
         &mut self,
         pid: ProcessId,
@@ -125,6 +126,8 @@ impl World {
         })
     }
 
+    /// Writes a finished snapshot to its machine's store, and gives the node the outcome. Does nothing if the process
+    /// has ended.
     pub(super) fn store_capture(&mut self, pid: ProcessId, mut captured: Captured) {
         self.with_process(pid, |world, process| {
             let store = world.machines[pid.machine].storage.snapshots.as_ref();

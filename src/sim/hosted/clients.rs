@@ -1,4 +1,7 @@
 //! The clients of real applications. Each is a remote client, with connections of its own.
+//!
+//! A `remote` is an index into the world's clients without a replica, and a *wire* is a connection of such a client to
+//! a node.
 
 use std::sync::Arc;
 
@@ -43,7 +46,8 @@ impl HostedClient {
 }
 
 impl Host {
-    /// As `driver::client::spawn`. A client with a `home` ends with that.
+    /// Starts a client for the process `owner`, as `driver::client::spawn` does, and returns its application channel.
+    /// `home` is the channel of a node or client whose thread it would share: it ends when that one does.
     pub fn start_client(
         &mut self,
         owner: Owner,
@@ -97,7 +101,8 @@ impl World {
         app_channel.completions.push(&mut vec![Completion::Stopped { fatal }]);
     }
 
-    /// Ends the clients of a process that is gone. A node on its machine sees that it has exited (rule L3).
+    /// Ends the clients of a process that is gone. A node on its machine sees that it has exited (rule L3). With
+    /// `silently`, as after a power loss, their connections only fall silent.
     pub(super) fn kill_clients(&mut self, owner: Owner, silently: bool) {
         for remote in self.clients_where(|it| it.owner == owner) {
             let connections = self.wires_where(|wire| wire.remote == remote);

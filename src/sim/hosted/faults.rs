@@ -62,6 +62,7 @@ impl Host {
 }
 
 impl World {
+    /// The connections from a client on either of these machines to a node on the other.
     fn wires_between(&self, one: MachineId, other: MachineId) -> Vec<ConnectionId> {
         let ends = [(Some(one), other), (Some(other), one)];
         self.wires_where(|wire| ends.contains(&(self.machine_of_remote(wire.remote), wire.host.machine)))

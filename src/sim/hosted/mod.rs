@@ -73,6 +73,7 @@ pub(crate) enum HostedEvent {
 /// What applications have done since the last event. They never call the world itself, which may be running.
 type Mailbox = Arc<Mutex<Vec<HostedEvent>>>;
 
+/// Wakes a simulated node or client: puts the event for its machine or its number into the mailbox.
 struct DriverWaker(Mailbox, fn(usize) -> HostedEvent, usize);
 
 impl Wake for DriverWaker {
@@ -156,6 +157,7 @@ impl World {
         self.hosting.as_mut().expect("the applications are real ones")
     }
 
+    /// Creates the channel of a node or client. Each call of its application causes the event `called(number)`.
     fn new_app_channel(
         &mut self,
         applied: u64,
@@ -175,6 +177,8 @@ impl World {
         self.schedule(at, ScheduledEvent::Hosted(Box::new(event)));
     }
 
+    /// Schedules what the applications have done, no earlier than `from`. Writing a snapshot's file takes a random
+    /// time.
     fn read_mailbox(&mut self, from: Time) {
         let events = std::mem::take(&mut *self.hosting().mailbox.lock());
         for event in events {

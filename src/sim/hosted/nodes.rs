@@ -47,7 +47,8 @@ impl Process {
 }
 
 impl Host {
-    /// As `driver::spawn`.
+    /// Starts a node for the process `owner`, as `driver::spawn` does, and returns its application channel. If it
+    /// cannot start, that channel gets `Completion::Stopped` with the reason.
     pub fn start_node(&mut self, owner: Owner, options: &NodeOptions, application: Box<dyn Wake>) -> AppChannel {
         let _logging = tracing::dispatcher::set_default(&options.dispatch);
         let owner = Owner { machine: self.place_on_loopback(options).unwrap_or(owner.machine), ..owner };
@@ -66,7 +67,8 @@ impl Host {
         app_channel
     }
 
-    /// As `driver::inspect::stored_node_record`.
+    /// What the node with this data directory has stored about itself on its simulated disk, if anything. This stands
+    /// in for `driver::inspect::stored_node_record`.
     pub fn node_record(&self, machine: usize, dir: &Path) -> Option<NodeRecord> {
         let machine = match &self.0.hosting.as_ref()?.loopback {
             Some(loopback) => *loopback.machines.get(dir)?,
@@ -82,6 +84,8 @@ impl Host {
 }
 
 impl World {
+    /// Checks that a node with these options can start on the machine. Empties the simulated disk, unless the real data
+    /// directory has `LOG_FILE`.
     fn take_disk(&mut self, machine: MachineId, options: &NodeOptions) -> Result<(), String> {
         if self.machines[machine].process.is_some() {
             return Err("a node runs on this simulated machine already: use Node.from_env, or aioraft.connect".into());
@@ -102,6 +106,7 @@ impl World {
             .map_err(|error| format!("{} cannot be used: {error}", dir.display()))
     }
 
+    /// Opens the machine's log, and starts a process whose node serves `app_channel`.
     fn start_hosted(
         &mut self,
         owner: Owner,
@@ -119,6 +124,8 @@ impl World {
         let nonces = StartNonces { identity, nonce: self.rng.u64(..), seed: self.rng.u64(..) };
         let Resumed { engine, groups, writer, members, .. } = resume(options, opened, &nonces)?;
 
+        // A work mark lives while work under a node's locks may go on (rule L4). If an earlier node's mark on this
+        // machine is still alive, the new node records that its previous start lingers.
         let (work_mark, marks) = (Arc::new(()) as Arc<dyn Send + Sync>, &mut self.hosting().work_marks);
         marks.retain(|(_, mark)| mark.strong_count() > 0);
         if marks.iter().any(|(earlier, _)| earlier.machine == owner.machine) {

@@ -23,6 +23,7 @@ impl Host {
         let to = to.filter(|to| !world.network.has_partition(from, *to) && !world.machines[*to].faults.is_off);
         let receiver = to.and_then(|to| Some(world.machines[to].process.as_ref()?.pid));
         world.hosting().requests.insert(number, (from, receiver));
+        // A failure is always scheduled. If an answer comes first, `end_request` ignores the failure.
         let (after, error) = match receiver {
             Some(pid) => {
                 let request = AdminRequest { number, timeout_ms: timeout / MS, ask: Some(call.ask) };
@@ -49,6 +50,7 @@ impl Host {
 }
 
 impl World {
+    /// Sends the answer of the node on `machine` to the requester, unless the request has ended or the link is blocked.
     pub(super) fn answer_request(&mut self, machine: MachineId, number: u64, answer: ToTool) {
         let (Some((to, _)), ToTool::Answer(answer)) = (self.hosting().requests.get(&number).copied(), answer) else {
             return;
@@ -63,6 +65,7 @@ impl World {
         }
     }
 
+    /// Ends a request, unless it has ended before. The node that has received it sees its connection close.
     pub(super) fn end_request(&mut self, number: u64, end: RequestEnd) {
         let Some((_, receiver)) = self.hosting().requests.remove(&number) else { return };
         self.hosting().ended_requests.push((number, end));

@@ -1,5 +1,8 @@
 //! Operators' tools. They send nodes the real requests of the admin protocol, each on a connection of its own. In some
 //! runs an operator keeps using them: to release locks by force, and to ask for backups, snapshots and other leaders.
+//!
+//! The plan's faults end at `HEALED_AT`. The numbers in `trace.note` only feed the run's hash; the first tags the kind
+//! of event.
 
 use std::collections::BTreeMap;
 
@@ -126,12 +129,14 @@ impl World {
             0..=2 => (backup(false), ToolPurpose::Backup(group)),
             3 => (backup(true), ToolPurpose::None),
             4 => (of_group(GroupOperation::Snapshot(())), ToolPurpose::None),
+            // The id 0 lets the node choose the new leader.
             5 if !self.plan.keeps_leader => (of_group(GroupOperation::TransferLeader(0)), ToolPurpose::None),
             _ => (AdminOperation::Locks(ListLocks { most: 100, name: String::new() }), ToolPurpose::ListLocks),
         };
         self.ask(machine, ask, purpose);
     }
 
+    /// Sends a request with a new number and a random timeout, and wakes the process.
     fn ask(&mut self, machine: MachineId, ask: AdminOperation, purpose: ToolPurpose) {
         let tools = &mut self.callers.tools;
         let (number, timeout) = (tools.next_number(), tools.rng.u64(20..5000) * MS);
@@ -172,7 +177,8 @@ impl World {
         }
     }
 
-    /// The operator asks for the release of one of these locks, however long it has been held.
+    /// The operator asks for the release of one of these locks, however long it has been held. `CLIENT_BIT` marks a
+    /// holder that is a client, not a node.
     fn release_by_force(&mut self, machine: MachineId, LockList { mut locks, .. }: LockList) {
         locks.retain(|lock| lock.holder & CLIENT_BIT == 0 || self.plan.releases_locks_of_clients);
         let Some(lock) = self.callers.tools.rng.choice(locks) else { return };
@@ -199,6 +205,8 @@ impl World {
     }
 }
 
+/// The outcome of a tool's request for a membership change. `is_excluded` says that the node that answered no longer
+/// belongs to the cluster.
 fn change_outcome_of(answer: Option<Answer>, is_excluded: bool) -> ChangeOutcome {
     match answer {
         Some(Answer::Changed(_)) if is_excluded => ChangeOutcome::SelfRemoved,

@@ -1,5 +1,11 @@
 //! Runs in which the cluster chooses its voters. Machines join by name, and are later shut down or lost permanently. No
 //! operator changes a role. In some runs the seeds return, after a stop of everything or on empty disks.
+//!
+//! In a *hand-over*, a node that is about to close passes its votes to other members. An *arbiter* is a member with the
+//! priority 0.
+//!
+//! A machine is *written off* if its node is no longer expected to take part, for example because its disk was wiped,
+//! rolled back or cloned. Conditions on `edition` let a recorded seed run by the rules under which it was found.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -154,7 +160,8 @@ impl World {
         self.start_at(machine, self.now);
     }
 
-    /// In what the cluster differs from its policy at the end of a run.
+    /// In what the cluster differs from its policy at the end of a run. `None` if it meets the policy, or the plan has
+    /// none.
     pub(crate) fn unmet_policy(&self) -> Option<String> {
         let (scaling, newest) = (self.plan.scaling.as_ref()?, self.newest_members());
         let (voters, members) = (&newest.conf.voters, &newest.membership.members);
@@ -171,6 +178,7 @@ impl World {
                 _ => false,
             })
         };
+        // A node must have left the members exactly if it was shut down, and has either left or been forgotten.
         let wrong = self.machines.iter().enumerate().find(|(machine, it)| {
             it.node != 0 && members.contains_key(&it.node) == (may_be_gone(*machine) && !it.should_run)
         });

@@ -2,6 +2,13 @@
 //! and removes members. A request goes to any node, and concerns one member or several. The operator chooses from the
 //! members that the called node knows, which may be out of date. A request is that of a tool, or of the
 //! node's application. A machine that joins by name always sends its own request, as a tool does.
+//!
+//! An *identity* is the random number of a data directory. In a change, the identity 0 gives none, and the id 0 lets
+//! the cluster choose one.
+//!
+//! A new log begins after the (index, term) `BOOTSTRAP`. The plan's faults end at `HEALED_AT`. A machine is *written
+//! off* if its node is no longer expected to take part, for example because its disk was wiped, rolled back or cloned.
+//! The numbers in `trace.note` only feed the run's hash; the first tags the kind of event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -152,6 +159,8 @@ impl World {
         }
     }
 
+    /// Sends a request to the node on `machine`, as a tool or as its application. `retry` is scheduled if the call
+    /// fails.
     fn call_for_change(
         &mut self,
         machine: MachineId,
@@ -198,6 +207,8 @@ impl World {
         self.wake_soon(machine);
     }
 
+    /// Stores `token` in the metadata of a member: of the new learner, or else of a member that the changes do not
+    /// concern, if there is one.
     fn tag_with_call(&mut self, changes: &mut Vec<Change>, members: &[NodeId], token: Token) {
         let metadata = Metadata::from([("call".to_owned(), token.to_string())]);
         if let [Change::AddLearner { member, .. }] = changes.as_mut_slice() {
@@ -285,6 +296,8 @@ impl World {
         (!from.is_empty()).then(|| from[self.rng.usize(0..from.len())])
     }
 
+    /// Chooses the members for a planned kind of change; `None` if none fit. Without a learner to promote, a machine
+    /// joins instead.
     fn choose_request(&mut self, view: &KnownMembers, planned: PlannedChange) -> Option<ChangeRequest> {
         let request = |changes| Some(ChangeRequest { changes, joins: None, is_impossible: false });
         match planned {
@@ -358,6 +371,8 @@ impl World {
         !machine_state.should_run || machine_state.is_written_off || is_no_member && machine >= self.plan.nodes
     }
 
+    /// Chooses the request that adds a free machine as a learner. If the operator chooses the id, this also starts the
+    /// node. With `JoinId::Open`, it starts once the answer has its id.
     fn choose_join(&mut self, view: &KnownMembers, machine: MachineId, id: JoinId) -> Option<ChangeRequest> {
         let machine = self.free_machine(machine)?;
         let used = view.membership.retired.intervals().iter().map(|(first, _)| *first).collect::<Vec<_>>();

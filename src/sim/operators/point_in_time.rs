@@ -49,6 +49,7 @@ impl PointInTimeBackups {
         Self { rng: Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_00a2), bases: Vec::new() }
     }
 
+    /// Adds a base. If there are too many, it replaces a random one.
     fn keep(&mut self, base: Arc<dyn SnapshotFile>) {
         if self.bases.len() == BASES_MAX {
             self.bases.swap_remove(self.rng.usize(0..BASES_MAX));

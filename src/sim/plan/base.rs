@@ -1,4 +1,7 @@
 //! The plan of the first edition, to which later editions add: the cluster, its settings, and the common faults.
+//!
+//! Plans are drawn by numbered *editions* of the rules. A recorded seed must keep its plan, so the order and the number
+//! of the random draws here must not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +28,7 @@ const FORGERIES: [Forgery; 6] = [
 const FAULT_KINDS: u32 = 19;
 
 impl Plan {
+    /// Draws the plan of `seed`. `nodes` overrides the size of the cluster.
     pub(super) fn first_edition(seed: u64, nodes: Option<usize>) -> Self {
         let mut rng = Rng::with_seed(seed);
         let drawn = *pick(&mut rng, &[3, 3, 5, 5, 5, 4, 7]);
@@ -120,6 +124,7 @@ fn draw_tuning(rng: &mut Rng) -> Tuning {
     }
 }
 
+/// Draws a schedule with about a third of the kinds of faults. Some runs get only faults during the bootstrap.
 fn draw_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     let kinds = (0..FAULT_KINDS).filter(|_| rng.u32(0..3) == 0).collect::<Vec<_>>();
     let mut faults = Vec::new();
@@ -140,6 +145,8 @@ fn draw_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     faults
 }
 
+/// Draws a fault of this `kind`, a number below `FAULT_KINDS`, that begins at the time `at`. Durations are squared, so
+/// that short ones are more common.
 pub(super) fn draw_fault(rng: &mut Rng, kind: u32, nodes: usize, at: Time) -> Fault {
     let machine = rng.usize(0..nodes);
     let other = (machine + rng.usize(1..nodes)) % nodes;

@@ -19,6 +19,8 @@ pub const EDITION: u32 = 44;
 const CALLS_PER_SECOND: Time = 40;
 
 impl Plan {
+    /// Draws the plan of `seed` by the rules of `edition`. `nodes` is set only for a *guest*, a user's state machine,
+    /// whose plans lack most of the later features.
     pub(super) fn of(seed: u64, edition: u32, nodes: Option<usize>) -> Self {
         let has_guest = nodes.is_some();
         let stream = |number: u64| Rng::with_seed(seed ^ 0x5eed_0000_0000_0000 ^ number);

@@ -1,4 +1,6 @@
 //! Draws the use of Raft groups, and the faults that move or lose their replicas.
+//!
+//! Conditions on `edition` let a recorded seed run by the rules under which it was found.
 
 use std::time::Duration;
 

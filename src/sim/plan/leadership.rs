@@ -26,7 +26,8 @@ impl Plan {
     }
 
     /// Breaks the leader's connections, lets a proxy close new ones, slows its disk, or suspends it: each for a part of
-    /// an election timeout, and without any other fault.
+    /// an election timeout, and without any other fault. `keeps_leader` makes the checkers require that no election
+    /// follows.
     pub(super) fn draw_brief_leader_faults(&mut self, rng: &mut Rng) {
         (self.keeps_leader, self.has_install_faults, self.has_change_faults) = (true, false, false);
         (self.tuning.election_timeout, self.tuning.heartbeat_interval) =

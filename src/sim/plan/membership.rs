@@ -39,6 +39,8 @@ impl Plan {
         // These faults hit the new members, too.
         for _ in 0..*pick(rng, &[0, 5, 15]) {
             let at = rng.u64(5 * SECOND..HEALED_AT - 2 * SECOND);
+            // Kinds of `draw_fault`: power loss, kill, close, pause, partition, cut link, slow link, broken connection,
+            // slow disk, failed disk, and a wiped disk or wrong members.
             let kind = *pick(rng, &[0, 2, 3, 4, 6, 8, 9, 11, 12, 13, 15]);
             let fault = match rng.u32(0..8) {
                 0 => Fault::Move { machine: rng.usize(0..machines), down: rng.u64(1..2000) * MS },
@@ -131,6 +133,7 @@ pub(super) fn draw_bootstrap_faults(rng: &mut Rng, nodes: usize) -> Vec<Schedule
         faults.push(scheduled(rng.u64(0..SECOND), fault));
     }
     for _ in 0..rng.usize(1..4) {
+        // Kinds of `draw_fault`: power loss, kill, broken connection, and most often a wiped disk or wrong members.
         let (at, kind) = (rng.u64(0..6 * SECOND), *pick(rng, &[0, 2, 11, 15, 15, 15]));
         faults.push(scheduled(at, draw_fault(rng, kind, nodes, at)));
     }
@@ -140,6 +143,8 @@ pub(super) fn draw_bootstrap_faults(rng: &mut Rng, nodes: usize) -> Vec<Schedule
 /// Nodes crash, and lose their disks or their links, between two steps of the cluster's formation (rule M1).
 pub(super) fn draw_faults_between_stages(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     let draw_one = |rng: &mut Rng| {
+        // Each initial member stores up to two stages. The kinds of `draw_fault` are power loss, kill, partition, cut
+        // link, broken connection, and a wiped disk or wrong members.
         let (since, kind) = (Since::Stage(rng.u32(1..=2 * nodes as u32)), *pick(rng, &[0, 2, 6, 8, 11, 15]));
         ScheduledFault { since, at: rng.u64(0..50) * MS, fault: draw_fault(rng, kind, nodes, 0) }
     };

@@ -1,4 +1,6 @@
 //! Draws unusual networks: late answers, dead connections, one-way dialling and empty messages.
+//!
+//! Conditions on `edition` let a recorded seed run by the rules under which it was found.
 
 use fastrand::Rng;
 

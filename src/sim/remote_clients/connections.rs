@@ -1,5 +1,11 @@
 //! The connections between *remote clients* (processes without a replica) and nodes, and their faults. A connection
 //! keeps the order of each direction until it breaks. This file stands in for `transport::client`.
+//!
+//! A `remote` is the index of such a client, and its *host* is the node that it is connected to.
+//!
+//! The plan's faults end at `HEALED_AT`. A machine is *written off* if its node is no longer expected to take part, for
+//! example because its disk was wiped, rolled back or cloned. The numbers in `trace.note` only feed the run's hash; the
+//! first tags the kind of event.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -137,7 +143,8 @@ impl World {
         Some(Ok((reached, RemoteConnection { machine, socket, unsent: Vec::new(), frame: Vec::new() })))
     }
 
-    /// After the last fault, the given addresses lead only to members.
+    /// The machine that this client reaches at `address`. A Unix socket is on its own machine. After the last fault,
+    /// the given addresses lead only to members.
     fn machine_at(&self, remote: usize, address: &Address) -> Option<MachineId> {
         if let Address::Unix(_) = address {
             return self.machine_of_remote(remote);
@@ -300,6 +307,7 @@ impl World {
         self.schedule(at, ScheduledEvent::Remote(remote, Box::new(event)));
     }
 
+    /// Puts a frame into the client's socket, unless the connection has closed or broken.
     pub(super) fn reply_arrives(&mut self, connection: ConnectionId, frame: Vec<u8>) {
         let remotes = &self.callers.remotes;
         let Some(wire) = remotes.wires.get(&connection).filter(|_| !remotes.broken.contains(&connection)) else {

@@ -1,6 +1,12 @@
 //! The workload of *remote clients*: processes without a replica, which use the cluster through the real client. Their
 //! applications propose, query, hold locks, block their event loops, and close their clients with calls pending.
 //!
+//! A `remote` is the index of such a client. The checkers know it as the machine `FIRST_REMOTE + remote`. A *claim* is
+//! a request for a lock, which first waits for the lock and then holds it.
+//!
+//! The plan's faults end at `HEALED_AT`. Conditions on `edition` let a recorded seed run by the rules under which it
+//! was found. The numbers in `trace.note` only feed the run's hash; the first tags the kind of event.
+//!
 //! | module | what it is |
 //! |---|---|
 //! | `round` | runs the real client in such a process |
@@ -87,6 +93,7 @@ pub(super) struct Remote {
 /// The purpose of a pending call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RemoteCall {
+    /// Perform an operation on a simulated object. `call` is its number for the checkers.
     Act {
         call: Token,
         is_read: bool,
@@ -187,6 +194,7 @@ impl World {
         self.schedule(at, ScheduledEvent::Remote(remote, Box::new(RemoteEvent::Turn)));
     }
 
+    /// Starts a new client for the application. One that uses a group waits until there is a group.
     fn connect_remotely(&mut self, remote: usize) {
         let Remote { uses_group, group, .. } = self.callers.remotes.all[remote];
         let group = group.or_else(|| uses_group.then(|| self.choose_remote_group()).flatten());
@@ -201,6 +209,8 @@ impl World {
         }
     }
 
+    /// Makes the calls of one turn: a burst if it is due, perhaps one operation, and those for its lock. After the last
+    /// calls have ended, it closes the client.
     fn make_remote_calls(&mut self, remote: usize) {
         let (now, client) = (self.now, &mut self.callers.remotes.all[remote]);
         client.running.as_mut().expect("it runs").unapplied_bytes = 0;
@@ -261,6 +271,8 @@ impl World {
         }
     }
 
+    /// Closes the client, which gives pending calls the time `drain` to end. With `keeps_session`, its session is left
+    /// to expire.
     fn close_remotely(&mut self, remote: usize, drain: Time, keeps_session: bool) {
         self.trace.note(self.now, &[39, remote as u64], || format!("remote {remote} closes its client"));
         let client = &mut self.callers.remotes.all[remote];
@@ -277,6 +289,7 @@ impl World {
         (rng.u32(0..3) > 0).then(|| self.now + rng.u64(200..8000) * MS)
     }
 
+    /// Reports an operation to the checkers, and passes it to the client: a read as a query, any other as a proposal.
     fn call_remotely(&mut self, remote: usize, call: Token, operation: Operation, deadline: Option<Time>) {
         (self.figures.calls, self.figures.remote_calls) = (self.figures.calls + 1, self.figures.remote_calls + 1);
         self.trace.note(self.now, &[30, remote as u64, call], || {
@@ -305,6 +318,7 @@ impl World {
     ) {
         let client = &mut self.callers.remotes.all[remote];
         let token = client.begin_call(call);
+        // With `UNCHECKED_TOKEN`, the host's application must admit the command before it is proposed.
         let is_unchecked = self.plan.edition >= 34 && matches!(call, RemoteCall::Act { .. }) && token % 2 == 0;
         let token = if is_unchecked { token | UNCHECKED_TOKEN } else { token };
         client.inbox().proposals.push(Proposal { token, command, deadline_ns: deadline });
@@ -447,6 +461,8 @@ impl World {
         }
     }
 
+    /// Handles the answer to a claim or a watch. An answered claim renews the lease from the time at which it was sent,
+    /// unless the lease of a held lock has already ended.
     fn remote_lock_answered(&mut self, remote: usize, call: RemoteCall, answer: &ClaimAnswer) {
         if matches!((call, answer), (RemoteCall::Claim { .. }, ClaimAnswer::Waits)) {
             self.report_if_refused(remote);

@@ -98,6 +98,8 @@ impl World {
         }
     }
 
+    /// Handles an event of the client with the index `remote`. An attempt to connect that gets no answer ends by its
+    /// timeout.
     pub(crate) fn handle_remote_event(&mut self, remote: usize, event: RemoteEvent) {
         let now = self.remote_clock_reading(remote);
         let running = self.callers.remotes.all[remote].running.as_ref();

@@ -1,5 +1,11 @@
 //! The simulated application of a node. It does what Python code does in a real process: it applies entries in order,
 //! reports its applied index, and takes the results of its calls. Its event loop can lag behind or be blocked.
+//!
+//! The application is *poisoned* once its guest, a user's state machine, has refused an entry. It then applies nothing
+//! more, and its process is killed.
+//!
+//! A new log begins after the (index, term) `BOOTSTRAP`. The numbers in `trace.note` only feed the run's hash; the
+//! first tags the kind of event.
 
 use std::sync::Arc;
 
@@ -81,6 +87,8 @@ impl World {
         }
     }
 
+    /// Handles a completion of the main log. The guards that call `end_table_call`, `handle_lock_failure` and
+    /// `end_transfer` also end the call, if it is theirs.
     fn handle_completion(&mut self, machine: MachineId, process: &mut Process, completion: Completion) {
         match completion {
             completion if self.end_table_call(&completion) => {}
@@ -120,6 +128,7 @@ impl World {
                 }
                 self.resolve_barriers(process);
             }
+            // The client has cancelled the query, or disconnected.
             Completion::Query { caller, .. } if caller.strong_count() == 0 => {}
             Completion::Query { token, payload, .. } => {
                 let key = payload.as_slice().try_into().map(u64::from_le_bytes).expect("a client asks for a key");
@@ -191,6 +200,7 @@ impl World {
         }
     }
 
+    /// Applies one command, and answers its caller. The command has a `token` only if the call waits on this node.
     fn apply(&mut self, machine: MachineId, process: &mut Process, applied: &AppliedCommand) {
         self.figures.applied += 1;
         let application = &mut process.application;
@@ -304,6 +314,7 @@ impl World {
         self.resolve_barriers(process);
     }
 
+    /// Answers the reads whose read index the application has reached.
     fn resolve_barriers(&mut self, process: &mut Process) {
         let application = &mut process.application;
         let waiting = std::mem::take(&mut application.barriers);
@@ -375,7 +386,7 @@ pub(crate) fn call_outcome_of(failure: &Failure) -> CallOutcome {
     }
 }
 
-/// Encodes an answer for clients.
+/// Encodes an answer for clients: 0 for none, otherwise the value plus 1.
 fn encode_answer(answer: objects::Answer) -> Vec<u8> {
     answer.map_or(0, |answer| answer + 1).to_le_bytes().to_vec()
 }

@@ -1,5 +1,7 @@
 //! The clients on each machine. A client calls its node and waits for the outcome, as a careful user would: it may
 //! retry a call that was certainly not committed, but retries no other call.
+//!
+//! The numbers in `trace.note` only feed the run's hash; the first tags the kind of event.
 
 use std::collections::BTreeMap;
 
@@ -92,7 +94,7 @@ impl Workload {
         (self.last, operation)
     }
 
-    /// Like [`Self::begin`], for a call that has an object of its own.
+    /// Like [`Self::begin`], for a call that has an object of its own. Keys that are multiples of 3 are registers.
     pub fn begin_in_burst(&mut self, is_read: bool) -> (Token, Operation) {
         self.last += 1;
         let action = if is_read { ObjectAction::Read } else { ObjectAction::Write(self.last) };
@@ -198,6 +200,8 @@ impl World {
         call
     }
 
+    /// Reports a call to the checkers, and passes it to the machine's node: a read as a read barrier, any other as a
+    /// proposal. `client` is `None` if no client waits for it. The caller wakes the node.
     fn call(&mut self, client: Option<usize>, machine: MachineId, operation: Operation, timeout: Option<Time>) {
         self.callers.workload.last += 1;
         let token = self.callers.workload.last;

@@ -1,6 +1,9 @@
 //! Simulates further Raft groups and their clients. Every node has a replica of the main log, whose state has the table
 //! of the further groups. A process has an application for each group of which it has a replica. Clients on all
 //! machines create groups by name, propose unique numbers to them, and sometimes remove a group.
+//!
+//! Conditions on `edition` let a recorded seed run by the rules under which it was found. The numbers in `trace.note`
+//! only feed the run's hash; the first tags the kind of event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -178,6 +181,9 @@ impl World {
         let route = process.groups.routes.route(KIND, &name);
         let to_host = route.filter(|(_, route)| *route != Route::Replica && self.plan.has_node_sessions && !removes);
         let known = route.map(|(group, _)| group).filter(|group| process.groups.applications.contains_key(group));
+        // In the order of the arms: the local replica fails; the call goes to another node through a session; no call
+        // is made while the replica is moving away; the call goes to the local replica. Otherwise the client removes
+        // the group if it has a replica, and creates it if not, unless too many such calls are pending.
         let may_fail = self.plan.fails_replicas && machine == 0 && self.now < LAST_FAILURE;
         match (known, to_host) {
             (Some(group), _) if may_fail && self.callers.group_clients.rng.u32(0..20) == 0 => {

@@ -97,6 +97,7 @@ impl World {
     /// unless its node must stop.
     pub(super) fn apply_to_guest(&mut self, machine: MachineId, entries: &[AppliedCommand]) -> usize {
         let Some(guest) = &mut self.guest else { return entries.len() };
+        // Commands have no padding in these runs, so the guest's part begins at `UNPADDED_BYTES`.
         let guest_part = |applied: &AppliedCommand| {
             let mut command = Command::new(&applied.command.payload()[UNPADDED_BYTES..]);
             let header = applied.command.header();

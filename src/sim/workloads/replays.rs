@@ -1,5 +1,10 @@
 //! The simulated applications check their replays, and operators replace their states by those of other nodes (rules E1
 //! to E3). All run the same code, so no check may fail, and no repair may change a state.
+//!
+//! A *check* is a stored digest of the state at one index, which the replay after a restart must reproduce. It is
+//! `unchecked` until the replay has reached it.
+//!
+//! The plan's faults end at `HEALED_AT`.
 
 use crate::app_channel::{ReplayRequest, Request};
 use crate::engine::MAIN_LOG;

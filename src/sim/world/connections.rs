@@ -4,6 +4,12 @@
 //! The rules are those of `transport`. A connection is one ordered stream. A node sends on the connection that it
 //! dialled, otherwise on the newest one that its peer dialled. When a peer has started again, its old connections are
 //! closed.
+//!
+//! The two ends of a connection are numbered `DIALLER` (0) and `ACCEPTOR` (1), so `1 - end` is the other one. The
+//! handshake has three messages: the dialler's hello, the acceptor's welcome, and the dialler's confirmation.
+//!
+//! Conditions on `edition` let a recorded seed run by the rules under which it was found. The numbers in `trace.note`
+//! only feed the run's hash; the first tags the kind of event.
 
 use std::rc::Rc;
 
@@ -57,6 +63,7 @@ impl World {
         Some(result)
     }
 
+    /// Begins an attempt to connect to `peer`, unless this process already has a dialled connection to it.
     pub(crate) fn dial(&mut self, pid: ProcessId, peer: NodeId) {
         let Some(process) = self.process(pid) else { return };
         let entry = process.network.peers.entry(peer).or_default();
@@ -102,6 +109,8 @@ impl World {
         self.schedule(at, ScheduledEvent::Dial(pid, peer));
     }
 
+    /// A hello arrives at machine `to`. Its process refuses it, answers it, or checks again later if the dialler's
+    /// start is not durably recorded yet.
     pub(super) fn handle_hello(&mut self, from: ProcessId, to: MachineId, hello: &Rc<Hello>) {
         let peer = hello.to;
         if self.machines[to].faults.proxy_closes_until.max(self.machines[from.machine].faults.proxy_closes_until)
@@ -157,6 +166,7 @@ impl World {
         self.trace.note(self.now, &[5, by, peer], || format!("node {by} refuses node {peer}: {reason}"));
     }
 
+    /// The acceptor's answer arrives. The dialler checks it as the acceptor has checked the hello, and then confirms.
     pub(super) fn handle_welcome(&mut self, id: ConnectionId) {
         // If the connection broke during the handshake, `close_local` has already scheduled the next dial.
         let Some(connection) = self.network.connections.get(&id).filter(|it| it.open[DIALLER]) else { return };
@@ -358,6 +368,8 @@ impl World {
         }
     }
 
+    /// Queues a packet on a connection. It arrives after its transmission time and latency, and never before an earlier
+    /// one.
     fn send(&mut self, pid: ProcessId, id: ConnectionId, packet: Packet) {
         let Some(connection) = self.network.connections.get(&id) else { return };
         let end = connection.end_of(pid);
@@ -372,6 +384,8 @@ impl World {
         self.schedule(at, ScheduledEvent::Deliver(id, end));
     }
 
+    /// The oldest packet from the end `sender` arrives, unless it is lost. At a blocked link it waits for
+    /// `deliver_stalled`.
     pub(crate) fn deliver(&mut self, id: ConnectionId, sender: usize) {
         let Some(connection) = self.network.connections.get(&id) else { return };
         let (from, to) = (connection.ends[sender].machine, connection.ends[1 - sender]);
@@ -470,6 +484,8 @@ impl World {
         }
     }
 
+    /// Sends the packets that `break_connections` has kept for this peer again, on the new connection `id`. They are
+    /// dropped if that is not the route.
     fn replay(&mut self, process: &mut Process, peer: NodeId, id: ConnectionId, end: usize) {
         let Some(connection) = self.network.connections.get(&id) else { return };
         let (from, to) = (connection.ends[end], connection.ends[1 - end]);

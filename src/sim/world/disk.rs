@@ -241,6 +241,8 @@ impl FileDisk {
         self.directory = self.copy(kept);
     }
 
+    /// Copies the files as a power loss would leave them. `kept` gets a number of unsynced bytes, and returns how many
+    /// of them survive.
     fn copy(&self, kept: impl FnMut(usize) -> usize) -> Directory {
         let copy = Directory::default();
         if self.directory.0.exists() {

@@ -1,4 +1,7 @@
 //! Starts and ends the simulated processes of nodes.
+//!
+//! A new log begins after the (index, term) `BOOTSTRAP`. The plan's faults end at `HEALED_AT`. A machine is *written
+//! off* if its node is no longer expected to take part, for example because its disk was wiped, rolled back or cloned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -131,6 +134,8 @@ impl World {
         }
     }
 
+    /// Opens the machine's disk, and builds a process from it with the real startup code. Reports the start to the
+    /// checkers. The error is the reason why the node does not start.
     fn resume(&mut self, pid: ProcessId, wrong_list: Option<BTreeMap<u64, String>>) -> Result<Box<Process>, String> {
         let (machine, id) = (pid.machine, self.machines[pid.machine].node);
         let kept = self.machines[machine].storage.saved_state.clone();
@@ -202,6 +207,7 @@ impl World {
         let settings = NodeSettings { session_ttl_min, load_warm_up, turns_at_once: 2, ..options.node_settings() };
         let cursor = Arc::new(Cursor::at(applied));
         let mut node = Node::new(settings, replica, cursor.clone(), groups, members, self.clock_reading(machine));
+        // The log's files count as empty, and the disk has either unlimited free space or none.
         node.handle_disk_usage(0, if self.plan.has_spare_disks { u64::MAX } else { 0 });
         if self.has_sound_build(machine) {
             node.handle_application_accepted();
@@ -218,6 +224,7 @@ impl World {
         self.wake_soon(pid.machine);
     }
 
+    /// Completes the write in progress, if any, and leaves its result for the node's next round.
     fn finish_write(&mut self, machine: MachineId, process: &mut Process) {
         let Some(gathered) = process.persister.writing.take() else { return };
         let persister = &mut process.persister;
@@ -300,6 +307,7 @@ impl World {
         self.end_gracefully(machine, process, &why);
     }
 
+    /// Lets a node send its last messages and write all that it has queued, and then removes its process.
     fn end_gracefully(&mut self, machine: MachineId, mut process: Box<Process>, why: &StopReason) {
         process.node.finish(true);
         process.node.write_final_record();
@@ -318,7 +326,8 @@ impl World {
         self.remove_process(machine, process, false, why);
     }
 
-    /// A process has ended. It starts again after a while.
+    /// A process has ended. It starts again after a while. With `silently`, as after a power loss, its peers and
+    /// clients get no notice.
     fn remove_process(&mut self, machine: MachineId, process: Box<Process>, silently: bool, why: &StopReason) {
         self.drop_connections(&process, silently);
         self.drop_remote_connections(process.pid, silently);
@@ -366,6 +375,7 @@ impl World {
         }
     }
 
+    /// Schedules the next start after `down`, but at most a second after the last fault, or after now if that is later.
     pub(crate) fn start_again(&mut self, machine: MachineId, down: Time) {
         let healed = HEALED_AT + self.rng.u64(0..SECOND);
         let at = if self.now >= HEALED_AT { self.now + down.min(SECOND) } else { (self.now + down).min(healed) };

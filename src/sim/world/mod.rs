@@ -1,5 +1,7 @@
 //! The simulated world: virtual time, and what happens in it, one thing after the other.
 //!
+//! The plan's faults end at `HEALED_AT`.
+//!
 //! | module | what it is |
 //! |---|---|
 //! | `event_queue`, `clock` | the schedule of a run; clocks that drift and jump |
@@ -363,7 +365,8 @@ impl World {
         true
     }
 
-    /// Whether small faults happen beside those of the plan. Real applications get only the faults in their story.
+    /// Whether small faults happen beside those of the plan. Real applications get only the faults that their test
+    /// causes.
     pub(super) fn is_unreliable(&self) -> bool {
         self.now < HEALED_AT && self.hosting.is_none()
     }
@@ -540,6 +543,8 @@ impl World {
         lost.map(|(group, _)| *group).collect()
     }
 
+    /// Collects what the checkers need at the end of a run. A machine is *healthy* if its node is a member, is meant to
+    /// run, and has not had its disk wiped, rolled back or cloned.
     fn final_cluster_state(&self) -> FinalClusterState {
         let newest = self.newest_members();
         let healthy = (0..self.plan.machines()).filter(|machine| {

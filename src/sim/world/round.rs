@@ -1,5 +1,9 @@
 //! One round of a process: its node handles what has happened, and the simulator carries out the node's outputs. The
 //! process may crash before each output.
+//!
+//! A new log begins after the (index, term) `BOOTSTRAP`. The plan's faults end at `HEALED_AT`. Conditions on `edition`
+//! let a recorded seed run by the rules under which it was found. The numbers in `trace.note` only feed the run's hash;
+//! the first tags the kind of event.
 
 use std::ops::ControlFlow;
 
@@ -170,6 +174,8 @@ impl Environment for RunningProcess<'_> {
         Ok(())
     }
 
+    /// Besides the node's own tick, this shows progress of an incoming snapshot, and sends the heartbeat of a simulated
+    /// application that is not stalled.
     fn on_tick(&mut self) {
         self.world.readmit(self.machine, self.process);
         self.process.network.snapshot_bytes += u64::from(self.world.now < self.process.network.receives_until);
@@ -242,6 +248,8 @@ impl Environment for RunningProcess<'_> {
 }
 
 impl World {
+    /// Runs the round that is due on this machine, and then schedules the next one or ends the process. An event for
+    /// another time than `round_at` is out of date, because `wake` has moved the round.
     pub(crate) fn round(&mut self, machine: MachineId) {
         if self.machines[machine].round_at != self.now {
             return;
@@ -277,6 +285,8 @@ impl World {
         }
     }
 
+    /// When the process needs its next round if nothing arrives: soon if its node has work left, otherwise at its next
+    /// timer.
     fn next_round(&mut self, machine: MachineId, process: &mut Process) -> Time {
         let soon = self.now + MS / 100;
         if process.node.has_more() {
@@ -379,6 +389,8 @@ impl World {
 
     // Reports to the checkers, and faults that depend on what a node does
 
+    /// Reports the installed snapshot and the entries in a write of the main log to the checkers, and may schedule a
+    /// fault for that moment.
     fn report_ready(&mut self, machine: MachineId, process: &mut Process, persist: &PersistRequest) {
         let term = persist.hard_state.as_ref().map(|hard_state| hard_state.term);
         // Snapshots that the node has taken itself belong to no Ready, and have number 0.
@@ -398,6 +410,8 @@ impl World {
         }
     }
 
+    /// Records a change of a node's leader. A new leader reports twice, at first without `leading_from`, and counts
+    /// once.
     pub(crate) fn report_leader(&mut self, machine: MachineId, id: NodeId, leadership: &Leadership) {
         let (term, leader) = (leadership.term, leadership.leader);
         let numbers = [3, machine as u64, term, leader.unwrap_or(0)];
@@ -408,6 +422,7 @@ impl World {
         }
     }
 
+    /// Records that the members have changed, and may schedule a crash for that moment.
     fn trace_members(&mut self, machine: MachineId, process: &mut Process) {
         let membership = process.node.main_log().engine.membership();
         self.trace.note(self.now, &[21, machine as u64, membership.version], || {
@@ -416,6 +431,7 @@ impl World {
         self.crash_in_change(process);
     }
 
+    /// Records the membership changes that a node has requested by itself, and reports its removals to the checkers.
     fn report_changes(&mut self, machine: MachineId, process: &Process, changes: &[Change]) {
         let id = process.id;
         self.trace.note(self.now, &[22, machine as u64], || format!("node {id}: automatic {changes:?}"));
@@ -493,6 +509,8 @@ impl World {
         }
     }
 
+    /// Reports the node's followers and members to the checkers if they have changed, and in some rounds its digest and
+    /// its memory.
     fn report_state(&mut self, machine: MachineId, process: &mut Process) {
         let followers = process.node.main_log().engine.followers();
         if let Some((term, last, peers)) = followers.as_ref().filter(|_| followers != process.reported.followers) {

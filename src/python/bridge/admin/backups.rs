@@ -1,4 +1,6 @@
 //! Functions for backups: they start a new cluster from one, check it, or read it.
+//!
+//! The *tail* of a point-in-time backup is the entries that follow its state.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -57,7 +59,8 @@ pub fn check_backup(py: Python<'_>, file: PathBuf) -> PyResult<AnyDict<'_>> {
     describe(PyDict::new(py), None, restored)
 }
 
-/// Adds what a backup holds to `dict`, in the order of `aioraft restore --json`. Only a written log has a `begin`.
+/// Adds what a backup holds to `dict`, in the order of `aioraft restore --json`. "former" lists the members of the
+/// original cluster. `begin` is the index after which the new log begins; `None` if no log was written.
 fn describe(dict: Bound<'_, PyDict>, begin: Option<u64>, restored: Restored) -> PyResult<AnyDict<'_>> {
     let Restored { index, former, groups, groups_without_replica, has_tail, .. } = restored;
     dict.set_item("index", index)?;

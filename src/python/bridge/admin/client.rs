@@ -240,6 +240,7 @@ impl AdminClient {
         timeout: f64,
         group: Option<GroupName>,
     ) -> PyResult<NodeId> {
+        // In the request, the id 0 lets the node choose the new leader.
         match self.call(py, GroupOperation::TransferLeader(to.unwrap_or(0)).into_request(group), timeout)? {
             Answer::LeaderTransferred(leader) => Ok(leader),
             _ => Err(wrong_answer_error()),
@@ -451,6 +452,8 @@ impl AdminClient {
         self.run_on_thread(py, move |cancelled| call.run(cancelled))
     }
 
+    /// Checks `timeout`, and bundles the request `ask` with this client's address and credentials. Sends nothing. A
+    /// caller that makes requests of its own with the result, instead of calling `run`, passes a placeholder as `ask`.
     fn prepare_call(&self, ask: AdminOperation, timeout: f64) -> PyResult<ToolCall> {
         let timeout = duration(timeout).filter(|timeout| !timeout.is_zero()).ok_or_else(|| {
             PyValueError::new_err(format!("timeout = {timeout}: it must be a number of seconds above 0"))
@@ -507,7 +510,8 @@ fn panic_error() -> PyErr {
     RaftError::new_err("the thread that sent the request panicked: please report this")
 }
 
-/// The status as a dict, with the names of its fields as keys.
+/// The status as a dict, with the names of its fields as keys. The leader id 0, which means that no leader is known,
+/// becomes None.
 fn status_to_dict(py: Python<'_>, status: Status) -> PyResult<Bound<'_, PyDict>> {
     let leader = optional_id(status.leader);
     let dict = AsDict(status).into_pyobject(py)?;
@@ -516,6 +520,8 @@ fn status_to_dict(py: Python<'_>, status: Status) -> PyResult<Bound<'_, PyDict>>
     Ok(dict)
 }
 
+/// Converts the result of `AdminClient.members`. The identity of a member's data directory becomes hexadecimal text, or
+/// None if it is not known.
 fn members_to_dict(py: Python<'_>, members: MemberList) -> PyResult<Bound<'_, PyDict>> {
     let to_dict = |member: Member| {
         let identity: String = member.identity.iter().map(|byte| format!("{byte:02x}")).collect();

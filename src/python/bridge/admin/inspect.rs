@@ -1,4 +1,6 @@
 //! `inspect`: reads a data directory without a node.
+//!
+//! The *identity* of a data directory is a random number. For a member whose directory is not known yet, it is 0.
 
 use std::path::PathBuf;
 
@@ -76,6 +78,7 @@ fn start_error(error: StartError) -> PyErr {
     }
 }
 
+/// Converts the report for `inspect`. `report.replicated` is the state that the committed log gives, if it can be read.
 fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>> {
     let replicated = report.replicated.as_ref();
     let membership = replicated.map(|replicated| &replicated.membership);
@@ -83,6 +86,8 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
     let committed_members = replicated.map(|replicated| members_to_dict(py, replicated.index, &replicated.conf_state));
     let shown = report.groups.iter().find(|group| Some(group.id) == report.group);
     let groups = report.groups.iter().map(|group| group_to_dict(py, group));
+    // A log's replay record is shown only if its application has stopped at an entry, or if an operator has ordered it
+    // to skip entries or to take the state of the node `source` (0 for none).
     let is_notable = |record: &ReplayRecord| record.stop.is_some() || record.source != 0 || !record.skips.is_empty();
     let replays = report.replays.iter().filter(|(_, record)| is_notable(record)).map(|(group, record)| {
         Ok(dict!(py, {
@@ -121,6 +126,8 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
     }))
 }
 
+/// Converts what a node stores about itself and its peers. `boot` counts a node's starts, `stage` is its progress in
+/// the bootstrap, and "founders" are the initial members.
 fn node_to_dict<'py>(py: Python<'py>, node: &NodeRecord) -> PyResult<Bound<'py, PyDict>> {
     let initial_member = |(id, identity): (&NodeId, &Identity)| Ok(dict!(py, { id: id, identity: hex(*identity) }));
     let peer = |(id, record): (&NodeId, &PeerRecord)| {
@@ -148,6 +155,7 @@ fn node_to_dict<'py>(py: Python<'py>, node: &NodeRecord) -> PyResult<Bound<'py, 
     }))
 }
 
+/// Converts one group. "former" means that its replica has moved to another member, and this node only keeps its log.
 fn group_to_dict<'py>(py: Python<'py>, group: &GroupReport) -> PyResult<Bound<'py, PyDict>> {
     Ok(dict!(py, {
         id: group.id,

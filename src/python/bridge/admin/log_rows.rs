@@ -13,7 +13,9 @@ use crate::messages::admin::log::LogPage;
 /// An entry, as `AdminClient.entries` returns it.
 pub type EntryRow<'py> = (u64, u64, NodeId, Option<NodeId>, &'static str, bool, Option<Bound<'py, PyBytes>>);
 
-/// Leaves out the entries that raft-rs has made itself. They have no time, no sender, and no effect on any data.
+/// Leaves out the entries that raft-rs has made itself. They have no time, no sender, and no effect on any data. A
+/// `Decision`, the cluster's outcome of an upgrade, has the kind of an upgrade in the log. It is listed as a note, and
+/// never as skipped.
 pub fn rows(py: Python<'_>, mut page: LogPage) -> PyResult<Vec<EntryRow<'_>>> {
     let commands =
         std::mem::take(&mut page.entries).into_iter().filter_map(|entry| Some((entry.index, command_in(entry)?)));
@@ -29,6 +31,7 @@ pub fn rows(py: Python<'_>, mut page: LogPage) -> PyResult<Vec<EntryRow<'_>>> {
     commands.map(row).collect()
 }
 
+/// The command in an entry; `None` if it has none. A membership change carries its command as its context.
 fn command_in(entry: Entry) -> Option<Command> {
     let bytes = match EntryType::from_i32(entry.entry_type)? {
         EntryType::EntryNormal => entry.data,
@@ -37,6 +40,7 @@ fn command_in(entry: Entry) -> Option<Command> {
     Command::from_bytes(bytes).ok()
 }
 
+/// The name under which `aioraft log` shows this kind of entry. "rise" is a version upgrade.
 fn kind_name(kind: CommandKind) -> &'static str {
     match kind {
         CommandKind::Application | CommandKind::Keyed | CommandKind::Fenced | CommandKind::FencedKeyed => "proposal",

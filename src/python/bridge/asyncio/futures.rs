@@ -1,4 +1,7 @@
 //! asyncio futures of one event loop.
+//!
+//! A `PythonCall` guard makes the interpreter's exit wait while Rust calls Python code, which could otherwise abort the
+//! process.
 
 use pyo3::exceptions::asyncio::InvalidStateError;
 use pyo3::prelude::*;
@@ -132,7 +135,7 @@ impl Futures {
         future.get_type().is(&self.class)
     }
 
-    /// Whether `future` is resolved or cancelled.
+    /// Whether `future` is resolved or cancelled. A future whose `done()` raises counts as done.
     pub fn is_done(py: Python<'_>, future: &Py<PyAny>) -> bool {
         future.call_method0(py, "done").and_then(|done| done.is_truthy(py)).unwrap_or(true)
     }

@@ -173,6 +173,7 @@ impl WakerThread {
     }
 }
 
+/// The body of the thread that `LoopWaker::use_thread` starts.
 fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>, schedule: ScheduleThreadsafe) {
     while thread.wait() {
         // This is `None` if the interpreter is exiting, and an error if the loop was closed or the `DriverHandle` is

@@ -5,6 +5,9 @@
 //! attribute `_asyncio_future_blocking` (`asyncio.isfuture`), so `TaskFuture` has only the methods that a task uses.
 //! Code that inspects what a task awaits can notice the difference. For example, anyio does not cancel a task whose
 //! `asyncio.Future` is done, but it does cancel one whose `TaskFuture` is done.
+//!
+//! A `PythonCall` guard makes the interpreter's exit wait while Rust calls Python code. During that wait, `Wakeups`
+//! resumes no task.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -339,6 +342,8 @@ impl Resolver {
         Ok(())
     }
 
+    /// Schedules an empty `Wakeups` on the loop, unless that is in debug mode. The caller adds futures to it before it
+    /// runs.
     fn begin(py: Python<'_>, futures: &Futures) -> PyResult<Self> {
         let event_loop = futures.event_loop(py);
         if event_loop.call_method0(intern!(py, "get_debug"))?.is_truthy()? {

@@ -71,7 +71,8 @@ impl Share {
         self.last_length
     }
 
-    /// A single long turn, as for a garbage collection, does not count.
+    /// The length of a slice whose work has waited `waited_ns` for the loop's other tasks. The shorter of the last two
+    /// waits counts, so that a single long turn, as for a garbage collection, has no effect.
     fn length_after(&mut self, waited_ns: u64) -> Duration {
         let others = Duration::from_nanos(waited_ns.min(self.waited_ns));
         self.waited_ns = waited_ns;
@@ -91,6 +92,7 @@ impl Share {
         }
     }
 
+    /// Adjusts `doublings` to the backlog of `bytes`, once a period is over. A full backlog counts as growing.
     fn follow_backlog(&mut self, now_ns: u64, bytes: usize, is_full: bool) {
         let periods = now_ns.saturating_sub(self.period.start_ns) / PERIOD_NS;
         if periods == 0 {

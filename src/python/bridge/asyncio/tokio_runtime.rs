@@ -34,6 +34,7 @@ thread_local! {
 pub struct RareCalls {
     handle: Handle,
     process: u32,
+    /// Dropping this ends the runtime's thread.
     _running: oneshot::Sender<()>,
 }
 

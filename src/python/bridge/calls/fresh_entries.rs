@@ -2,6 +2,9 @@
 //!
 //! A reader that has caught up would otherwise wait for the next entries, and then ask the driver to read them from the
 //! log. Entries are kept only while a reader waits, and only until the waiting readers have got them.
+//!
+//! Each recovery or restore of the cluster begins a new *epoch*, whose number is in the upper bits of its terms. A
+//! *plain* index is the position in the log, without the epoch that applications see in an index.
 
 use pyo3::prelude::*;
 
@@ -38,8 +41,8 @@ impl FreshEntries {
         self.last_awaited = applied;
     }
 
-    /// Adds the next command as its `entry`. Returns false if it does not, and then the whole must be dropped: it has a
-    /// gap.
+    /// Adds the next command as its `entry`. Returns false if the size limit is passed, the command is of another
+    /// epoch, or `entry` fails. The caller must then drop this collection, because it has a gap.
     pub fn push(&mut self, applied: &AppliedCommand, entry: impl FnOnce() -> Option<Py<Entry>>) -> bool {
         self.bytes += applied.command.payload().len() + ENTRY_OVERHEAD_BYTES;
         // Only the driver can check a position against the entries from before a recovery (rule N1).

@@ -80,6 +80,7 @@ impl IdempotencyCache {
         }
     }
 
+    /// Drops the oldest item of the queue, and its call unless a later call has replaced that.
     fn forget_oldest(&mut self) {
         let Some(Queued { id, index, .. }) = self.oldest_first.pop_front() else { return };
         let is_replaced = self.calls.get(&id).is_none_or(|call| call.index != index);

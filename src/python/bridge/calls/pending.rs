@@ -12,7 +12,8 @@ use crate::engine::log::command::Command;
 /// returned.
 pub const ENCODE_TOKEN: Token = LOWEST_FLAG;
 
-/// Whether this is the token of a call with [`ENCODE_TOKEN`].
+/// Whether this is the token of a call with [`ENCODE_TOKEN`]. A token with `DRIVER_TOKEN` never is: it belongs to a
+/// call that the driver has made itself.
 pub fn wants_encoded_result(token: Token) -> bool {
     token & (ENCODE_TOKEN | DRIVER_TOKEN) == ENCODE_TOKEN
 }
@@ -116,7 +117,7 @@ impl PendingCalls {
         Proposal { token, command, deadline_ns }
     }
 
-    /// Removes the waiter of `token`.
+    /// Removes the waiter of `token`. The token may still have its flags, which are no part of its key in `waiters`.
     pub fn take(&mut self, token: Token) -> Option<Waiter> {
         let waiter = self.waiters.remove(token & !(URGENT_TOKEN | ENCODE_TOKEN))?;
         if let Waiter::Call(_, Call::Proposal(sent)) | Waiter::Item { sent, .. } = &waiter {

@@ -1,4 +1,6 @@
 //! `GroupRoutes`, `ClaimNumbers` and the margins of leases: the decisions of [`crate::caller`], for Python.
+//!
+//! A *claim* is a request for a lock, which first waits for the lock and then holds it.
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;

@@ -27,7 +27,8 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// Stores `value`; its token is valid until [`Self::remove`].
+    /// Stores `value`; its token is valid until [`Self::remove`]. The lower 32 bits of the token are the slot, and the
+    /// upper ones its generation.
     pub fn insert(&mut self, value: T) -> Token {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Slot { generation: 0, value: None });

@@ -25,7 +25,8 @@ pub fn wrong_answer_error() -> PyErr {
     ))
 }
 
-/// The exception for a failed request.
+/// The exception for a failed request. Its arguments are the message, the kind of failure and, if a node has answered,
+/// the id and the address of the leader that this node names, or None.
 pub fn to_exception(error: CallError) -> PyErr {
     let message = error.to_string();
     match error {
@@ -50,7 +51,7 @@ pub fn to_exception(error: CallError) -> PyErr {
     }
 }
 
-/// The id, or `None` for 0.
+/// The id, or `None` for 0, which stands for no node in the admin protocol.
 pub fn optional_id(id: NodeId) -> Option<NodeId> {
     Some(id).filter(|id| *id != 0)
 }

@@ -34,6 +34,9 @@ macro_rules! as_dict {
     };
 }
 
+/// A `Stop` records why and at which `index` the application has stopped, for `aioraft inspect` and `aioraft replay`.
+/// `is_check` says that the replayed state has failed its check, and `is_stall` that the state machine has hung.
+/// `is_exact` says that `index` is the entry at fault, and not just the first one of its batch.
 impl<'py> IntoPyObject<'py> for AsDict<Stop> {
     type Target = PyDict;
     type Output = Bound<'py, PyDict>;
@@ -82,6 +85,8 @@ as_dict!(MemoryReport {
     max_state_bytes
 });
 
+// `counter_table!` calls this macro with the fields below, followed by all counters of `Status`. Older builds report
+// the version 0, which becomes 1, the first version. A `retention_ns` of 0 becomes None.
 macro_rules! status_as_dict {
     ({ $($fields:tt)* } $($source:ident { $($(#[$meta:meta])* $counter:ident = $tag:tt,)* })*) => {
         as_dict!(Status { $($fields)* $($($counter,)*)* } without running_query without writes);

@@ -1,4 +1,7 @@
 //! The Python exception for each failure of a call.
+//!
+//! The second argument of many exceptions here says whether the call is committed: `false` if it certainly is not, and
+//! `None` if that is unknown. A *fence* lets a command take effect only while a certain grant holds its lock.
 
 #![allow(missing_docs)] // import_exception! takes no docs: see python/aioraft/_binding/_errors.py
 
@@ -241,7 +244,8 @@ pub fn fatal_error(reason: &Fatal, committed: Option<bool>) -> PyErr {
     }
 }
 
-/// The exception of a call that was pending when the node stopped by itself.
+/// The exception of a call that was pending when the node stopped by itself. For a call that proposes nothing, its
+/// `outcome` is None.
 pub fn stopped_error(py: Python<'_>, reason: &Fatal, commitment: PendingOutcome) -> PyErr {
     let committed = (commitment == PendingOutcome::NotCommitted).then_some(false);
     let error = fatal_error(reason, committed);

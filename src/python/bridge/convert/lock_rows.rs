@@ -3,7 +3,8 @@
 use crate::app_channel::{HeldClaim, ListedTimer};
 use crate::messages::admin::groups::GroupLockList;
 
-/// The holder of a lock, as `DriverHandle.locks` returns it.
+/// The holder of a lock, as `DriverHandle.locks` returns it: the lock's name, the owner, the fencing token, for how
+/// many nanoseconds it has held the lock, the number of waiters, and its description.
 pub type LockRow = (String, u64, u64, Option<u64>, usize, String);
 
 /// The holder of a lock in a group: "kind/name", the node from whose replica it was read, and the holder.
@@ -29,6 +30,7 @@ pub fn group_rows(list: GroupLockList) -> (Vec<GroupLockRow>, bool, bool) {
     (rows.collect(), list.is_truncated, list.lacks_reported)
 }
 
+/// Converts one holder at the cluster time `now_ns`. An older build has left `since_ns` 0, so the duration is unknown.
 fn row(HeldClaim { name, holder, since_ns, waiting, note }: HeldClaim, now_ns: u64) -> LockRow {
     let held_ns = (since_ns > 0).then(|| now_ns.saturating_sub(since_ns));
     (name, holder.owner, holder.token, held_ns, waiting, note)

@@ -19,6 +19,7 @@ pub fn from_rows(changes: Vec<ChangeRow>) -> PyResult<Vec<Change>> {
         "promote" => Ok(Change::Promote(id)),
         "demote" => Ok(Change::Demote(id)),
         "remove" => Ok(Change::Remove(id)),
+        // The identity 0 leaves the member's recorded data directory as it is.
         "update" => Ok(Change::Update { id, identity: 0, address, metadata }),
         other => Err(PyValueError::new_err(format!("{other:?} is not a membership change"))),
     });

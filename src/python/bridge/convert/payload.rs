@@ -47,7 +47,8 @@ pub fn parse_key(bytes: &[u8]) -> PyResult<&[u8; KEY_LEN]> {
 /// The owner, the number and the token of a claim.
 pub type Fence = (u64, u64, u64);
 
-/// Returns `command` with a fence.
+/// Returns `command` with a fence: it then takes effect only while this claim holds its lock with this fencing token.
+/// Raises ValueError for a kind of command that takes no fence.
 pub fn add_fence(command: &Command, (owner, claim, token): Fence) -> PyResult<Command> {
     command.with_fence(Holder { owner, claim, token }).ok_or_else(|| PyValueError::new_err("a note takes no fence"))
 }

@@ -42,6 +42,7 @@ impl Settings {
                 catch_up_entries: 0, // it depends on the memory, which only a node knows
                 log_bytes: config.getattr("log_bytes")?.extract()?,
                 retention: retention(config)?,
+                // Without `log_retention`, a retention that the data directory remembers stays in force.
                 remembered_retention_memory_bytes: config.getattr("log_retention")?.is_none().then_some(u64::MAX),
                 snapshot_rate: config.getattr("snapshot_rate")?.extract()?,
                 handshake_timeout: seconds(config, "handshake_timeout")?,
@@ -66,7 +67,8 @@ fn count_or_max(config: &Bound<'_, PyAny>, field: &str) -> PyResult<u64> {
     Ok(value.unwrap_or(u64::MAX))
 }
 
-/// The node limits its memory later, which `Config` does not know.
+/// How long the log retains compacted entries; `None` if `log_retention` is None or 0. `Config` does not know the limit
+/// on their memory, so `DriverHandle`'s constructor sets `memory_bytes` later.
 fn retention(config: &Bound<'_, PyAny>) -> PyResult<Option<Retention>> {
     if !config.getattr("log_retention")?.is_truthy()? {
         return Ok(None);
@@ -75,7 +77,7 @@ fn retention(config: &Bound<'_, PyAny>) -> PyResult<Option<Retention>> {
     Ok(Some(Retention { duration: seconds(config, "log_retention")?, bytes, memory_bytes: u64::MAX }))
 }
 
-/// Reads an `aioraft.TLS`.
+/// Reads an `aioraft.TLS`. `anonymous` gives the rights of a caller without a certificate.
 pub fn tls_files(tls: &Bound<'_, PyAny>) -> PyResult<TlsFiles> {
     let path = |field| tls.getattr(field)?.extract::<Option<PathBuf>>();
     let anonymous = match tls.getattr("anonymous")?.extract::<Option<String>>()?.as_deref() {

@@ -3,6 +3,8 @@
 //! Any thread may log. A record below Python's level costs one atomic load. All other records wait in a bounded queue
 //! until the event loop's thread passes them to the logger `aioraft.<subsystem>`.
 //!
+//! Levels are Python's numbers: 10 is DEBUG, 20 INFO, 30 WARNING and 40 ERROR.
+//!
 //! | module | what it is |
 //! |---|---|
 //! | `stall_log` | logs while the event loop is blocked |
@@ -47,6 +49,7 @@ pub struct LogQueue {
     records: Mutex<VecDeque<LogRecord>>,
     dropped: AtomicU64,
     is_wake_pending: AtomicBool,
+    /// The lowest enabled level of each of `SUBSYSTEMS`. Nothing is enabled until `Logs::refresh_levels` has run.
     thresholds: [AtomicU8; SUBSYSTEMS.len()],
     last_refresh: Mutex<Option<Instant>>,
     waker: Arc<LoopWaker>,
@@ -211,6 +214,8 @@ impl Subscriber {
         Self { queue, open: Mutex::default(), next_id: AtomicU64::new(1) }
     }
 
+    /// Queues a record. One with the field `BYPASSES_LOOP` must not wait for the event loop, which may be blocked, so
+    /// `stall_log` writes it from a thread of its own.
     fn log(&self, metadata: &'static tracing::Metadata<'static>, mut content: FieldCollector) {
         // A simulation must start no threads.
         let bypasses_loop = content.take(BYPASSES_LOOP).is_some() && !self.queue.waker.is_simulated();
@@ -228,6 +233,7 @@ impl Subscriber {
         }
     }
 
+    /// Logs the duration of a span that has ended, unless it was shorter than the span's own field `SLOW_MS`.
     fn log_span(&self, OpenSpan { metadata, mut content, begun_ns, .. }: OpenSpan) {
         let duration_ms = (clock::now_ns().saturating_sub(begun_ns) / 1_000) as f64 / 1e3;
         if matches!(content.take(spans::SLOW_MS), Some(Value::Uint(slow_ms)) if duration_ms < slow_ms as f64) {

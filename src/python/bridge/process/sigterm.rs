@@ -43,6 +43,8 @@ mod system {
     static OWNER: AtomicU32 = AtomicU32::new(0);
     static WRITER: AtomicI32 = AtomicI32::new(-1);
 
+    /// Installs the handler, and starts a thread that ends the process `grace` after the signal. Returns as
+    /// `defer_sigterm`.
     pub fn defer(grace: Duration) -> io::Result<Option<i32>> {
         if is_deferred() || ![SIG_DFL, own_handler()].contains(&handler()) {
             return Ok(None);
@@ -79,6 +81,8 @@ mod system {
         }
     }
 
+    /// Wakes the timer thread and the reader of the descriptor. A second SIGTERM, or one in a forked child, ends the
+    /// process at once.
     extern "C" fn on_sigterm(_: c_int) {
         if handler() != own_handler() {
             return; // a later handler calls the one that it has replaced

@@ -19,6 +19,7 @@ thread_local! {
 
 /// A call of `apply_batch` that is in progress.
 struct Batch {
+    /// Where the node reads what the state machine is working on, to detect a stall.
     activity: Activity,
     first: u64,
     last: u64,
@@ -92,6 +93,8 @@ pub struct TrackedEntries {
 }
 
 impl TrackedEntries {
+    /// Tells the running batch that the state machine has taken the entry at `index`. `None`, or an index outside of
+    /// the batch, means that no single entry is running.
     fn report(&self, index: Option<u64>) {
         RUNNING.with_borrow_mut(|batch| {
             let Some(batch) = batch else { return };

@@ -52,7 +52,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Converts a command that the engine has committed.
+    /// Converts a command that the engine has committed. Its index gets the *epoch*, which each recovery or restore of
+    /// the cluster increases, in its upper bits. Its kind does not show whether it had an idempotency key or a fence.
     #[inline(always)]
     pub fn from_applied(py: Python<'_>, applied: &AppliedCommand, version: Version) -> PyResult<Self> {
         let command = &applied.command;

@@ -1,5 +1,7 @@
 //! Calls the user's state machine.
 //!
+//! A snapshot of a point-in-time backup has a *tail*: commands to apply after its state is restored.
+//!
 //! | module | what it is |
 //! |---|---|
 //! | `entry`, `unchecked` | `Entry`; the unsafe code that reuses one, and passes it to `apply` |
@@ -158,7 +160,8 @@ pub struct ApplyFailed {
 }
 
 impl PyStateMachine {
-    /// Calls `object.apply`, or `object.apply_batch` if `is_batch`.
+    /// Wraps `object`, whose entries go to `apply`, or to `apply_batch` if `is_batch`. The optional hooks are looked up
+    /// once, on `object.route`: the Python `Replica` that the state machine belongs to, if there is one.
     pub fn new(object: &Bound<'_, PyAny>, is_batch: bool) -> PyResult<Self> {
         // Only the object's own class counts: a subclass may override `apply_batch`.
         let takes_steps = object.get_type().getattr("__dict__")?.contains(APPLIES_IN_STEPS)?;
@@ -245,7 +248,8 @@ impl PyStateMachine {
         Ok([prefix, encode.bind(py).call1((value,))?.cast::<PyBytes>()?.as_bytes()].concat())
     }
 
-    /// The encoded answer, or an encoded error if it is too long.
+    /// The encoded answer, or an encoded error if it is too long. `encoded` is `bytes`, or a `LongAnswer`, which this
+    /// leaves empty.
     pub fn limit_length(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
         let bytes = match encoded.cast::<PyBytes>() {
             Ok(bytes) => Cow::Borrowed(bytes.as_bytes()),
@@ -270,7 +274,9 @@ impl PyStateMachine {
         }
     }
 
-    /// `method` has raised for one of `entries`.
+    /// The failure that stops this replica because `method` has raised for one of `entries`. `FailedAfterCommit` and a
+    /// refusal of this build bring their own message. The entry is recorded as the cause only for an `Exception`, not
+    /// for an interruption such as KeyboardInterrupt.
     #[cold]
     fn not_applied_error(&self, py: Python<'_>, method: &str, entries: &[AppliedCommand], error: PyErr) -> ApplyFailed {
         let (stopped, to_restart) = self.stop_phrases();
@@ -326,7 +332,8 @@ impl PyStateMachine {
         ApplyFailed { message, cause: None, stop: None }
     }
 
-    /// Whether the application has declared `error` with `raises=`, as a possible result of this entry.
+    /// Whether the application has declared `error` with `raises=`, as a possible result of this entry. If that cannot
+    /// be determined, it has not.
     pub fn is_refusal(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
         let ask = |entry| self.object.bind(py).call_method1(intern!(py, "_is_refusal"), (entry, error.value(py)));
         self.entry(py, applied).and_then(ask).and_then(|answer| answer.is_truthy()).unwrap_or(false)
@@ -389,7 +396,8 @@ impl PyStateMachine {
         answer.map_err(|cause| self.query_error(py, cause))
     }
 
-    /// Whether all these commands of a client may be proposed.
+    /// Whether all these commands of a client may be proposed. They may not if there is no memory to pass them to
+    /// Python.
     pub fn admits(&self, py: Python<'_>, payloads: Vec<Vec<u8>>) -> Result<bool, ApplyFailed> {
         let payloads: PyResult<Vec<_>> = payloads.into_iter().map(|payload| to_bytes(py, &payload)).collect();
         let Ok(payloads) = payloads else { return Ok(false) };
@@ -693,6 +701,7 @@ fn is_deterministic(py: Python<'_>, error: &PyErr) -> bool {
     true
 }
 
+/// Whether the value's type has `__await__`. Reading its slot runs no Python code.
 fn is_awaitable(value: &Bound<'_, PyAny>) -> bool {
     let kind = value.get_type();
     // SAFETY: `kind` is a type and lives until the end of this function; the slot is only compared.

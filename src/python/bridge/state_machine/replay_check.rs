@@ -1,6 +1,9 @@
 //! Lets Python check a replay (rule E2), and stores an operator's orders for one. `aioraft._binding._replica._checks._replay` has the digests, and
 //! decides when they are stored. Also passes the events of a run to `aioraft._binding._replica._checks._raised`, which remembers
 //! where `apply` has raised, and to the consistency checks of a database.
+//!
+//! A *check* is a stored set of digests of the state at one index. After a restart, the replay must reach the same
+//! state there before the node shows it.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -72,7 +75,9 @@ impl Replay {
         first_suspect.map_or(most, |position| position.max(1))
     }
 
-    /// Handles [`Completion::Replay`](crate::app_channel::Completion::Replay).
+    /// Starts a run with what the node has stored about the last one (`Completion::Replay`): its check, and the entries
+    /// at which the application has stopped. `record.source` is the node whose state an operator has ordered this one
+    /// to take, and `snapshot` the index of the snapshot with which the run begins. Both are 0 for none.
     pub fn begin(&self, py: Python<'_>, record: ReplayRecord, snapshot: u64) -> Result<(), ApplyFailed> {
         let ReplayRecord { check, stop, source, is_in_doubt, memos, .. } = record;
         let suspects = stop.filter(|stop| !stop.is_check).map_or(0..=0, |stop| stop.suspects());
@@ -94,7 +99,8 @@ impl Replay {
         call(py, &self.raised, "add", (index, error.map(|error| error.value(py)))).map(drop)
     }
 
-    /// Adds the outcome of the entry at `index`, which `is_of_batch` if later entries are applied already.
+    /// Adds the outcome of the entry at `index` to the digest of the results. `is_of_batch` says that later entries may
+    /// be applied already. Of an exception, only the name of its class counts.
     #[inline]
     pub fn add(&self, py: Python<'_>, index: u64, outcome: &ApplyOutcome<'_>, is_of_batch: bool) {
         let digest = match outcome {
@@ -106,7 +112,7 @@ impl Replay {
         self.results.store(self.results.load(Relaxed).wrapping_add(mix(mix(index) ^ digest)), Relaxed);
     }
 
-    /// The state may have changed.
+    /// Tells the `ReplayCheck` that the state may have changed, at most once until the next `take_results`.
     pub fn report_change(&self, py: Python<'_>) -> Result<(), ApplyFailed> {
         match self.is_change_reported.swap(true, Relaxed) {
             true => Ok(()),

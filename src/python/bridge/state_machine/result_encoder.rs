@@ -38,7 +38,9 @@ pub struct EncodedResult<'py> {
 
 /// The two dictionaries of Python's `ResultEncoder`.
 pub struct ResultEncoder {
+    /// Rust writes `Wants::bits` here, by the entry's index as the application sees it (`epoch::qualify`).
     wanted: Py<PyDict>,
+    /// Python writes the two fields of an `EncodedResult` here, by the same index.
     made: Py<PyDict>,
 }
 

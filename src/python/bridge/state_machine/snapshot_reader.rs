@@ -1,4 +1,6 @@
 //! `Chunks`: a snapshot for the state machine's `restore`.
+//!
+//! A snapshot of a point-in-time backup has a *tail*: commands to apply after its state is restored.
 
 use std::sync::Arc;
 
@@ -41,7 +43,8 @@ impl Restoring {
     }
 
     /// Takes a step in restoring the state. Returns whether this was the last one. `snapshots` is
-    /// `aioraft._binding._replica._snapshots`.
+    /// `aioraft._binding._replica._snapshots`. It also returns true if the snapshot has no state, or cannot be read:
+    /// `close` then returns the error.
     pub fn step(&mut self, snapshots: &Bound<'_, PyModule>, state_machine: &Py<PyAny>) -> PyResult<bool> {
         let py = snapshots.py();
         let mut steps = match self.steps.take() {

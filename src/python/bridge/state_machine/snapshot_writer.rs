@@ -1,4 +1,7 @@
 //! `Capture`: passes a snapshot from Python to the thread that writes its file.
+//!
+//! A *metadata snapshot* contains no state of the application. It refers to the state that a durable state machine has
+//! stored itself.
 
 use std::mem::ManuallyDrop;
 use std::sync::Arc;

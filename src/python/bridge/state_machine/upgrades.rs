@@ -1,4 +1,8 @@
 //! Follows the version of the user's state machine, and calls its `upgrade` as the engine directs (rules E19, E20).
+//!
+//! A node first *attempts* an upgrade entry: it runs `upgrade`, and reports the result. The cluster then decides the
+//! outcome, and only then is the entry applied. A node is *outvoted* if its attempt has succeeded, but the upgrade has
+//! failed in the cluster. The *tail* of a point-in-time backup is the commands that follow its state.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -65,12 +69,13 @@ impl Versions {
         self.unconfirmed.store(unconfirmed, Relaxed);
     }
 
-    /// See [`VersionHistory::has_failed`].
+    /// Whether `upgrade` has raised since the newest version has taken effect.
     pub fn has_failed(&self) -> bool {
         self.history.lock().has_failed()
     }
 
-    /// See [`VersionHistory::encode_for_snapshot`].
+    /// The version history, as it is appended to the engine's state in a snapshot at `index`. It is empty until the
+    /// first upgrade.
     pub fn encode_for_snapshot(&self, index: u64) -> Vec<u8> {
         self.history.lock().encode_for_snapshot(index)
     }
@@ -129,6 +134,8 @@ impl PyStateMachine {
         }
     }
 
+    /// Runs `upgrade` for the next version, and returns the result for the engine. With `decides_alone`, this result is
+    /// the cluster's outcome, so a build that does not know the version stops instead of answering `Unable`.
     fn attempt_upgrade(
         &self,
         py: Python<'_>,
@@ -149,7 +156,8 @@ impl PyStateMachine {
         answer(Stage::Failed, failure.map(|(duration_ms, details)| AttemptFailure { duration_ms, details }))
     }
 
-    /// Applies an entry of the upgrade kind, with the outcome that the engine has announced for it.
+    /// Applies an entry of the upgrade kind, with the outcome that the engine has announced for it. It runs `upgrade`
+    /// only if this process has not attempted the entry. An entry that does not ask for the next version has no effect.
     pub fn apply_upgrade(&self, py: Python<'_>, entry: &AppliedCommand) -> Result<(), ApplyFailed> {
         let (index, next) = (entry.index, self.versions.current() + 1);
         if versions::asked_by(&entry.command) != Some(next) {
@@ -197,7 +205,8 @@ impl PyStateMachine {
         self.apply_upgrade(py, entry)
     }
 
-    /// Calls `upgrade`. Its exceptions count as those of `apply` do.
+    /// Calls `upgrade`. As for `apply`, an exception that every replica gets is its result, the inner error. The outer
+    /// error stops this replica.
     fn call_upgrade(
         &self,
         py: Python<'_>,

@@ -59,6 +59,9 @@ impl Head {
         let scalar = |weight| Self { weight, items: 0, values: 0 };
         let list = |items| Self { weight: LIST_BYTES + items * SLOT_BYTES, items, values: items };
         let dict = |items| Self { weight: DICT_BYTES + items * PAIR_BYTES, items, values: 2 * items };
+        // The markers are those of the MessagePack specification. In the order of the match: constants and small
+        // integers; short maps, arrays and strings; binary; extensions; numbers; fixed extensions; long strings, arrays
+        // and maps; small negative integers.
         let marker = *take(data, 1)?.first()?;
         let text = |data: &mut &[u8], length| take(data, length).map(|it| scalar(text_weight(it)));
         let binary = |data: &mut &[u8], length| take(data, length).map(|_| scalar(STRING_BYTES + length));
@@ -93,6 +96,7 @@ fn length(data: &mut &[u8], power: u8) -> Option<u64> {
 
 /// A `str` stores all its characters in the width of the widest one.
 fn text_weight(utf8: &[u8]) -> u64 {
+    // The highest byte of the UTF-8 shows the widest character: ASCII, Latin-1, up to U+FFFF, or beyond.
     let width = match utf8.iter().fold(0, |highest, byte| highest.max(*byte)) {
         0x00..=0x7f if utf8.len() <= 1 => return 0, // CPython shares these
         0x00..=0x7f => return STRING_BYTES + utf8.len() as u64,
@@ -129,7 +133,8 @@ pub fn weigh_json(mut data: &[u8]) -> u64 {
     weight
 }
 
-/// Consumes a string in JSON, after its opening quote.
+/// Consumes a string in JSON, after its opening quote. Returns its weight. A `\u` escape may be any character, so the
+/// widest is assumed.
 fn json_text_weight(data: &mut &[u8]) -> u64 {
     let (mut is_escaped, mut may_be_wide) = (false, false);
     let end = data.iter().position(|byte| {

@@ -188,6 +188,7 @@ impl Echo {
         }
     }
 
+    /// Handles calls until the application has asked to close, and the pending calls have ended or their time is over.
     fn serve(&mut self) {
         let mut batch = InboxBatch::default();
         loop {
@@ -309,6 +310,7 @@ impl Echo {
         self.outputs.push(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason: reason.into() })));
     }
 
+    /// Delivers all waiting proposals as committed entries, unless the application has too many bytes left to apply.
     fn commit(&mut self) {
         if self.waiting.is_empty() || self.app_channel.completions.unapplied_bytes() > self.max_unapplied_bytes {
             return;
@@ -350,6 +352,8 @@ impl Echo {
         }
     }
 
+    /// Returns the applied entries after the index `after`, about `max_bytes` of them, and the index up to which they
+    /// are complete. If `history` begins later, the error is the lowest `after` that it can answer.
     fn read_applied(&self, after: u64, max_bytes: u64) -> Result<(Vec<AppliedCommand>, u64), u64> {
         let first = self.index + 1 - self.history.entries.len() as u64;
         if after + 1 < first {

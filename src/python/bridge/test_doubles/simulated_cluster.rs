@@ -139,6 +139,7 @@ impl PythonGuest {
     }
 
     fn start_replica(&self, py: Python<'_>, now: u64, machine: usize) -> PyResult<Replica> {
+        // Machines are numbered from 0, and their nodes from 1.
         let replica = self.guest.bind(py).call_method1("start", (now, machine + 1))?;
         let is_batch = replica.getattr("is_batch")?.is_truthy()?;
         Ok(Replica {
@@ -151,7 +152,8 @@ impl PythonGuest {
 }
 
 impl Replica {
-    /// Returns how many entries were applied.
+    /// Applies `entries` at the virtual time `now`, and returns how many were applied. With fewer than all, the state
+    /// machine has failed, and the simulator stops its node.
     fn apply(&self, py: Python<'_>, now: u64, entries: &[AppliedCommand]) -> PyResult<usize> {
         self.object.bind(py).setattr(intern!(py, "now"), now)?;
         let mut applied = 0;

@@ -58,7 +58,8 @@ pub fn is_simulated() -> bool {
     in_process(|_, _| ()).is_some()
 }
 
-/// In a simulated process: a waker with a new simulated descriptor.
+/// In a simulated process: a waker with a new simulated descriptor. Those count down from -2, so they never equal a
+/// real descriptor.
 pub fn new_waker() -> Option<LoopWaker> {
     in_process(|it, _| {
         it.last_descriptor -= 1;
@@ -154,6 +155,7 @@ impl Machines {
             (now, std::mem::take(&mut *readable.lock()), ended)
         })?;
         for ((futures, future), end) in ended {
+            // `request` sends only drains and joins, so any other end is that of a join, or an error.
             if let Ok(Answer::Drain(drain)) = end {
                 futures.resolve(py, future.bind(py), (drain.is_finished, drain.has_failed, drain.detail));
                 continue;

@@ -1,5 +1,8 @@
 //! Acknowledged commands are not lost: a node that applies entries beyond the index of an answered call has applied
 //! that call's command.
+//!
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`. `must_recover` says
+//! that the run ends with a healthy quorum.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! `commits()` yields exactly what was applied, in order, on every node and from any index (rule C5).
+//!
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +10,7 @@ use crate::world::trace::hash_of;
 
 #[derive(Default)]
 pub struct Commits {
+    /// A hash of the command that was applied at each index.
     applied: BTreeMap<u64, u64>,
     applied_indexes: BTreeMap<usize, u64>,
 }

@@ -1,4 +1,6 @@
 //! Exactly once (rule S1): no call is applied twice, however often its command was lost and sent again.
+//!
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`.
 
 use std::collections::BTreeMap;
 

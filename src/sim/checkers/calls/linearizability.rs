@@ -20,6 +20,8 @@ pub struct Linearizability {
 }
 
 impl Linearizability {
+    /// Checks the history of each object, and forgets it. A write that is still pending may take effect at any time, or
+    /// never. A search that takes too long counts as undecided, not as a violation.
     fn check_histories(&mut self) -> Verdict {
         for (operation, called) in std::mem::take(&mut self.pending).into_values() {
             if operation.action != ObjectAction::Read {

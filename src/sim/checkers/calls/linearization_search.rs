@@ -94,6 +94,8 @@ struct Step {
 }
 
 impl Search<'_> {
+    /// Searches depth-first, from the initial state `object`. Returns whether all calls that have ended fit into some
+    /// order; `None` after `STEPS_MAX` steps.
     fn run(&mut self, mut object: Object) -> Option<bool> {
         let mut chosen: ChosenCalls = vec![0; self.calls.len().div_ceil(64)];
         let mut path: Vec<Step> = Vec::new();

@@ -1,5 +1,7 @@
 //! Reported outcomes are correct (rules S4, S5): a call that ended as "not committed" is never applied, and a call that
 //! ended as "applied without a result" was applied once, at or before the reported index.
+//!
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +12,9 @@ use crate::workloads::objects::decode;
 #[derive(Default)]
 pub struct Outcomes {
     not_committed: BTreeSet<u64>,
+    /// The reported index of each call that has ended as "applied without a result".
     without_result: BTreeMap<u64, u64>,
+    /// The index at which each call was first applied.
     applied: BTreeMap<u64, u64>,
 }
 

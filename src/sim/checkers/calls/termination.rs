@@ -1,5 +1,8 @@
 //! Every call ends: by its deadline, or when its node ends. A call without a deadline ends once the cluster has
 //! recovered, unless it removes a member of a group that has lost its majority.
+//!
+//! `must_recover` says that the run ends with a healthy quorum. Machines from `FIRST_REMOTE` on are clients without a
+//! replica.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +22,15 @@ pub struct Awaits {
     pending: BTreeMap<u64, (MachineId, Option<Time>)>,
     /// When a process or its application last continued after a pause.
     resumed_at: BTreeMap<MachineId, Time>,
+    /// Whether each machine's node has stopped because its application closed it.
     closed: BTreeMap<MachineId, bool>,
     /// Calls that remove a member, and that member.
     removals: Vec<(u64, NodeId)>,
 }
 
 impl Awaits {
+    /// Checks that a call ends once, and in time. `is_lost` says that it ends only because its process has ended, which
+    /// is wrong after a graceful close.
     fn check_call_end(&mut self, context: &EventContext, call: u64, is_lost: bool) -> Verdict {
         let Some((machine, deadline)) = self.pending.remove(&call) else {
             return Err(format!("call {call} ended twice"));
@@ -92,6 +98,7 @@ impl Checker for Awaits {
         };
         for (call, (machine, deadline)) in &self.pending {
             let can_end = ending.must_recover && is_healthy(machine) && !must_wait(call);
+            // The run ends at 60 s, so a call with a later deadline may still be pending.
             if can_end || deadline.is_some_and(|deadline| deadline < 58 * SECOND) {
                 return Err(format!("call {call} on machine {machine} never ended; its deadline was {deadline:?}"));
             }

@@ -32,6 +32,8 @@ impl Checker for AppendOnly {
             MachineEvent::Appended { term, entries } => {
                 let before =
                     self.last_indexes.insert(context.machine, context.logs.last_index(context.machine)).unwrap_or(0);
+                // `term` is the node's current term, if this write contains the hard state. Other writes are not
+                // checked.
                 if let Some(term) = term.filter(|term| self.leaders.get(&context.machine) == Some(term)) {
                     let first = entries.first().map_or(0, |entry| entry.index);
                     if first <= before {

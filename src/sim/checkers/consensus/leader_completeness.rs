@@ -1,4 +1,7 @@
 //! Leader completeness (Raft paper, section 5.4): an entry that was committed is in the log of every later leader.
+//!
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`. An entry's `chain` is a
+//! hash of the log up to it.
 
 use std::collections::BTreeMap;
 

@@ -5,6 +5,9 @@
 //! itself. If it loses power before any of that is durable, it may lead the same term again, with other entries. No
 //! other node has received the lost entries. So this checker forgets an entry that only one machine ever had, and that
 //! is missing from that machine's disk when its node restarts.
+//!
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`. An entry's `chain` is a
+//! hash of the log up to it.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +31,7 @@ struct SeenEntry {
 pub struct Matching(BTreeMap<(u64, u64), SeenEntry>);
 
 impl Matching {
+    /// Records these entries of the event's machine, and fails if one was seen before with another log up to it.
     fn compare(&mut self, context: &EventContext, entries: &[Entry]) -> Verdict {
         for entry in entries {
             let Some(chained) = context.logs.at(context.machine, entry.index) else { continue };

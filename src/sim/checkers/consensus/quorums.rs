@@ -46,6 +46,8 @@ impl Voters {
         Self { election_ticks, nodes: BTreeMap::new(), votes: BTreeMap::new(), acknowledged: BTreeMap::new() }
     }
 
+    /// Checks that a quorum has backed the node's election, and any advance of its commit index as leader, since its
+    /// last report. The first report after a start is only recorded.
     fn check_majorities(&mut self, machine: MachineId, view: &NodeView) -> Verdict {
         let NodeView { id, cursors, ticks, conf, .. } = *view;
         let before = self.nodes.remove(&machine);
@@ -113,6 +115,7 @@ impl Voters {
     }
 }
 
+/// The nodes to which this entry gives a vote.
 fn promoted_ids(entry: &Entry) -> Vec<NodeId> {
     use prost::Message as _;
     if entry.entry_type != EntryType::EntryConfChangeV2 as i32 {

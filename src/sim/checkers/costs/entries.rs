@@ -1,5 +1,7 @@
 //! A command costs about one entry. Every disk writes each entry, so entries that no caller profits from take capacity
 //! from a cluster just when it has too little.
+//!
+//! In a *loaded* run, calls come at a fixed share of the cluster's capacity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +45,7 @@ impl Entries {
         Self { is_loaded: plan.is_loaded(), terms: BTreeMap::new(), applied: 0, acknowledged: 0 }
     }
 
+    /// Counts an entry the first time that any node appends it, and whether it duplicates a command of the same term.
     fn count(&mut self, entry: &Entry) {
         let term = self.terms.entry(entry.term).or_default();
         // The leader appends an entry before its followers do.

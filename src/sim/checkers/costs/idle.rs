@@ -14,6 +14,8 @@ pub struct Idle {
 }
 
 impl Idle {
+    /// Allows the packets of the main log's heartbeats during `SETTLED`, the part of an idle run in which work is
+    /// reported.
     pub fn new(plan: &Plan) -> Self {
         let heartbeats = (SETTLED.end - SETTLED.start) / plan.tuning.heartbeat_interval.as_nanos() as Time + 1;
         // A heartbeat to each follower, and its answer.

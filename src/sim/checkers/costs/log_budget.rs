@@ -1,4 +1,8 @@
 //! Once the cluster has recovered, the logs of a node's groups are together within its budget (rule P5).
+//!
+//! A log's `allowance` does not count: that is the size of its snapshot, if the disk has space for a log of that size.
+//!
+//! `must_recover` says that the run ends with a healthy quorum.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +16,7 @@ pub struct LogBudget {
 }
 
 impl LogBudget {
+    /// The budget is half of `log_bytes`, as the node computes it.
     pub fn new(plan: &Plan) -> Self {
         Self { allowed: plan.tuning.log_bytes / 2 }
     }

@@ -1,4 +1,9 @@
 //! Once the cluster has recovered, the log of every group is as short as `snapshot_bytes` promises.
+//!
+//! The *trail* is the entries before a snapshot that stay in the log. A log's `allowance` is the size of its snapshot,
+//! if the disk has space for a log of that size, and otherwise 0.
+//!
+//! `must_recover` says that the run ends with a healthy quorum.
 
 use std::collections::BTreeMap;
 

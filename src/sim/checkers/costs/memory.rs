@@ -1,4 +1,6 @@
 //! The memory that a node uses is bounded: sessions, proposals, the application's queue and cached entries.
+//!
+//! `must_recover` says that the run ends with a healthy quorum.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +42,8 @@ pub struct Bounds {
 }
 
 impl Bounds {
+    /// A log may hold the entries of two intervals between snapshots, the trail that stays before a snapshot, and those
+    /// that it keeps for a member that catches up. Without snapshots it has no limit.
     pub fn new(tuning: &Tuning, takes_snapshots: bool) -> Self {
         let entries =
             tuning.snapshot_entries.min(tuning.snapshot_bytes.saturating_add(COMMAND_BYTES_MIN) / COMMAND_BYTES_MIN);

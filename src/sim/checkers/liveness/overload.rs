@@ -1,5 +1,7 @@
 //! In a loaded run, the cluster acknowledges commands near its capacity while it is overloaded. Soon after an overload
 //! or a pause of its disks, it answers every call quickly again.
+//!
+//! In a *loaded* run, calls come at a fixed percentage of the cluster's capacity. Above 100, that is an overload.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -3,6 +3,8 @@
 //! for the time that this may take.
 //!
 //! In every run, a machine that has recovered counts again.
+//!
+//! `must_recover` says that the run ends with a healthy quorum. The plan's faults end at `HEALED_AT`.
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
 use crate::checkers::{Checker, EventContext, Verdict};
@@ -11,7 +13,7 @@ use crate::plan::{Plan, HEALED_AT};
 use crate::world::clock::{Time, SECOND};
 
 pub struct Progress {
-    /// See [`Plan::commit_within`].
+    /// The longest time in which no command may commit; `None` if the plan may leave no working majority.
     commit_within: Option<Time>,
     /// The index of the newest command that any application has applied, and when it did.
     newest: (u64, Time),

@@ -1,5 +1,7 @@
 //! Checks that the cluster recovers after the last fault: all nodes agree on the leader and the log, and every node
 //! answers its clients.
+//!
+//! `must_recover` says that the run ends with a healthy quorum. The plan's faults end at `HEALED_AT`.
 
 use std::collections::BTreeMap;
 

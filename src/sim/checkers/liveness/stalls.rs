@@ -25,6 +25,7 @@ impl Stalls {
         Self { targets: plan.stalled_applications(), nodes: plan.nodes, first_leader: None, has_moved: false }
     }
 
+    /// Whether the plan stalls this machine's application. A target that names no fixed machine is the first leader.
     fn is_stalled(&self, machine: MachineId) -> bool {
         self.targets.iter().any(|target| match target {
             Target::Machine(stalled) => *stalled == machine,
@@ -32,6 +33,7 @@ impl Stalls {
         })
     }
 
+    /// Whether the first leader is stalled, and another machine is not.
     fn must_move(&self) -> bool {
         let has_successor = (0..self.nodes).any(|machine| !self.is_stalled(machine));
         has_successor && self.first_leader.is_some_and(|leader| self.is_stalled(leader))

@@ -2,6 +2,9 @@
 //! (firing) of a timer is claimed once (rule L2). Every machine that waits for a lock gets it in the end.
 //!
 //! Only an operator can take a lock from a holder that still relies on it, and only after the lock's time to live.
+//!
+//! `must_recover` says that the run ends with a healthy quorum. Machines from `FIRST_REMOTE` on are clients without a
+//! replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,6 +96,8 @@ impl Checker for LocksChecker {
             }
             MachineEvent::HoldsLock { name: key, token, until } => {
                 let lock = self.locks.entry(*key).or_default();
+                // The newest holder only extends its lease. Any other report must be a new grant that overlaps no
+                // earlier one, unless an operator may have released one of the two by force.
                 if (*token, machine) != lock.newest {
                     let may_be_released = |(token, holder): (u64, MachineId), requested_at: Time| {
                         lock.forced.contains(&token) && now >= requested_at + self.forced_after

@@ -1,5 +1,7 @@
 //! After the last fault every process is present, and all shards run, evenly spread. No process gives up a shard that it
 //! could keep (rule L6). `mutual_exclusion` checks that no shard runs twice.
+//!
+//! `must_recover` says that the run ends with a healthy quorum.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! If every machine that is shut down permanently hands over first, each group keeps its majority (rules V2, V3).
+//!
+//! `must_recover` says that the run ends with a healthy quorum.
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
 use crate::checkers::{Checker, EventContext, Verdict};

@@ -1,6 +1,9 @@
 //! A cluster that lost its quorum permanently continues from one machine, with everything in that machine's log. The
 //! other nodes of the previous cluster answer no call that is made after the recovery, and stop with
 //! `StopReason::Superseded` (rule M3).
+//!
+//! An entry's `chain` is a hash of the log up to it. A machine `is_outside` if the cluster was recovered without it. A
+//! new log begins after the (index, term) `BOOTSTRAP`.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +27,7 @@ pub struct Incarnations {
 }
 
 impl Incarnations {
+    /// Checks that a member that a recovery has left out stops as removed only if it had been removed before.
     fn check_stop(&self, context: &EventContext, why: &StopReason) -> Verdict {
         match why {
             StopReason::Removed(id) if context.is_outside && self.members.contains(&context.machine) => {

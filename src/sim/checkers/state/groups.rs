@@ -1,6 +1,8 @@
 //! Checks all groups except the main log: each is created once, its replicas agree, and a proposal is applied at most
 //! once, and only in the group to which it was made. A removed group acknowledges nothing (rule G6), and its successor
 //! uses none of its indexes (rule G7). Not even a recovery gives a group's id to another group (rule N1).
+//!
+//! `must_recover` says that the run ends with a healthy quorum. The plan's faults end at `HEALED_AT`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,6 +44,7 @@ pub struct GroupsChecker {
 }
 
 impl GroupsChecker {
+    /// Checks that the command `number` may be applied at this index of `group`. Each command is a unique number.
     fn check_applied(&mut self, group: GroupId, index: u64, number: u64) -> Verdict {
         if self.late_numbers.contains(&number) {
             return Err(format!("group {group} applied command {number}, which was proposed after its removal"));

@@ -1,6 +1,8 @@
 //! Cluster time keeps pace with the simulator's own clock (rule T1). Between two entries it never runs faster than the
 //! drift of clocks allows, so nothing expires early. While a majority runs, a change of the leader costs it no more
 //! than the delay of some messages, so nothing expires late. It jumps only by what a leader's own application skips.
+//!
+//! An entry's `chain` is a hash of the log up to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -104,6 +106,7 @@ impl Pace {
         }
     }
 
+    /// Whether a majority has certainly been running and connected throughout `period`.
     fn has_majority_during(&self, period: Range<Time>) -> bool {
         let absent_at = |at: Time| self.absences.iter().filter(|absence| absence.contains(&at)).count();
         let begins = self.absences.iter().map(|absence| absence.start).filter(|at| period.contains(at));
@@ -117,8 +120,9 @@ impl Pace {
         earlier.flatten().next()
     }
 
-    /// See [`TimestampedEntry::skipped`]. Runs that skip time have no other nodes than the initial members, numbered
-    /// from 1.
+    /// The time that entries up to this one have skipped, and that the timestamps do not show yet. Only a skip that the
+    /// leader has proposed counts. Runs that skip time have only the initial members, so a node's id is its machine's
+    /// number plus 1.
     fn skipped(&self, context: &EventContext, entry: &Entry, timestamp_ns: u64) -> Time {
         let earlier = self.previous(context, entry.index).map_or(0, |before| {
             let passed = context.now - before.at;
@@ -134,6 +138,8 @@ impl Pace {
         }
     }
 
+    /// Compares the cluster time between `entry` and the previous entry with the simulator's time between their
+    /// appends.
     fn check(&self, context: &EventContext, entry: &Entry, timestamp_ns: u64) -> Verdict {
         let Some(before) = self.previous(context, entry.index).filter(|it| !it.is_relayed) else { return Ok(()) };
         let (passed, counted) = (context.now - before.at, timestamp_ns.saturating_sub(before.timestamp_ns));
@@ -205,6 +211,7 @@ impl Checker for Pace {
     }
 }
 
+/// The cluster time of an entry; `None` if it has no command. A membership change carries its command as its context.
 fn timestamp_of(entry: &Entry) -> Option<u64> {
     let is_change = entry.entry_type == EntryType::EntryConfChangeV2 as i32;
     let context = is_change.then(|| ConfChangeV2::decode(entry.data.as_slice()).unwrap_or_default().context);

@@ -3,6 +3,11 @@
 //! clock that drifts (rule L1). A claim is one request for a lock: it first waits for the lock, and then holds it.
 //!
 //! In some runs applications also use locks in their replicas of groups, which move.
+//!
+//! A *tick* is one firing of a timer, which the holder of its lock claims. A *fence* lets a command take effect only
+//! while a certain grant holds its lock.
+//!
+//! The plan's faults end at `HEALED_AT`.
 
 mod shards;
 
@@ -143,6 +148,8 @@ impl World {
         }
     }
 
+    /// One turn in one group: releases the claims that are over, renews the others if that is due, and may request a
+    /// lock.
     fn maintain_locks_in(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
         let (now_ns, ttl) = (self.machines[machine].clock.now(self.now).boottime_ns, self.lock_ttl(group));
         for claim in process.locks(group).numbers.take_left_over() {
@@ -175,10 +182,12 @@ impl World {
         command.with_fence(holder).expect("commands for the application take a fence")
     }
 
+    /// The time to live of locks in this group; 0 if the plan uses none there.
     fn lock_ttl(&self, group: GroupId) -> Time {
         if group == MAIN_LOG { self.plan.lock_ttl } else { self.plan.group_lock_ttl }.unwrap_or(0)
     }
 
+    /// Requests a random lock, unless the application already has a claim for it.
     fn request_lock(&mut self, machine: MachineId, process: &mut Process, group: GroupId, now_ns: u64) {
         let locks = process.locks(group);
         let mut name = locks.first_name + self.callers.locks.rng.u64(0..SHARED_LOCKS);
@@ -323,6 +332,8 @@ impl World {
         (FIRST_TOKEN..END_TOKEN).contains(&token)
     }
 
+    /// Acts on the state of a claim. If it holds the lock, the work begins and claims a tick. If it waits, the
+    /// application watches it. Otherwise it has expired.
     fn handle_claim_answer(
         &mut self,
         machine: MachineId,
@@ -395,6 +406,7 @@ impl World {
         self.report_leases(machine, process, group);
     }
 
+    /// Tells the checkers until when, in virtual time, the application relies on each lock that it holds in this group.
     fn report_leases(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
         let locks = process.locks(group);
         let ends_ns = locks.renewed_ns + lease(self.lock_ttl(group));

@@ -1,5 +1,8 @@
 //! Applications that are present, and share shards. As in `aioraft.coordination`, each plans by [`shards::plan`], and
 //! only when a watch or one of its own claims has ended.
+//!
+//! A *claim* is a request for a lock. An application is a member while it holds one of the unlimited permits of the
+//! lock `MEMBERS`. Each shard is a lock of its own.
 
 use super::{Claim, LockCall};
 use crate::app_channel::{ClaimId, CoordinationAction, Request};
@@ -38,6 +41,8 @@ impl Claim {
 }
 
 impl World {
+    /// Plans again if a watch has ended or the claims have changed, and joins if the application is no member. From
+    /// `LAST_CALLS` on, it only reports its shards, and then leaves.
     pub(super) fn maintain_shards(&mut self, machine: MachineId, process: &mut Process, now_ns: u64) {
         let locks = &mut process.application.locks;
         if self.now >= LAST_CALLS {
@@ -63,7 +68,8 @@ impl World {
         }
     }
 
-    /// Returns false if the application is not a member.
+    /// Gives up and takes shards according to the node's lock table, and watches that table for changes. Returns false
+    /// if the application is not a member.
     fn plan_shards(&mut self, machine: MachineId, process: &mut Process, now_ns: u64) -> bool {
         let table = process.node.main_log().engine.coordination();
         let [members, held] = [MEMBERS, SHARDS].map(|name| table.list_held(usize::MAX, Some(name)));
@@ -98,6 +104,7 @@ impl World {
         true
     }
 
+    /// Claims the shard `number`, or a presence if `number` is at least `FIRST_PRESENCE`.
     fn claim_for_share(&mut self, process: &mut Process, number: u64, sent_ns: u64) {
         let locks = &mut process.application.locks;
         let (claim, ttl_ns) = (locks.numbers.next_claim(), self.lock_ttl(MAIN_LOG));

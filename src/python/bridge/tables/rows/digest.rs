@@ -8,6 +8,9 @@ use crc32fast::Hasher;
 /// The CRC of a row's key as text. Python's `_row_number` computes the same.
 pub type RowNumber = u32;
 
+/// The sum over all rows of the checksum minus the row's number, and the same sum with each term multiplied by that
+/// number. Neither depends on the order of the rows. If two tables differ in one row, the quotient of the two
+/// differences is that row's number.
 #[derive(Clone, Copy, Default)]
 pub struct Digest {
     pub sum: i128,
@@ -32,6 +35,7 @@ impl Add for Digest {
     }
 }
 
+/// The checksum of a row: the CRC of its value, continued from that of its key.
 pub fn checksum(number: RowNumber, value: &[u8]) -> u32 {
     let mut hasher = Hasher::new_with_initial(number);
     hasher.update(value);
@@ -58,6 +62,7 @@ pub fn checksum_by_crc(number: RowNumber, value_crc: u32, value_bytes: usize) ->
 /// What each byte of an initial value adds to the CRC of data with a certain length.
 type Shift = [[u32; 256]; 4];
 
+/// Computes the `Shift` for data of `length` bytes. Each term is the XOR of the terms of its single bits.
 fn shift_by(length: u64) -> Box<Shift> {
     let mut shift = Box::new([[0; 256]; 4]);
     for (byte, terms) in shift.iter_mut().enumerate() {

@@ -72,6 +72,7 @@ impl Key {
         Some(i64::from_be_bytes(bytes.try_into().ok()?) ^ i64::MIN)
     }
 
+    /// The decimal text of a number that does not fit an `i64`; `None` for any other key.
     fn long_digits(&self) -> Option<&[u8]> {
         let [BELOW_I64 | ABOVE_I64, _, _, _, _, digits @ ..] = &self.0[..] else { return None };
         Some(digits)
@@ -106,7 +107,7 @@ impl Key {
         self.0.len()
     }
 
-    /// The number of this key's row, and the bytes of the key as text.
+    /// The CRC of this key as text, which stands for its row in the table's digest, and the length of that text.
     pub fn row_number(&self) -> (RowNumber, usize) {
         let hash = |text: &[u8]| (crc32fast::hash(text), text.len());
         match self.as_i64() {

@@ -1,4 +1,7 @@
 //! `Keyed`: rows in the order of their insertion, with a sorted index of their keys.
+//!
+//! `Pages<R>` holds rows sorted by `R`: their number, their key, or both. Each row has a number, a key and a value. An
+//! `offset` is a row's index in its page.
 
 use std::sync::Arc;
 
@@ -30,6 +33,7 @@ pub struct Summary {
 }
 
 impl Keyed {
+    /// Returns an empty table, which indexes its times if this one does.
     pub fn emptied(&self) -> Self {
         let times = self.summary.times.as_ref().map(|_| Pages::default());
         Self { summary: Summary { times, ..Summary::default() }, ..Self::default() }
@@ -43,7 +47,7 @@ impl Keyed {
         self.rows.get(&self.place(key)?).map(Row::value)
     }
 
-    /// Returns whether the key is new.
+    /// Stores a value, and returns whether the key is new. An existing key keeps its place.
     pub fn set(&mut self, key: &Key, value: &Packed) -> bool {
         let Some(place) = self.places.add(key, self.next_place, key, &Packed::EMPTY) else {
             self.rows.add(&self.next_place, self.next_place, key, value);
@@ -77,6 +81,7 @@ impl Keyed {
         above: Option<Key>,
         below: Option<Key>,
     ) -> impl DoubleEndedIterator<Item = Row<'_>> {
+        // `between` includes its start. A key followed by a zero byte is the lowest bound above that key.
         let end = below.into_iter().fold(prefix.end_of_prefix(), Key::min);
         self.places.between(above.iter().map(|key| key.followed_by(b"\0")).fold(prefix, Key::max), end)
     }
@@ -120,6 +125,7 @@ impl Keyed {
 }
 
 impl Summary {
+    /// Accounts for a change of the value of `key`. `None` means that the row is missing.
     fn change(&mut self, key: &Key, before: Option<&[u8]>, after: Option<&[u8]>) {
         let (number, key_bytes) = key.row_number();
         let checksum = |value: Option<&[u8]>| value.map_or(number, |value| checksum(number, value));

@@ -101,6 +101,7 @@ impl Listed {
         self.blocks.0.iter_mut().rev().map_while(is_computed_now).for_each(drop);
     }
 
+    /// The index of the block that has `position`, and the item's index in it; `None` if the list has no such position.
     fn locate(&self, position: i64) -> Option<(usize, usize)> {
         let block = self.positions.contains(&position).then(|| self.blocks.index_of(position))?;
         Some((block, (position - self.blocks.0[block].start) as usize))
@@ -131,6 +132,8 @@ impl Listed {
     }
 }
 
+/// The part of the table's digest that this block's items make up, cached until the block changes or moves. A row's
+/// `number` is the CRC of its key, and also stands for the checksum of a missing row.
 fn digest_of(block: &mut Block<Item, Option<Digest>>) -> Digest {
     *block.cache.get_or_insert_with(|| {
         let mut digest = Digest::default();

@@ -32,6 +32,7 @@ pub fn check_memory(content_bytes: usize) -> PyResult<()> {
     Ok(())
 }
 
+/// Allocates `bytes` and frees them again. `black_box` keeps the compiler from removing the allocation.
 fn can_allocate(bytes: usize) -> bool {
     let mut probe = Vec::<u8>::new();
     let reserved = probe.try_reserve_exact(bytes);

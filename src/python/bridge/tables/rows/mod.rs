@@ -2,6 +2,10 @@
 //!
 //! Python's containers stall the event loop in proportion to their size: when they grow, when they are copied or freed,
 //! and when the garbage collector visits them. These rows do not.
+//!
+//! Rows are `Keyed`, in the order of their insertion, or `Listed`, under consecutive positions. A keyed row's
+//! `number()` is its *place*: how many rows were added before it. The digest uses another number, the CRC of the row's
+//! key.
 
 mod blocks;
 mod digest;
@@ -104,6 +108,7 @@ impl Rows {
         match &mut *self.0.lock() {
             Store::Keyed(keyed) => Ok(keyed.remove(&key)),
             Store::Listed(listed) => match key.as_i64().filter(|position| listed.positions.contains(position)) {
+                // No other key may change here, so only a row at an end can be removed. `cut` removes the others.
                 Some(inner) if listed.positions.start < inner && inner < listed.positions.end - 1 => Err(gap()),
                 Some(outer) => Ok(listed.remove(outer, outer == listed.positions.start).is_some()),
                 None => Ok(false),
@@ -317,6 +322,7 @@ impl Store {
 }
 
 impl Drop for Rows {
+    /// Frees large rows on another thread, so that the event loop does not stall.
     fn drop(&mut self) {
         let store = self.0.get_mut();
         let ((rows, bytes), empty) = (store.size(), store.emptied());

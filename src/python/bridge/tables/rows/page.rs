@@ -1,4 +1,8 @@
 //! `Page`: some rows side by side in one buffer, so that a short row needs no allocation and no pointer.
+//!
+//! An `offset` is the index of a row in its page, not a position in bytes. A row's `number` is an integer that the page
+//! stores for its user, such as the row's position in the order of insertion, or a time. The user also keeps the rows
+//! sorted.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,6 +30,8 @@ pub struct Page {
     outside: Vec<Outside>,
 }
 
+/// A row's number, and its part of `Page::bytes`: the key from `start` on, then the value. One that is outside has no
+/// bytes there.
 #[derive(Clone, Copy)]
 #[repr(C, packed(4))]
 struct Head {
@@ -50,6 +56,7 @@ impl Page {
         Row { page: self, offset }
     }
 
+    /// Inserts a row before the one at `offset`. The page must not be full.
     pub fn insert(&mut self, offset: usize, number: i64, key: &Key, value: &Packed) {
         let (key, long_key) = inside_or_outside(key.packed(), KEY_BYTES_MAX);
         let (value, long_value) = inside_or_outside(value, VALUE_BYTES_MAX);
@@ -96,6 +103,7 @@ impl Page {
             outside: self.outside.split_off(offset.min(self.outside.len())),
         };
         later.heads.iter_mut().for_each(|head| head.start -= start as u16);
+        // A clone of a `Vec` has no spare capacity.
         *self = self.clone();
         later
     }
@@ -106,10 +114,12 @@ impl Page {
         }
     }
 
+    /// Where the row at `offset` begins in `bytes`; the end of `bytes` if it is after the last row.
     fn start_of(&self, offset: usize) -> usize {
         self.heads.get(offset).map_or(self.bytes.len(), |head| head.key().start)
     }
 
+    /// Extends `outside` with empty items to at least `length`.
     fn pad_outside(&mut self, length: usize) {
         if let Some(lacking) = length.checked_sub(self.outside.len()) {
             reserve(&mut self.outside, lacking);
@@ -171,7 +181,7 @@ impl<'a> Row<'a> {
         Key::of_stored(self.long_key().cloned().map_or_else(|| self.key().into(), Packed::Long))
     }
 
-    /// Likewise.
+    /// A long value is shared, not copied.
     pub fn to_value(self) -> Packed {
         self.long_value().cloned().map_or_else(|| self.value().into(), Packed::Long)
     }
@@ -191,6 +201,7 @@ impl<'a> Row<'a> {
     }
 }
 
+/// Returns what to copy into the page's buffer, and what to share outside of it. At most one of them has content.
 fn inside_or_outside(bytes: &Packed, inside_max: usize) -> (&[u8], Option<Arc<[u8]>>) {
     match bytes {
         Packed::Long(long) if long.len() > inside_max => (&[], Some(long.clone())),
@@ -205,6 +216,7 @@ fn reserve<T>(items: &mut Vec<T>, more: usize) {
     }
 }
 
+/// Frees the spare capacity once it is more than a third.
 fn release<T>(items: &mut Vec<T>) {
     if 3 * items.len() < 2 * items.capacity() {
         items.shrink_to_fit();

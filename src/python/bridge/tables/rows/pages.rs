@@ -1,4 +1,7 @@
 //! `Pages`: any number of sorted rows. No change moves more than a page of them, as a hash table would when it grows.
+//!
+//! A row has a number, a key and a value. Its *rank* is what it is sorted by: the number, the key, or both. An `offset`
+//! is a row's index in its page.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -32,6 +35,7 @@ pub trait Rank: Ord + Clone {
         Err(low)
     }
 
+    /// How many rows of `page` have a lower rank.
     fn rows_below(&self, page: &Page) -> usize {
         self.search(page).unwrap_or_else(|offset| offset)
     }
@@ -113,6 +117,7 @@ impl<R: Rank> Pages<R> {
     pub fn add(&mut self, rank: &R, number: i64, key: &Key, value: &Packed) -> Option<i64> {
         loop {
             let Some((_, page)) = self.0.range_mut(..=rank).next_back() else {
+                // The rank is below all bounds, or there is no page yet. The first page gets the lowest bound.
                 let first = self.0.pop_first().map(|(_, page)| page).unwrap_or_default();
                 self.0.insert(R::lowest(), first);
                 continue;
@@ -175,13 +180,14 @@ impl<R: Rank> Pages<R> {
             .flat_map(move |page| (start.rows_below(page)..end.rows_below(page)).map(|offset| page.row(offset)))
     }
 
-    /// How many these are. It visits only the rows of two pages.
+    /// How many rows `between` returns. Only the first and the last page are searched.
     pub fn count(&self, start: &R, end: &R) -> usize {
         let mut pages = self.pages_between(start, end);
         let outer = [pages.next(), pages.next_back()].into_iter().flatten();
         outer.map(|page| end.rows_below(page) - start.rows_below(page)).chain(pages.map(|page| page.len())).sum()
     }
 
+    /// The pages that may have rows from `start` on and below `end`; none unless `start` is below `end`.
     fn pages_between<'a>(&'a self, start: &R, end: &R) -> impl DoubleEndedIterator<Item = &'a Page> + use<'a, R> {
         let first = self.0.range(..=start).next_back().map_or(start, |(bound, _)| bound);
         let pages = if start < end { self.0.range(first..end) } else { Default::default() };

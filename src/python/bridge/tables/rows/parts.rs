@@ -37,6 +37,7 @@ impl RowParts {
 }
 
 impl Drop for RowParts {
+    /// Frees the unread rows on another thread if they are many, so that the event loop does not stall.
     fn drop(&mut self) {
         discard(std::mem::replace(&mut self.rows, Box::new(std::iter::empty())), self.rows_left, 0);
     }

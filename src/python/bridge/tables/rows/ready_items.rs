@@ -52,6 +52,7 @@ impl ReadyItems {
 }
 
 impl Drop for ReadyItems {
+    /// Frees the items on another thread if they are many, so that the event loop does not stall.
     fn drop(&mut self) {
         let count = self.0.len();
         discard(std::mem::take(&mut self.0), count, 0);

@@ -1,5 +1,9 @@
 //! The tables by which a `Topic` finds the messages of a subject. `python/aioraft/objects/_topics/_topic.py` describes
 //! them. A full topic drops a message for each new one, on every node.
+//!
+//! `items` has each message under its position, as `((subject, context, time), value)`. A *pattern* is a subject
+//! followed by a zero byte. `by_subject` has a key for each message: its pattern and its position. `dropped` has the
+//! position of the last dropped message of each pattern, the oldest first.
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -35,7 +39,8 @@ pub fn drop_from_subjects<'py>(
     position.to_python(py)
 }
 
-/// The subject of an encoded message, followed by `END`.
+/// The pattern of an encoded message; `None` if the row is no message. 0xD9 and 0xDA begin a text with a length of one
+/// and two bytes.
 fn pattern_in(row: &[u8]) -> Option<Key> {
     let (length, text) = match row.strip_prefix(&ROW_START)? {
         [short @ SHORT_TEXT..=0xBF, text @ ..] => (u16::from(short - SHORT_TEXT), text),

@@ -1,5 +1,12 @@
 //! At every index, each node has the members that result from the committed log. Commands of removed members are not
 //! applied. Every call for a membership change reports its real outcome (rules M1, M3, S3).
+//!
+//! An *identity* is the random number of a data directory; 0 if it is not known. A membership's `version` is the index
+//! of its last change, and `retired` has the removed ids. Its `incarnation` counts recoveries in its upper 32 bits, and
+//! removals below.
+//!
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`. `must_recover` says
+//! that the run ends with a healthy quorum. A new log begins after the (index, term) `BOOTSTRAP`.
 
 mod model;
 
@@ -47,6 +54,7 @@ pub struct MembersChecker {
 }
 
 impl MembersChecker {
+    /// Advances the model to the node's applied index, and compares the node's members with the model's at that index.
     fn check_members(&mut self, context: &EventContext, view: &NodeView) -> Verdict {
         let NodeView { cursors, conf, membership, .. } = *view;
         if self.states.is_empty() {
@@ -90,6 +98,8 @@ impl MembersChecker {
         Ok(())
     }
 
+    /// Applies a committed entry to the model, and records its outcome. Fails if it makes a call take effect twice, or
+    /// after that call was refused.
     fn commit(&mut self, context: &EventContext, index: u64, effect: EntryEffect) -> Verdict {
         let was_joint = self.model.state.is_joint();
         let outcome = self.model.apply(index, &effect);
@@ -117,6 +127,7 @@ impl MembersChecker {
         Ok(())
     }
 
+    /// Checks that each member keeps one data directory, which no other member has.
     fn check_identities(&mut self, membership: &Membership) -> Verdict {
         for (id, member) in membership.members.iter().filter(|(_, member)| member.identity != 0) {
             let owner = *self.identities.entry(*id).or_insert(member.identity);
@@ -131,6 +142,7 @@ impl MembersChecker {
         Ok(())
     }
 
+    /// Checks the outcome that a call for a membership change reports against the log, or records it for a later check.
     fn check_call_end(&mut self, call: u64, how: &ChangeOutcome) -> Verdict {
         let Some(requested) = self.calls.remove(&call) else { return Ok(()) };
         match how {

@@ -1,5 +1,7 @@
 //! Computes the members of a cluster from the committed log alone. This code is independent of the engine's, and shares
 //! with it only the encoding of membership changes.
+//!
+//! An *identity* is the random number of a data directory; 0 if it is not known.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,12 +70,16 @@ pub enum EntryOutcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ModelMembers {
     pub voters: BTreeSet<NodeId>,
+    /// The previous voters, while the configuration is joint.
     pub outgoing: BTreeSet<NodeId>,
     pub learners: BTreeSet<NodeId>,
+    /// The outgoing voters that become learners when the joint configuration is left.
     pub next: BTreeSet<NodeId>,
     pub members: BTreeMap<NodeId, Member>,
+    /// The removed ids, which are never used again.
     pub retired: BTreeSet<NodeId>,
     pub incarnation: u64,
+    /// The index of the entry that last changed the members.
     pub version: u64,
 }
 
@@ -142,6 +148,8 @@ impl ModelMembers {
         removed
     }
 
+    /// Applies the `changes` at `index`, and returns the outcome and the ids that this has removed. They are refused
+    /// unless `raft_changes`, which the leader has derived from them for raft-rs, are those that this model derives.
     fn change(
         &mut self,
         index: u64,
@@ -184,6 +192,7 @@ struct Draft {
 }
 
 impl Draft {
+    /// Returns `None` if the changes must be refused.
     fn of(state: &ModelMembers, changes: &[Change], index: u64) -> Option<Self> {
         let (members, voters) = (state.members.clone(), state.voters.clone());
         let mut draft = Self { members, voters, single_changes: Vec::new(), is_unchanged: true };
@@ -196,6 +205,8 @@ impl Draft {
         (fits && !is_blocked_by_joint).then_some(draft)
     }
 
+    /// Returns `None` if the change must be refused. A new learner with the id 0 gets the next unused id. Adding a
+    /// member again, by its id or its identity, only updates it.
     fn add_change(&mut self, state: &ModelMembers, change: &Change, index: u64) -> Option<()> {
         match change {
             Change::AddLearner { id, member } => {
@@ -270,6 +281,7 @@ impl Draft {
         Some(())
     }
 
+    /// Takes over the details that are given. Returns `None` if there is no such member, or if it has another identity.
     fn update_member(&mut self, id: NodeId, given: &Member, metadata: Option<&Metadata>) -> Option<()> {
         let member = self.members.get_mut(&id)?;
         let before = member.clone();
