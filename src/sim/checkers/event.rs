@@ -257,7 +257,7 @@ pub struct FinalClusterState {
     /// Machines that must have recovered, and the state of their nodes, if they run.
     pub healthy: Vec<(MachineId, Option<FinalState>)>,
     /// Whether enough of them are healthy for the cluster to work.
-    pub must_recover: bool,
+    pub has_healthy_quorum: bool,
     /// Nodes that still run although they were removed and could have learned of it.
     pub removed_but_running: Vec<NodeId>,
     /// Members that joined by name, and have not been promoted to voters.

@@ -1,7 +1,5 @@
 //! A model of every machine's log, from what its engine appended and what its node found on the disk each time it
 //! started.
-//!
-//! A new log begins after the (index, term) `BOOTSTRAP`.
 
 use std::collections::BTreeMap;
 

@@ -3,8 +3,6 @@
 //! the status of some node, and stops as many healthy machines as it tolerates. `checkers::liveness::progress` checks
 //! that commands commit nevertheless. In other runs, applications stall, and `checkers::liveness::stalls` checks who
 //! leads.
-//!
-//! The plan's faults end at `HEALED_AT`.
 
 use std::time::Duration;
 
@@ -12,7 +10,7 @@ use fastrand::Rng;
 
 use crate::engine::{NodeId, HUNG_WRITE_ELECTION_TIMEOUTS};
 use crate::node::health::impairments::Impairment;
-use crate::plan::{pick, scheduled, Crash, Fault, Plan, Target, HEALED_AT};
+use crate::plan::{pick, scheduled, Crash, Fault, Plan, Target, FAULTS_END_AT};
 use crate::world::clock::{Time, MS, SECOND};
 use crate::world::network::MachineId;
 use crate::world::World;
@@ -65,7 +63,7 @@ impl Plan {
         self.draw_steady_load(rng);
         let asked = rng.usize(0..self.nodes);
         let [from, to] = [1, 2].map(|offset| (asked + offset) % self.nodes);
-        self.add_at_beginning(Fault::Cut { from, to, one_way: rng.bool(), lasts: HEALED_AT - FAULTS_BEGIN });
+        self.add_at_beginning(Fault::Cut { from, to, one_way: rng.bool(), lasts: FAULTS_END_AT - FAULTS_BEGIN });
         // A partitioned link drops its packets, so its ends notice it only by the silence.
         self.faults.push(scheduled(FAULTS_BEGIN + 4 * SHOWN_WITHIN, Fault::StopTolerated { asked }));
     }
@@ -74,7 +72,7 @@ impl Plan {
     pub(crate) fn draw_partial_failures(&mut self, rng: &mut Rng) {
         self.draw_steady_load(rng);
         let machine = rng.usize(0..self.nodes);
-        let (leader, lasts) = (Target::LeaderOr(machine), HEALED_AT - FAULTS_BEGIN);
+        let (leader, lasts) = (Target::LeaderOr(machine), FAULTS_END_AT - FAULTS_BEGIN);
         let mut shown_at = FAULTS_BEGIN + SHOWN_WITHIN;
         match rng.u32(0..6) {
             0 => self.add_at_beginning(Fault::HangDisk { target: leader }),

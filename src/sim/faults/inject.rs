@@ -1,8 +1,7 @@
 //! Begins and ends the faults of a plan.
 //!
-//! A new log begins after the (index, term) `BOOTSTRAP`. The plan's faults end at `HEALED_AT`. A machine is *written
-//! off* if its node is no longer expected to take part, for example because its disk was wiped, rolled back or cloned.
-//! The numbers in `trace.note` only feed the run's hash; the first tags the kind of event.
+//! A machine is *written off* if its node is no longer expected to take part, for example because its disk was wiped,
+//! rolled back or cloned.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use super::gray_failures::FOR_GOOD;
 use crate::app_channel::Request;
 use crate::checkers::event::MachineEvent;
 use crate::engine::{NodeId, BOOTSTRAP};
-use crate::plan::{Crash, Fault, Forgery, Target, HEALED_AT};
+use crate::plan::{Crash, Fault, Forgery, Target, FAULTS_END_AT};
 use crate::world::clock::{Clock, MS, SECOND};
 use crate::world::disk::Disk;
 use crate::world::machine::{Machine, StorageImage};
@@ -100,7 +99,7 @@ impl World {
             }
             Fault::HangDisk { target } => {
                 let machine = self.resolve(target);
-                self.machines[machine].faults.slow_disk = Some((FOR_GOOD, HEALED_AT));
+                self.machines[machine].faults.slow_disk = Some((FOR_GOOD, FAULTS_END_AT));
             }
             Fault::DeployFaultyBuild { machine, refused_after } => {
                 self.deploy_faulty_build(machine, self.now + refused_after);
@@ -145,7 +144,7 @@ impl World {
                 }
             }
             // `heal` has already ended this fault.
-            _ if self.now >= HEALED_AT => {}
+            _ if self.now >= FAULTS_END_AT => {}
             Fault::Partition { .. } | Fault::Cut { .. } => {
                 for (from, to) in self.links_blocked_by(fault) {
                     let link = self.network.link(from, to);

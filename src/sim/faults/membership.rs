@@ -1,7 +1,7 @@
 //! The members as the simulator knows them, and the faults that come with membership changes.
 //!
-//! The plan's faults end at `HEALED_AT`. A machine is *written off* if its node is no longer expected to take part, for
-//! example because its disk was wiped, rolled back or cloned.
+//! A machine is *written off* if its node is no longer expected to take part, for example because its disk was wiped,
+//! rolled back or cloned.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::checkers::event::{MachineEvent, NodeView};
 use crate::engine::membership::Membership;
 use crate::engine::NodeId;
 use crate::messages::Source;
-use crate::plan::{Crash, HEALED_AT};
+use crate::plan::{Crash, FAULTS_END_AT};
 use crate::world::clock::{MS, SECOND};
 use crate::world::machine::{address, Process};
 use crate::world::network::MachineId;
@@ -39,7 +39,7 @@ impl World {
     /// crash, a random number of the process's steps from now.
     pub(crate) fn crash_in_change(&mut self, process: &mut Process) {
         if self.plan.has_change_faults
-            && self.now < HEALED_AT
+            && self.now < FAULTS_END_AT
             && process.planned_end.crash.is_none()
             && self.rng.u32(0..12) == 0
         {

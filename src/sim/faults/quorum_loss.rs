@@ -1,9 +1,8 @@
 //! The permanent loss of a majority of the voters. The operator recovers the cluster from one data directory, by
 //! running the code of `aioraft recover`. The simulator may crash that command too.
 //!
-//! The plan's faults end at `HEALED_AT`. A machine is *written off* if its node is no longer expected to take part, for
-//! example because its disk was wiped, rolled back or cloned. The numbers in `trace.note` only feed the run's hash; the
-//! first tags the kind of event.
+//! A machine is *written off* if its node is no longer expected to take part, for example because its disk was wiped,
+//! rolled back or cloned.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,7 +13,7 @@ use super::membership::has_quorum;
 use crate::checkers::Recovered;
 use crate::driver::recover::{plan_recovery, replay_log, RecoverError};
 use crate::engine::MAIN_LOG;
-use crate::plan::{Crash, HEALED_AT};
+use crate::plan::{Crash, FAULTS_END_AT};
 use crate::storage::OpenLog;
 use crate::workloads::callers::first_unused_key;
 use crate::world::clock::{Time, MS, SECOND};
@@ -26,7 +25,7 @@ use crate::world::{ScheduledEvent, World};
 const LEADER_TIMEOUT: u64 = 3 * SECOND;
 
 /// When the operator stops trying to recover the cluster.
-const RECOVERY_DEADLINE: Time = HEALED_AT + 3 * SECOND;
+const RECOVERY_DEADLINE: Time = FAULTS_END_AT + 3 * SECOND;
 
 /// The name of the directory, for errors.
 const DIR: &str = "simulated";

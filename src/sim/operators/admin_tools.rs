@@ -1,8 +1,5 @@
 //! Operators' tools. They send nodes the real requests of the admin protocol, each on a connection of its own. In some
 //! runs an operator keeps using them: to release locks by force, and to ask for backups, snapshots and other leaders.
-//!
-//! The plan's faults end at `HEALED_AT`. The numbers in `trace.note` only feed the run's hash; the first tags the kind
-//! of event.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +15,7 @@ use crate::messages::admin::{
 };
 use crate::messages::NetworkEvent;
 use crate::node::admin::{Caller, ToTool};
-use crate::plan::{Plan, HEALED_AT};
+use crate::plan::{Plan, FAULTS_END_AT};
 use crate::world::clock::{Time, MS};
 use crate::world::machine::Process;
 use crate::world::network::MachineId;
@@ -112,7 +109,7 @@ impl World {
     pub(crate) fn run_operator(&mut self) {
         let rng = &mut self.callers.tools.rng;
         let (next, machine) = (self.now + rng.u64(0..PAUSE_MAX), rng.usize(0..self.plan.machines()));
-        if next < HEALED_AT {
+        if next < FAULTS_END_AT {
             self.schedule(next, ScheduledEvent::Operator);
         }
         let Some(process) = &self.machines[machine].process else { return };

@@ -5,7 +5,7 @@
 //! priority 0.
 //!
 //! A machine is *written off* if its node is no longer expected to take part, for example because its disk was wiped,
-//! rolled back or cloned. Conditions on `edition` let a recorded seed run by the rules under which it was found.
+//! rolled back or cloned.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -6,9 +6,8 @@
 //! An *identity* is the random number of a data directory. In a change, the identity 0 gives none, and the id 0 lets
 //! the cluster choose one.
 //!
-//! A new log begins after the (index, term) `BOOTSTRAP`. The plan's faults end at `HEALED_AT`. A machine is *written
-//! off* if its node is no longer expected to take part, for example because its disk was wiped, rolled back or cloned.
-//! The numbers in `trace.note` only feed the run's hash; the first tags the kind of event.
+//! A machine is *written off* if its node is no longer expected to take part, for example because its disk was wiped,
+//! rolled back or cloned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +21,7 @@ use crate::engine::{NodeId, Token, BOOTSTRAP};
 use crate::faults::membership::has_quorum;
 use crate::messages::admin::{AdminOperation, Join, MemberChanges};
 use crate::node::membership::auto_changes::NAME_KEY;
-use crate::plan::{JoinId, PlannedChange, Target, HEALED_AT};
+use crate::plan::{JoinId, PlannedChange, Target, FAULTS_END_AT};
 use crate::world::clock::{Time, MS, SECOND};
 use crate::world::machine::{name, Process, StorageImage};
 use crate::world::network::MachineId;
@@ -150,7 +149,7 @@ impl World {
     /// The operator retries a request.
     pub(crate) fn retry_change(&mut self, retry: ChangeRetry) {
         let ChangeRetry { at, request, timeout } = retry;
-        if self.now < HEALED_AT
+        if self.now < FAULTS_END_AT
             && self.calling_process(at).is_some()
             && (request.is_impossible || self.keeps_quorum_after(&request.changes))
         {
@@ -244,7 +243,7 @@ impl World {
             let identity = by_name.as_ref().and_then(|by_name| by_name.identity);
             let is_created =
                 identity.is_some_and(|identity| self.callers.operator.created_identities.contains(&identity));
-            if self.is_free(machine) && !is_created && self.now < HEALED_AT {
+            if self.is_free(machine) && !is_created && self.now < FAULTS_END_AT {
                 self.callers.operator.created_identities.extend(identity);
                 self.start_joining_node(machine, ids[0], by_name, Some(called_machine));
             }

@@ -10,7 +10,7 @@ use fastrand::Rng;
 
 use super::faults::{scheduled, Crash, Fault, Forgery, ScheduledFault, Target};
 use super::membership::draw_bootstrap_faults;
-use super::{pick, Plan, HEALED_AT, THINK_MAX};
+use super::{pick, Plan, FAULTS_END_AT, THINK_MAX};
 use crate::node::{AdminFrom, Tuning};
 use crate::workloads::groups::PAUSE;
 use crate::world::clock::{Time, MS, SECOND};
@@ -138,7 +138,7 @@ fn draw_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     // Some runs have faults from the beginning. In most, the cluster can form first.
     let begin = *pick(rng, &[0, SECOND, 3 * SECOND]);
     for _ in 0..count {
-        let at = rng.u64(begin..HEALED_AT - SECOND);
+        let at = rng.u64(begin..FAULTS_END_AT - SECOND);
         let kind = kinds[rng.usize(0..kinds.len())];
         faults.push(scheduled(at, draw_fault(rng, kind, nodes, at)));
     }

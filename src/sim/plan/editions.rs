@@ -5,7 +5,7 @@ use fastrand::Rng;
 use super::faults::{scheduled, Fault};
 use super::leadership::add_transfers;
 use super::membership::{draw_faults_between_stages, draw_split_bootstrap};
-use super::{pick, Plan, HEALED_AT, THINK_MAX};
+use super::{pick, Plan, FAULTS_END_AT, THINK_MAX};
 use crate::workloads::groups::BUSY_PAUSE;
 use crate::world::clock::{Time, MS, SECOND};
 
@@ -60,7 +60,7 @@ impl Plan {
                 plan.draw_names(&mut rng);
             }
             if edition >= 8 && rng.u32(0..4) == 0 {
-                let (at, survivor) = (rng.u64(12 * SECOND..HEALED_AT - 12 * SECOND), rng.usize(0..plan.machines()));
+                let (at, survivor) = (rng.u64(12 * SECOND..FAULTS_END_AT - 12 * SECOND), rng.usize(0..plan.machines()));
                 plan.faults.push(scheduled(at, Fault::LoseQuorum { survivor }));
             }
         }
@@ -124,7 +124,7 @@ impl Plan {
             plan.draw_dead_connections(&mut rng);
         }
         if let Some(mut rng) = rare(18, 0x15, 5) {
-            let at = rng.u64(SECOND..HEALED_AT - 2 * SECOND);
+            let at = rng.u64(SECOND..FAULTS_END_AT - 2 * SECOND);
             plan.faults.push(scheduled(at, Fault::MoveAll { down: rng.u64(1..2000) * MS }));
         }
         if let Some(mut rng) = rare(18, 0x17, 6) {

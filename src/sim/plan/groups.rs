@@ -1,13 +1,11 @@
 //! Draws the use of Raft groups, and the faults that move or lose their replicas.
-//!
-//! Conditions on `edition` let a recorded seed run by the rules under which it was found.
 
 use std::time::Duration;
 
 use fastrand::Rng;
 
 use super::faults::{scheduled, Crash, Fault, Target};
-use super::{pick, Plan, HEALED_AT};
+use super::{pick, Plan, FAULTS_END_AT};
 use crate::workloads::groups::PAUSE;
 use crate::world::clock::{MS, SECOND};
 
@@ -42,7 +40,7 @@ impl Plan {
         (self.groups, self.replicas) = (5, if self.nodes > 3 { 3 } else { 2 });
         self.tuning.absence_timeout = Duration::from_millis(500);
         (self.has_node_sessions, self.session_ttl) = (self.edition >= 33, self.session_ttl.max(SECOND));
-        for at in (6 * SECOND..HEALED_AT - 3 * SECOND).step_by(3 * SECOND as usize) {
+        for at in (6 * SECOND..FAULTS_END_AT - 3 * SECOND).step_by(3 * SECOND as usize) {
             let (target, lasts) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(1000..2500) * MS);
             self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
         }
@@ -59,6 +57,6 @@ impl Plan {
         let crash = |at| {
             scheduled(at, Fault::Crash { target, kind: Crash::PowerLoss, after: 0, down: rng.u64(2000..4000) * MS })
         };
-        self.faults = (6 * SECOND..HEALED_AT - 5 * SECOND).step_by(9 * SECOND as usize).map(crash).collect();
+        self.faults = (6 * SECOND..FAULTS_END_AT - 5 * SECOND).step_by(9 * SECOND as usize).map(crash).collect();
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::faults::{scheduled, Fault, ScheduledFault, Target};
-use super::{pick, Plan, HEALED_AT, LEADER_ELECTED_BY};
+use super::{pick, Plan, FAULTS_END_AT, LEADER_ELECTED_BY};
 use crate::world::clock::{MS, SECOND};
 
 impl Plan {
@@ -14,7 +14,7 @@ impl Plan {
     pub(super) fn draw_slow_transfer_targets(&mut self, rng: &mut Rng) {
         self.think_time = 50 * MS;
         self.faults.retain(|scheduled| scheduled.at < 25 * SECOND);
-        for at in (30 * SECOND..HEALED_AT - 4 * SECOND).step_by(4 * SECOND as usize) {
+        for at in (30 * SECOND..FAULTS_END_AT - 4 * SECOND).step_by(4 * SECOND as usize) {
             let to = rng.usize(0..self.nodes);
             let leader = Target::LeaderOr((to + 1) % self.nodes);
             let slow = Fault::SlowDisk { target: Target::Machine(to), fsync: 3 * SECOND, lasts: 2 * SECOND };
@@ -34,7 +34,7 @@ impl Plan {
             (Duration::from_secs(1), Duration::from_millis(100));
         self.faults.clear();
         let mut at = LEADER_ELECTED_BY;
-        while at < HEALED_AT - 2 * SECOND {
+        while at < FAULTS_END_AT - 2 * SECOND {
             let (target, lasts) = (Target::LeaderOr(rng.usize(0..self.nodes)), rng.u64(1..300) * MS);
             let fault = match rng.u32(0..6) {
                 0 => Fault::Pause { target, lasts },
@@ -60,7 +60,7 @@ impl Plan {
 pub(super) fn add_transfers(rng: &mut Rng, nodes: usize, faults: &mut Vec<ScheduledFault>) {
     let count = *pick(rng, &[0, 0, 2, 10, 40]);
     for _ in 0..count {
-        let at = rng.u64(SECOND..HEALED_AT - SECOND);
+        let at = rng.u64(SECOND..FAULTS_END_AT - SECOND);
         let machine = rng.usize(0..nodes);
         let target = if rng.u32(0..8) > 0 { Target::LeaderOr(machine) } else { Target::Machine(machine) };
         let to = rng.bool().then(|| rng.usize(0..nodes));
@@ -69,7 +69,7 @@ pub(super) fn add_transfers(rng: &mut Rng, nodes: usize, faults: &mut Vec<Schedu
     }
     // Some transfers go to a node that is suspended at that moment, and the call has no deadline.
     for _ in 0..*pick(rng, &[0, 0, 0, 2]) {
-        let (at, to) = (rng.u64(5 * SECOND..HEALED_AT - 5 * SECOND), rng.usize(0..nodes));
+        let (at, to) = (rng.u64(5 * SECOND..FAULTS_END_AT - 5 * SECOND), rng.usize(0..nodes));
         let target = Target::LeaderOr((to + 1) % nodes);
         faults.push(scheduled(at, Fault::Pause { target: Target::Machine(to), lasts: 4 * SECOND }));
         faults.push(scheduled(at + MS, Fault::Transfer { target, to: Some(to), timeout: None }));

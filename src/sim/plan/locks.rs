@@ -3,7 +3,7 @@
 use fastrand::Rng;
 
 use super::faults::{scheduled, Crash, Fault, Since, Target};
-use super::{pick, IdlePeriod, Plan, HEALED_AT};
+use super::{pick, IdlePeriod, Plan, FAULTS_END_AT};
 use crate::world::clock::{Time, MS, SECOND};
 
 impl Plan {
@@ -36,7 +36,7 @@ impl Plan {
             self.draw_locks(rng);
         }
         self.take_snapshots_every(*pick(rng, &[5, 20]));
-        for at in (5 * SECOND..HEALED_AT - 4 * SECOND).step_by(4 * SECOND as usize) {
+        for at in (5 * SECOND..FAULTS_END_AT - 4 * SECOND).step_by(4 * SECOND as usize) {
             let (target, lasts) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(100..1000) * MS);
             self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
         }
@@ -47,7 +47,7 @@ impl Plan {
     /// that node leads again.
     pub(super) fn draw_gaps(&mut self, rng: &mut Rng, ttl: Time) {
         let mut from = rng.u64(5..10) * SECOND;
-        while from < HEALED_AT - 16 * SECOND {
+        while from < FAULTS_END_AT - 16 * SECOND {
             let until = from + ttl + rng.u64(1500..5000) * MS;
             self.idle_periods.push(IdlePeriod { from, until, keeps_locks: rng.u32(0..3) == 0 });
             self.faults.retain(|it| it.since != Since::Beginning || !(from..until).contains(&it.at));
@@ -90,7 +90,7 @@ impl Plan {
             let machine = rng.usize(0..self.nodes);
             let target = *pick(rng, &[Target::LeaderOr(machine), Target::Machine(machine)]);
             let by = *pick(rng, &[1, 600, 86_400]) * SECOND;
-            self.faults.push(scheduled(rng.u64(5 * SECOND..HEALED_AT), Fault::SkipTime { target, by }));
+            self.faults.push(scheduled(rng.u64(5 * SECOND..FAULTS_END_AT), Fault::SkipTime { target, by }));
         }
     }
 }

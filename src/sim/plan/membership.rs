@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::base::draw_fault;
 use super::faults::{scheduled, Crash, Fault, JoinId, PlannedChange, ScheduledFault, Since, Target};
-use super::{pick, Plan, HEALED_AT};
+use super::{pick, Plan, FAULTS_END_AT};
 use crate::world::clock::{MS, SECOND};
 
 impl Plan {
@@ -17,7 +17,7 @@ impl Plan {
         self.faults.retain(|it| !matches!(it.fault, Fault::RollBack { .. } | Fault::Clone { .. }));
         let machines = self.machines();
         for _ in 0..*pick(rng, &[5, 12, 30]) {
-            let at = rng.u64(3 * SECOND..HEALED_AT - 2 * SECOND);
+            let at = rng.u64(3 * SECOND..FAULTS_END_AT - 2 * SECOND);
             let machine = rng.usize(0..machines);
             let target = if rng.u32(0..3) == 0 { Target::LeaderOr(machine) } else { Target::Machine(machine) };
             let ask = match rng.u32(0..20) {
@@ -38,7 +38,7 @@ impl Plan {
         }
         // These faults hit the new members, too.
         for _ in 0..*pick(rng, &[0, 5, 15]) {
-            let at = rng.u64(5 * SECOND..HEALED_AT - 2 * SECOND);
+            let at = rng.u64(5 * SECOND..FAULTS_END_AT - 2 * SECOND);
             // Kinds of `draw_fault`: power loss, kill, close, pause, partition, cut link, slow link, broken connection,
             // slow disk, failed disk, and a wiped disk or wrong members.
             let kind = *pick(rng, &[0, 2, 3, 4, 6, 8, 9, 11, 12, 13, 15]);
@@ -55,14 +55,14 @@ impl Plan {
         self.has_names = true;
         let machines = self.machines();
         for _ in 0..*pick(rng, &[1, 3, 6]) {
-            let at = rng.u64(4 * SECOND..HEALED_AT - 8 * SECOND);
+            let at = rng.u64(4 * SECOND..FAULTS_END_AT - 8 * SECOND);
             let machine = rng.usize(0..machines);
             let target = if rng.u32(0..3) == 0 { Target::LeaderOr(machine) } else { Target::Machine(machine) };
             let down = rng.u64(1..70).pow(2) * MS;
             self.faults.push(scheduled(at, Fault::Wipe { target, down }));
         }
         for _ in 0..*pick(rng, &[4, 10, 20]) {
-            let at = rng.u64(3 * SECOND..HEALED_AT - 3 * SECOND);
+            let at = rng.u64(3 * SECOND..FAULTS_END_AT - 3 * SECOND);
             let target = Target::Machine(rng.usize(0..machines));
             let ask = PlannedChange::JoinByName { machine: rng.usize(0..machines) };
             let timeout = Some(rng.u64(200..5000) * MS);
@@ -112,7 +112,7 @@ impl Plan {
             self.faults.push(scheduled(3 * SECOND + 1500 * MS * step, demotion));
         }
         let mut at = 14 * SECOND;
-        while at < HEALED_AT - 4 * SECOND {
+        while at < FAULTS_END_AT - 4 * SECOND {
             let target = Target::LeaderOr(rng.usize(0..self.nodes));
             let (after, down) = (rng.u32(0..30), rng.u64(20..200) * MS);
             self.faults

@@ -34,7 +34,7 @@ use super::world::network::MachineId;
 use crate::node::Tuning;
 
 /// When the last fault ends: from then on, every node that can run does so.
-pub const HEALED_AT: Time = 45 * SECOND;
+pub const FAULTS_END_AT: Time = 45 * SECOND;
 
 /// When the clients make their last calls.
 pub const LAST_CALLS: Time = 54 * SECOND;

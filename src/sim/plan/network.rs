@@ -1,17 +1,15 @@
 //! Draws unusual networks: late answers, dead connections, one-way dialling and empty messages.
-//!
-//! Conditions on `edition` let a recorded seed run by the rules under which it was found.
 
 use fastrand::Rng;
 
 use super::faults::{scheduled, Fault, Forgery, Target};
-use super::{pick, Plan, HEALED_AT};
+use super::{pick, Plan, FAULTS_END_AT};
 use crate::world::clock::{Time, MS, SECOND};
 
 impl Plan {
     /// Lets members send empty messages to each other again and again, so that leaders receive some, too.
     pub(super) fn draw_empty_messages(&mut self, rng: &mut Rng) {
-        for at in (6 * SECOND..HEALED_AT - 2 * SECOND).step_by(SECOND as usize) {
+        for at in (6 * SECOND..FAULTS_END_AT - 2 * SECOND).step_by(SECOND as usize) {
             let from = rng.usize(0..self.nodes);
             let to = (from + rng.usize(1..self.nodes)) % self.nodes;
             self.faults.push(scheduled(at, Fault::Forge { from, to, forgery: Forgery::Empty }));
@@ -28,7 +26,7 @@ impl Plan {
             self.tuning.max_message_bytes = self.tuning.max_message_bytes.max(16 << 10);
         }
         let timeout = self.tuning.election_timeout.as_nanos() as Time;
-        for at in (5 * SECOND..HEALED_AT - 9 * SECOND).step_by(8 * SECOND as usize) {
+        for at in (5 * SECOND..FAULTS_END_AT - 9 * SECOND).step_by(8 * SECOND as usize) {
             let slow_machine = rng.usize(0..self.nodes);
             let delay = rng.u64(timeout / 2..2 * timeout);
             for other in (0..self.nodes).filter(|other| *other != slow_machine) {
@@ -41,7 +39,7 @@ impl Plan {
     /// others.
     pub(super) fn draw_dead_connections(&mut self, rng: &mut Rng) {
         for _ in 0..*pick(rng, &[1, 3, 10]) {
-            let (at, one) = (rng.u64(SECOND..HEALED_AT - SECOND), rng.usize(0..self.nodes));
+            let (at, one) = (rng.u64(SECOND..FAULTS_END_AT - SECOND), rng.usize(0..self.nodes));
             let all = rng.bool();
             let others = (0..self.nodes).filter(|other| *other != one && (all || *other == (one + 1) % self.nodes));
             self.faults.extend(others.map(|other| scheduled(at, Fault::Stall { one, other })));
@@ -58,7 +56,7 @@ impl Plan {
             self.cannot_dial.extend(order[at + 1..].iter().map(|from| (*from, *to)));
         }
         self.take_snapshots_every(*pick(rng, &[5, 20]));
-        for at in (5 * SECOND..HEALED_AT - 5 * SECOND).step_by(5 * SECOND as usize) {
+        for at in (5 * SECOND..FAULTS_END_AT - 5 * SECOND).step_by(5 * SECOND as usize) {
             let (target, lasts) = (Target::Machine(order[0]), rng.u64(500..4000) * MS);
             self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
         }

@@ -3,7 +3,7 @@
 use fastrand::Rng;
 
 use super::faults::{scheduled, Crash, Fault, Target};
-use super::{pick, Plan, COMMAND_BYTES, HEALED_AT};
+use super::{pick, Plan, COMMAND_BYTES, FAULTS_END_AT};
 use crate::world::clock::{MS, SECOND};
 
 impl Plan {
@@ -36,7 +36,7 @@ impl Plan {
         self.take_snapshots_every(*pick(rng, &[5, 20]));
         self.faults.clear();
         let mut at = 3 * SECOND;
-        while at < HEALED_AT - 8 * SECOND {
+        while at < FAULTS_END_AT - 8 * SECOND {
             let lasts = rng.u64(500..4000) * MS;
             let one = rng.usize(0..self.nodes);
             let target = if rng.bool() { Target::LeaderOr(one) } else { Target::Machine(one) };
@@ -59,7 +59,7 @@ impl Plan {
         self.tuning.snapshot_trail = 0;
         self.take_snapshots_early();
         self.faults.clear();
-        for at in (6 * SECOND..HEALED_AT - 6 * SECOND).step_by(6 * SECOND as usize) {
+        for at in (6 * SECOND..FAULTS_END_AT - 6 * SECOND).step_by(6 * SECOND as usize) {
             let machine = rng.usize(0..self.nodes);
             let (target, lasts) = (Target::Machine(machine), rng.u64(300..1500) * MS);
             let others = ((1 << self.nodes) - 1) & !(1 << machine);
@@ -94,7 +94,7 @@ impl Plan {
         self.take_snapshots_every(5);
         self.faults.retain(|scheduled| scheduled.at < 30 * SECOND);
         let target = Target::LeaderOr(rng.usize(0..self.nodes));
-        let at = HEALED_AT - rng.u64(4000..7000) * MS;
-        self.faults.push(scheduled(at, Fault::Isolate { target, lasts: HEALED_AT - at }));
+        let at = FAULTS_END_AT - rng.u64(4000..7000) * MS;
+        self.faults.push(scheduled(at, Fault::Isolate { target, lasts: FAULTS_END_AT - at }));
     }
 }

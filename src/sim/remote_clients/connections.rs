@@ -3,9 +3,8 @@
 //!
 //! A `remote` is the index of such a client, and its *host* is the node that it is connected to.
 //!
-//! The plan's faults end at `HEALED_AT`. A machine is *written off* if its node is no longer expected to take part, for
-//! example because its disk was wiped, rolled back or cloned. The numbers in `trace.note` only feed the run's hash; the
-//! first tags the kind of event.
+//! A machine is *written off* if its node is no longer expected to take part, for example because its disk was wiped,
+//! rolled back or cloned.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -21,7 +20,7 @@ use crate::messages::client::{ClientRequest, Reply, Requests};
 use crate::messages::handshake::{check_non_node, HandshakeOffer, Hello, Role};
 use crate::messages::{Address, NetworkEvent, PeerAdmission as _};
 use crate::node::main_loop::output::ToClient;
-use crate::plan::HEALED_AT;
+use crate::plan::FAULTS_END_AT;
 use crate::world::clock::{Time, MS, SECOND};
 use crate::world::machine::Process;
 use crate::world::network::{ConnectionId, MachineId, ProcessId};
@@ -151,7 +150,7 @@ impl World {
         }
         let is_listed = |machine: MachineId| {
             let machine_state = &self.machines[machine];
-            self.now < HEALED_AT
+            self.now < FAULTS_END_AT
                 || !machine_state.is_written_off
                     && self.newest_members().membership.members.contains_key(&machine_state.node)
         };
@@ -185,7 +184,7 @@ impl World {
                 }
             }
             if !requests.is_empty() {
-                let lag = if self.now < HEALED_AT { remotes.rng.u64(0..=wire.lag) } else { 0 };
+                let lag = if self.now < FAULTS_END_AT { remotes.rng.u64(0..=wire.lag) } else { 0 };
                 wire.arrivals.0 = wire.arrivals.0.max(self.now + latency + lag);
                 let (at, host) = (wire.arrivals.0, wire.host);
                 let arrival = NetworkEvent::ClientRequests { connection, requests };

@@ -4,9 +4,6 @@
 //! A `remote` is the index of such a client. The checkers know it as the machine `FIRST_REMOTE + remote`. A *claim* is
 //! a request for a lock, which first waits for the lock and then holds it.
 //!
-//! The plan's faults end at `HEALED_AT`. Conditions on `edition` let a recorded seed run by the rules under which it
-//! was found. The numbers in `trace.note` only feed the run's hash; the first tags the kind of event.
-//!
 //! | module | what it is |
 //! |---|---|
 //! | `round` | runs the real client in such a process |
@@ -27,7 +24,7 @@ use self::connections::Wire;
 use self::round::{RemoteEvent, RunningClient};
 use super::checkers::event::{CallOutcome, MachineEvent};
 use super::hosted::HostedClient;
-use super::plan::{Plan, HEALED_AT, LAST_CALLS};
+use super::plan::{Plan, FAULTS_END_AT, LAST_CALLS};
 use super::workloads::application::{call_outcome_of, decode_answer};
 use super::workloads::locks::{FIRST_SINGLE_USE_LOCK, SHARED_LOCKS};
 use super::workloads::objects::{encode, ObjectAction, Operation};
@@ -246,14 +243,15 @@ impl World {
     /// Sometimes breaks or stalls the client's connections, partitions it for about as long as its session lasts,
     /// blocks its application, or closes it.
     fn disturb_remote(&mut self, remote: usize) {
-        if self.now >= HEALED_AT + CHURN_DURATION {
+        if self.now >= FAULTS_END_AT + CHURN_DURATION {
             return;
         }
         let (now, ttl) = (self.now, self.plan.session_ttl);
         let Remotes { rng, all, .. } = &mut self.callers.remotes;
         let breaks_one_in = if self.plan.loses_answers { 5 } else { 40 };
         if rng.u32(0..80) == 0 {
-            let (until, is_noticed) = ((now + rng.u64(ttl / 2..3 * ttl)).min(HEALED_AT + CHURN_DURATION), rng.bool());
+            let (until, is_noticed) =
+                ((now + rng.u64(ttl / 2..3 * ttl)).min(FAULTS_END_AT + CHURN_DURATION), rng.bool());
             if self.break_wires(remote, is_noticed) {
                 self.callers.remotes.all[remote].partitioned_until = until;
             }
@@ -261,7 +259,7 @@ impl World {
             let is_noticed = rng.u32(0..8) > 0;
             self.break_wires(remote, is_noticed);
         } else if rng.u32(0..40) == 0 {
-            let until = (now + rng.u64(1000..6000) * MS).min(HEALED_AT + CHURN_DURATION);
+            let until = (now + rng.u64(1000..6000) * MS).min(FAULTS_END_AT + CHURN_DURATION);
             self.stall_wires(remote, until);
         } else if rng.u32(0..200) == 0 {
             all[remote].blocked_until = now + rng.u64(0..1500) * MS;
@@ -397,7 +395,7 @@ impl World {
         let client = &mut all[remote];
         let is_claiming = client.is_claiming();
         let Some(lock) = &mut client.lock else {
-            if is_claiming || now >= HEALED_AT + CHURN_DURATION || rng.u32(0..6) > 0 {
+            if is_claiming || now >= FAULTS_END_AT + CHURN_DURATION || rng.u32(0..6) > 0 {
                 return;
             }
             let mut name = rng.u64(0..SHARED_LOCKS);
@@ -479,7 +477,7 @@ impl World {
             _ => return,
         }
         let ClaimAnswer::Holds(token) = *answer else { return };
-        let longest = if now < HEALED_AT { 2 * SECOND } else { 50 * MS };
+        let longest = if now < FAULTS_END_AT { 2 * SECOND } else { 50 * MS };
         let (_, name) = (*lock.held.get_or_insert_with(|| (token, now + rng.u64(0..longest))), lock.name);
         let until = lock.renewed_at + lease;
         // If the lease has already ended, the lock will be released unused.

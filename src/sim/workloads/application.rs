@@ -3,9 +3,6 @@
 //!
 //! The application is *poisoned* once its guest, a user's state machine, has refused an entry. It then applies nothing
 //! more, and its process is killed.
-//!
-//! A new log begins after the (index, term) `BOOTSTRAP`. The numbers in `trace.note` only feed the run's hash; the
-//! first tags the kind of event.
 
 use std::sync::Arc;
 

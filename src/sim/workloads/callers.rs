@@ -1,7 +1,5 @@
 //! The clients on each machine. A client calls its node and waits for the outcome, as a careful user would: it may
 //! retry a call that was certainly not committed, but retries no other call.
-//!
-//! The numbers in `trace.note` only feed the run's hash; the first tags the kind of event.
 
 use std::collections::BTreeMap;
 

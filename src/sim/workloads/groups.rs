@@ -1,9 +1,6 @@
 //! Simulates further Raft groups and their clients. Every node has a replica of the main log, whose state has the table
 //! of the further groups. A process has an application for each group of which it has a replica. Clients on all
 //! machines create groups by name, propose unique numbers to them, and sometimes remove a group.
-//!
-//! Conditions on `edition` let a recorded seed run by the rules under which it was found. The numbers in `trace.note`
-//! only feed the run's hash; the first tags the kind of event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

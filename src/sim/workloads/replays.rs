@@ -3,15 +3,13 @@
 //!
 //! A *check* is a stored digest of the state at one index, which the replay after a restart must reproduce. It is
 //! `unchecked` until the replay has reached it.
-//!
-//! The plan's faults end at `HEALED_AT`.
 
 use crate::app_channel::{ReplayRequest, Request};
 use crate::engine::MAIN_LOG;
 use crate::messages::admin::groups::GroupOperation;
 use crate::messages::admin::Repair;
 use crate::operators::admin_tools::{request_for_group, ToolPurpose};
-use crate::plan::HEALED_AT;
+use crate::plan::FAULTS_END_AT;
 use crate::world::clock::{MS, SECOND};
 use crate::world::machine::Application;
 use crate::world::network::ProcessId;
@@ -21,7 +19,7 @@ impl World {
     /// At random, the application stores a check or takes a checkpoint, and an operator repairs one of the node's groups.
     pub(super) fn prepare_replay(&mut self, pid: ProcessId) {
         let [node, source] = [(); 2].map(|()| self.machines[self.rng.usize(0..self.plan.machines())].node);
-        let repairs = self.now < HEALED_AT && self.rng.u32(0..12) == 0;
+        let repairs = self.now < FAULTS_END_AT && self.rng.u32(0..12) == 0;
         let repair = self.with_process(pid, |world, process| {
             let Application { applied, state, unchecked, .. } = &process.application;
             let request = match world.rng.u32(0..4) {

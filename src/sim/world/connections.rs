@@ -7,9 +7,6 @@
 //!
 //! The two ends of a connection are numbered `DIALLER` (0) and `ACCEPTOR` (1), so `1 - end` is the other one. The
 //! handshake has three messages: the dialler's hello, the acceptor's welcome, and the dialler's confirmation.
-//!
-//! Conditions on `edition` let a recorded seed run by the rules under which it was found. The numbers in `trace.note`
-//! only feed the run's hash; the first tags the kind of event.
 
 use std::rc::Rc;
 

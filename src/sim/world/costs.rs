@@ -1,8 +1,6 @@
 //! What work costs: the bandwidth of disks and links, and the plans in which checkers count the work. In a *loaded*
 //! run, calls come at a fixed share of the cluster's capacity, whatever the answers are. In an *idle* run, no call
 //! comes for half a minute.
-//!
-//! Conditions on `edition` let a recorded seed run by the rules under which it was found.
 
 use std::ops::Range;
 use std::time::Duration;

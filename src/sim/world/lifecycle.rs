@@ -1,7 +1,7 @@
 //! Starts and ends the simulated processes of nodes.
 //!
-//! A new log begins after the (index, term) `BOOTSTRAP`. The plan's faults end at `HEALED_AT`. A machine is *written
-//! off* if its node is no longer expected to take part, for example because its disk was wiped, rolled back or cloned.
+//! A machine is *written off* if its node is no longer expected to take part, for example because its disk was wiped,
+//! rolled back or cloned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::messages::{Hello, NetworkEvent, PeerAdmission as _};
 use crate::node::identity::node_record::{self, NodeRecord, StartNonces};
 use crate::node::identity::peer_admission::PeerAdmission;
 use crate::node::{AdminFrom, Node, NodeSettings, Replica};
-use crate::plan::{Crash, HEALED_AT};
+use crate::plan::{Crash, FAULTS_END_AT};
 use crate::storage::{LogReader, LogWriter, StorageError};
 use crate::workloads::application_state::ApplicationState;
 use crate::workloads::groups::ProcessGroups;
@@ -377,8 +377,8 @@ impl World {
 
     /// Schedules the next start after `down`, but at most a second after the last fault, or after now if that is later.
     pub(crate) fn start_again(&mut self, machine: MachineId, down: Time) {
-        let healed = HEALED_AT + self.rng.u64(0..SECOND);
-        let at = if self.now >= HEALED_AT { self.now + down.min(SECOND) } else { (self.now + down).min(healed) };
+        let healed = FAULTS_END_AT + self.rng.u64(0..SECOND);
+        let at = if self.now >= FAULTS_END_AT { self.now + down.min(SECOND) } else { (self.now + down).min(healed) };
         self.start_at(machine, at);
     }
 

@@ -1,7 +1,5 @@
 //! The simulated world: virtual time, and what happens in it, one thing after the other.
 //!
-//! The plan's faults end at `HEALED_AT`.
-//!
 //! | module | what it is |
 //! |---|---|
 //! | `event_queue`, `clock` | the schedule of a run; clocks that drift and jump |
@@ -45,7 +43,7 @@ use super::hosted::{HostedEvent, Hosting};
 use super::operators::admin_tools::Tools;
 use super::operators::membership::{ChangeRetry, Operator};
 use super::operators::point_in_time::PointInTimeBackups;
-use super::plan::{Plan, Since, Target, END, HEALED_AT};
+use super::plan::{Plan, Since, Target, END, FAULTS_END_AT};
 use super::remote_clients::round::RemoteEvent;
 use super::remote_clients::Remotes;
 use super::workloads::callers::Workload;
@@ -314,7 +312,7 @@ impl World {
                 world.schedule(copied, ScheduledEvent::Copy(number));
             }
         }
-        world.schedule(HEALED_AT, ScheduledEvent::Heal);
+        world.schedule(FAULTS_END_AT, ScheduledEvent::Heal);
         world
     }
 
@@ -346,7 +344,7 @@ impl World {
             let groups_agree = ending.replicas_by_group().values().all(GroupReplicas::agree);
             let shows_lag = ending.shown_impaired.iter().any(|(.., shown)| *shown == Impairment::CatchingUp);
             let is_settled = groups_agree && !shows_lag;
-            if is_settled || !ending.must_recover || self.now >= END + SETTLING_MAX {
+            if is_settled || !ending.has_healthy_quorum || self.now >= END + SETTLING_MAX {
                 return ending;
             }
             let until = self.now + SETTLING_STEP;
@@ -368,7 +366,7 @@ impl World {
     /// Whether small faults happen beside those of the plan. Real applications get only the faults that their test
     /// causes.
     pub(super) fn is_unreliable(&self) -> bool {
-        self.now < HEALED_AT && self.hosting.is_none()
+        self.now < FAULTS_END_AT && self.hosting.is_none()
     }
 
     /// Until when a suspended process or a blocked event loop delays `event`.
@@ -437,7 +435,7 @@ impl World {
         self.bootstrap.stages += 1;
         for (number, scheduled) in self.plan.faults.clone().into_iter().enumerate() {
             let at = self.now + scheduled.at;
-            if scheduled.since == Since::Stage(self.bootstrap.stages) && at < HEALED_AT {
+            if scheduled.since == Since::Stage(self.bootstrap.stages) && at < FAULTS_END_AT {
                 self.schedule(at, ScheduledEvent::Fault(number));
             }
         }
@@ -570,7 +568,7 @@ impl World {
             Some((*machine, final_states.collect()))
         });
         let groups = groups.collect();
-        let must_recover = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.bootstrap.may_never_form;
+        let has_healthy_quorum = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.bootstrap.may_never_form;
         let (removed_but_running, without_a_vote) =
             (self.removed_but_running(&newest), self.members_awaiting_vote(&newest));
         let replicas = match self.plan.replicas {
@@ -601,7 +599,7 @@ impl World {
             showing_clones: (0..self.plan.machines()).filter(|machine| self.shows_clones(*machine)).collect(),
             shown_leaderless,
             healthy,
-            must_recover,
+            has_healthy_quorum,
             removed_but_running,
             without_a_vote,
             unmet_policy: self.unmet_policy(),

@@ -1,9 +1,5 @@
 //! One round of a process: its node handles what has happened, and the simulator carries out the node's outputs. The
 //! process may crash before each output.
-//!
-//! A new log begins after the (index, term) `BOOTSTRAP`. The plan's faults end at `HEALED_AT`. Conditions on `edition`
-//! let a recorded seed run by the rules under which it was found. The numbers in `trace.note` only feed the run's hash;
-//! the first tags the kind of event.
 
 use std::ops::ControlFlow;
 
@@ -25,7 +21,7 @@ use crate::messages::NetworkEvent;
 use crate::node::admin::ToTool;
 use crate::node::main_loop::round::{round, Environment};
 use crate::node::{ClockReading, Node, Output, Routes, WriteTask};
-use crate::plan::{Crash, HEALED_AT};
+use crate::plan::{Crash, FAULTS_END_AT};
 
 /// The state is hashed once in this many rounds.
 const ROUNDS_PER_DIGEST: u64 = 32;
@@ -475,7 +471,7 @@ impl World {
 
     /// In some runs, processes crash and disks are slow when a snapshot is installed.
     fn inject_install_faults(&mut self, machine: MachineId, process: &mut Process) {
-        if !self.plan.has_install_faults || self.now >= HEALED_AT {
+        if !self.plan.has_install_faults || self.now >= FAULTS_END_AT {
             return;
         }
         match self.rng.u32(0..4) {

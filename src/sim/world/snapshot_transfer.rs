@@ -1,7 +1,5 @@
 //! Snapshots on their way to other machines, each on a connection of its own. A snapshot arrives completely or not at
 //! all.
-//!
-//! The numbers in `trace.note` only feed the run's hash; the first tags the kind of event.
 
 use std::sync::Arc;
 

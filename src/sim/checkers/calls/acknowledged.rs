@@ -1,8 +1,7 @@
 //! Acknowledged commands are not lost: a node that applies entries beyond the index of an answered call has applied
 //! that call's command.
 //!
-//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`. `must_recover` says
-//! that the run ends with a healthy quorum.
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +60,9 @@ impl Checker for Acknowledged {
     }
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        let Some((index, call)) = self.answered.last_key_value().filter(|_| ending.must_recover) else { return Ok(()) };
+        let Some((index, call)) = self.answered.last_key_value().filter(|_| ending.has_healthy_quorum) else {
+            return Ok(());
+        };
         // Another checker (`recovery`) requires that all nodes get that far.
         let furthest = ending.healthy.iter().filter_map(|(_, final_state)| *final_state).map(|it| it.application).max();
         match furthest.filter(|furthest| furthest < index) {

@@ -1,8 +1,7 @@
 //! Every call ends: by its deadline, or when its node ends. A call without a deadline ends once the cluster has
 //! recovered, unless it removes a member of a group that has lost its majority.
 //!
-//! `must_recover` says that the run ends with a healthy quorum. Machines from `FIRST_REMOTE` on are clients without a
-//! replica.
+//! Machines from `FIRST_REMOTE` on are clients without a replica.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +96,7 @@ impl Checker for Awaits {
             self.removals.iter().any(|(removal, id)| removal == call && ending.in_lost_groups.contains(id))
         };
         for (call, (machine, deadline)) in &self.pending {
-            let can_end = ending.must_recover && is_healthy(machine) && !must_wait(call);
+            let can_end = ending.has_healthy_quorum && is_healthy(machine) && !must_wait(call);
             // The run ends at 60 s, so a call with a later deadline may still be pending.
             if can_end || deadline.is_some_and(|deadline| deadline < 58 * SECOND) {
                 return Err(format!("call {call} on machine {machine} never ended; its deadline was {deadline:?}"));

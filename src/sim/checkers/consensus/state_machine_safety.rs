@@ -1,7 +1,7 @@
 //! State machine safety (Raft paper, 5.4.3): no two nodes apply different entries at the same index.
 //!
 //! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`. An entry's `chain` is a
-//! hash of the log up to it. A new log begins after the (index, term) `BOOTSTRAP`.
+//! hash of the log up to it.
 
 use std::collections::BTreeMap;
 

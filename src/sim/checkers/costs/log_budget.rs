@@ -1,8 +1,6 @@
 //! Once the cluster has recovered, the logs of a node's groups are together within its budget (rule P5).
 //!
 //! A log's `allowance` does not count: that is the size of its snapshot, if the disk has space for a log of that size.
-//!
-//! `must_recover` says that the run ends with a healthy quorum.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +27,7 @@ impl Checker for LogBudget {
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         let (allowed, mut sums) = (self.allowed, BTreeMap::<_, u64>::new());
-        for log in ending.logs.iter().filter(|log| ending.must_recover && log.group != MAIN_LOG) {
+        for log in ending.logs.iter().filter(|log| ending.has_healthy_quorum && log.group != MAIN_LOG) {
             *sums.entry(log.machine).or_default() +=
                 if log.is_taking_snapshot { 0 } else { log.bytes_with_trail.saturating_sub(log.allowance) };
         }

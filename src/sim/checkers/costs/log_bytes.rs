@@ -2,8 +2,6 @@
 //!
 //! The *trail* is the entries before a snapshot that stay in the log. A log's `allowance` is the size of its snapshot,
 //! if the disk has space for a log of that size, and otherwise 0.
-//!
-//! `must_recover` says that the run ends with a healthy quorum.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +35,9 @@ impl Checker for LogBytes {
     }
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        for FinalLog { machine, group, bytes, allowance, .. } in ending.logs.iter().filter(|_| ending.must_recover) {
+        for FinalLog { machine, group, bytes, allowance, .. } in
+            ending.logs.iter().filter(|_| ending.has_healthy_quorum)
+        {
             let starts = self.starts.get(machine).copied().filter(|_| self.has_checkpoints).unwrap_or(1);
             // One more snapshot may be in progress, or its compaction may have waited for a follower.
             let allowed = self.snapshot_bytes.max(*allowance).saturating_mul(starts + 1);

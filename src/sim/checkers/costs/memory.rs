@@ -1,6 +1,4 @@
 //! The memory that a node uses is bounded: sessions, proposals, the application's queue and cached entries.
-//!
-//! `must_recover` says that the run ends with a healthy quorum.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +67,7 @@ impl Checker for Bounds {
 
     /// At the end all clients are gone, whether they closed their sessions or not: no session may be left.
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        for (machine, final_state) in ending.healthy.iter().filter(|_| ending.must_recover) {
+        for (machine, final_state) in ending.healthy.iter().filter(|_| ending.has_healthy_quorum) {
             if let Some(sessions) = final_state.map(|final_state| final_state.sessions).filter(|sessions| *sessions > 0)
             {
                 return Err(format!("machine {machine} keeps {sessions} sessions of clients that are gone"));

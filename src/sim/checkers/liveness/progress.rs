@@ -3,13 +3,11 @@
 //! for the time that this may take.
 //!
 //! In every run, a machine that has recovered counts again.
-//!
-//! `must_recover` says that the run ends with a healthy quorum. The plan's faults end at `HEALED_AT`.
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::faults::gray_failures::FAULTS_BEGIN;
-use crate::plan::{Plan, HEALED_AT};
+use crate::plan::{Plan, FAULTS_END_AT};
 use crate::world::clock::{Time, SECOND};
 
 pub struct Progress {
@@ -29,7 +27,7 @@ impl Checker for Progress {
     fn on_event(&mut self, &EventContext { now, .. }: &EventContext, event: &MachineEvent) -> Verdict {
         let Some(commit_within) = self.commit_within else { return Ok(()) };
         let (index, applied_at) = self.newest;
-        if now.min(HEALED_AT) > applied_at + commit_within {
+        if now.min(FAULTS_END_AT) > applied_at + commit_within {
             let since_s = applied_at as f64 / SECOND as f64;
             return Err(format!("a majority can store and talk, but no command has committed since {since_s:.1} s"));
         }
@@ -43,7 +41,7 @@ impl Checker for Progress {
     }
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        match ending.shown_impaired.first().filter(|_| ending.must_recover) {
+        match ending.shown_impaired.first().filter(|_| ending.has_healthy_quorum) {
             Some((machine, member, impairment)) => {
                 Err(format!("node {member} has recovered, but machine {machine} shows it as {impairment:?}"))
             }

@@ -1,13 +1,11 @@
 //! Checks that the cluster recovers after the last fault: all nodes agree on the leader and the log, and every node
 //! answers its clients.
-//!
-//! `must_recover` says that the run ends with a healthy quorum. The plan's faults end at `HEALED_AT`.
 
 use std::collections::BTreeMap;
 
 use crate::checkers::event::{CallOutcome, FinalClusterState, FinalState, MachineEvent};
 use crate::checkers::{Checker, EventContext, Verdict};
-use crate::plan::HEALED_AT;
+use crate::plan::FAULTS_END_AT;
 use crate::world::clock::SECOND;
 use crate::world::network::MachineId;
 
@@ -31,7 +29,7 @@ impl Checker for Recovery {
             ..
         } = event
         {
-            if context.now > HEALED_AT + 5 * SECOND {
+            if context.now > FAULTS_END_AT + 5 * SECOND {
                 *self.answered.entry(context.machine).or_default() += 1;
             }
         }
@@ -39,7 +37,7 @@ impl Checker for Recovery {
     }
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        if !ending.must_recover {
+        if !ending.has_healthy_quorum {
             return Ok(());
         }
         let mut agreed = None;

@@ -3,8 +3,7 @@
 //!
 //! Only an operator can take a lock from a holder that still relies on it, and only after the lock's time to live.
 //!
-//! `must_recover` says that the run ends with a healthy quorum. Machines from `FIRST_REMOTE` on are clients without a
-//! replica.
+//! Machines from `FIRST_REMOTE` on are clients without a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -163,7 +162,7 @@ impl Checker for LocksChecker {
         };
         for (key, lock) in &self.locks {
             if let Some(machine) =
-                lock.requested_by.iter().find(|machine| runs(machine)).filter(|_| ending.must_recover)
+                lock.requested_by.iter().find(|machine| runs(machine)).filter(|_| ending.has_healthy_quorum)
             {
                 return Err(format!("machine {machine} still waits for lock {key}, or holds it"));
             }

@@ -1,7 +1,5 @@
 //! After the last fault every process is present, and all shards run, evenly spread. No process gives up a shard that it
 //! could keep (rule L6). `mutual_exclusion` checks that no shard runs twice.
-//!
-//! `must_recover` says that the run ends with a healthy quorum.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +35,9 @@ impl Checker for Shards {
     }
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        if !ending.must_recover || !self.last.keys().all(|machine| ending.healthy.iter().any(|it| it.0 == *machine)) {
+        if !ending.has_healthy_quorum
+            || !self.last.keys().all(|machine| ending.healthy.iter().any(|it| it.0 == *machine))
+        {
             return Ok(());
         }
         let (count, machines) = (self.count, self.last.len());

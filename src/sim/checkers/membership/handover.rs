@@ -1,6 +1,4 @@
 //! If every machine that is shut down permanently hands over first, each group keeps its majority (rules V2, V3).
-//!
-//! `must_recover` says that the run ends with a healthy quorum.
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
 use crate::checkers::{Checker, EventContext, Verdict};
@@ -23,7 +21,7 @@ impl Checker for Stranded {
     }
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        match self.are_stops_clean && ending.must_recover && !ending.lost_groups.is_empty() {
+        match self.are_stops_clean && ending.has_healthy_quorum && !ending.lost_groups.is_empty() {
             true => Err(format!("the groups {:?} have lost their majority", ending.lost_groups)),
             false => Ok(()),
         }

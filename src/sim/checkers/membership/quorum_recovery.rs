@@ -2,8 +2,7 @@
 //! other nodes of the previous cluster answer no call that is made after the recovery, and stop with
 //! `StopReason::Superseded` (rule M3).
 //!
-//! An entry's `chain` is a hash of the log up to it. A machine `is_outside` if the cluster was recovered without it. A
-//! new log begins after the (index, term) `BOOTSTRAP`.
+//! An entry's `chain` is a hash of the log up to it. A machine `is_outside` if the cluster was recovered without it.
 
 use std::collections::BTreeSet;
 

@@ -1,15 +1,13 @@
 //! Checks all groups except the main log: each is created once, its replicas agree, and a proposal is applied at most
 //! once, and only in the group to which it was made. A removed group acknowledges nothing (rule G6), and its successor
 //! uses none of its indexes (rule G7). Not even a recovery gives a group's id to another group (rule N1).
-//!
-//! `must_recover` says that the run ends with a healthy quorum. The plan's faults end at `HEALED_AT`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checkers::event::{CallOutcome, FinalClusterState, MachineEvent};
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::GroupId;
-use crate::plan::HEALED_AT;
+use crate::plan::FAULTS_END_AT;
 use crate::world::clock::SECOND;
 
 /// A group counts as broken if it got at least this many calls after the cluster had time to recover, and answered none
@@ -75,7 +73,7 @@ impl GroupsChecker {
 
 impl Checker for GroupsChecker {
     fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
-        let is_late = context.now > HEALED_AT + 5 * SECOND;
+        let is_late = context.now > FAULTS_END_AT + 5 * SECOND;
         match event {
             MachineEvent::GroupRemoval { group } => {
                 self.removed.insert(*group);
@@ -144,7 +142,7 @@ impl Checker for GroupsChecker {
     }
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        if !ending.must_recover {
+        if !ending.has_healthy_quorum {
             return Ok(());
         }
         let (shown, lost) = (ending.shown_leaderless, &ending.lost_groups);

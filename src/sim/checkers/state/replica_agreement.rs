@@ -1,8 +1,7 @@
 //! Replicas agree: at the same index they have the same sessions, log timestamp, members and application state. A
 //! point-in-time backup has the state that they had at its index (rule A2).
 //!
-//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`. A new log begins after
-//! the (index, term) `BOOTSTRAP`.
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`.
 
 use std::collections::BTreeMap;
 

@@ -6,8 +6,6 @@
 //!
 //! A *tick* is one firing of a timer, which the holder of its lock claims. A *fence* lets a command take effect only
 //! while a certain grant holds its lock.
-//!
-//! The plan's faults end at `HEALED_AT`.
 
 mod shards;
 
@@ -21,7 +19,7 @@ use crate::engine::locks::Holder;
 use crate::engine::log::command::{Command, CommandKind};
 use crate::engine::sessions::client_sessions::SessionAction;
 use crate::engine::{Failure, GroupId, Token, WatchUntil, MAIN_LOG};
-use crate::plan::HEALED_AT;
+use crate::plan::FAULTS_END_AT;
 use crate::world::clock::{Time, MS, SECOND};
 use crate::world::machine::Process;
 use crate::world::network::{MachineId, ProcessId};
@@ -165,7 +163,7 @@ impl World {
             return self.maintain_shards(machine, process, now_ns);
         }
         let may_begin = !process.node.is_closing()
-            && self.now < HEALED_AT + LAST_CLAIM_DELAY
+            && self.now < FAULTS_END_AT + LAST_CLAIM_DELAY
             && self.plan.idle_period(self.now).is_none()
             && (group == MAIN_LOG || process.groups.is_routed_to_replica(group));
         if may_begin && process.locks(group).claims.len() < CLAIMS_MAX && self.callers.locks.rng.u32(0..4) == 0 {
@@ -176,7 +174,8 @@ impl World {
     /// Gives some commands a fence with the newest grant, which may have ended, or may end while they are in flight.
     pub(crate) fn maybe_fence(&mut self, machine: MachineId, call: Token, command: Command) -> Command {
         let (locks, percent) = (&mut self.callers.locks, self.plan.fenced_percent);
-        let grant = locks.last_grant.filter(|_| percent > 0 && self.now < HEALED_AT && locks.rng.u32(0..100) < percent);
+        let grant =
+            locks.last_grant.filter(|_| percent > 0 && self.now < FAULTS_END_AT && locks.rng.u32(0..100) < percent);
         let Some((name, holder)) = grant else { return command };
         self.report(machine, &MachineEvent::Fences { call, name, token: holder.token });
         command.with_fence(holder).expect("commands for the application take a fence")
@@ -346,7 +345,7 @@ impl World {
         let name = claim_state.name;
         match answer {
             ClaimAnswer::Holds(token) => {
-                let longest = if self.now < HEALED_AT { 3 * SECOND } else { 50 * MS };
+                let longest = if self.now < FAULTS_END_AT { 3 * SECOND } else { 50 * MS };
                 let until = self.now + self.callers.locks.rng.u64(0..longest);
                 let until = if self.plan.shards > 0 { Time::MAX } else { until };
                 claim_state.held = Some(HeldLock { token: *token, until });

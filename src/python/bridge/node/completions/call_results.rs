@@ -119,7 +119,8 @@ impl Dispatcher<'_> {
     }
 
     /// Resolves a call about locks, timers or groups. Unless the call is urgent, it first waits until the application
-    /// has applied `index`.
+    /// has applied `index`, so that a new holder sees what earlier holders have written. A renewal is urgent: it reads
+    /// no state, and a lease must not end because `apply` lags.
     pub(super) fn handle_claim_answer(&self, py: Python<'_>, token: Token, index: u64, answer: ClaimAnswer) {
         let is_reached = token & URGENT_TOKEN != 0 || self.app_channel.cursor.applied() >= index;
         let mut state = self.handle.state.lock();

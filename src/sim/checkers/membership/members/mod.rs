@@ -5,8 +5,7 @@
 //! of its last change, and `retired` has the removed ids. Its `incarnation` counts recoveries in its upper 32 bits, and
 //! removals below.
 //!
-//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`. `must_recover` says
-//! that the run ends with a healthy quorum. A new log begins after the (index, term) `BOOTSTRAP`.
+//! A recovery rebuilds the cluster from one log, and may lose the entries after `kept.through`.
 
 mod model;
 
@@ -258,10 +257,10 @@ impl Checker for MembersChecker {
                 return Err(format!("call {call} was reported as done, but is not in effect at {index}"));
             }
         }
-        if ending.must_recover && self.model.state.is_joint() && self.joint_since + JOINT_DURATION_MAX < END {
+        if ending.has_healthy_quorum && self.model.state.is_joint() && self.joint_since + JOINT_DURATION_MAX < END {
             return Err(format!("a joint configuration was never left: {:?}", self.model.state));
         }
-        if let Some(id) = ending.without_a_vote.first().filter(|_| ending.must_recover) {
+        if let Some(id) = ending.without_a_vote.first().filter(|_| ending.has_healthy_quorum) {
             return Err(format!("node {id} joined by name, but never became a voter"));
         }
         match ending.removed_but_running.first() {
