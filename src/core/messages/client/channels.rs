@@ -29,7 +29,7 @@ pub fn decode_credit(body: &[u8]) -> Result<usize, WireError> {
     let bytes = body.first_chunk().map(|word| usize::try_from(u64::from_le_bytes(*word)).unwrap_or(usize::MAX));
     bytes.ok_or_else(|| WireError::Body {
         kind: FrameKind::ClientCredit,
-        problem: "its channel number is missing".into(),
+        problem: "its number of bytes is missing".into(),
     })
 }
 
