@@ -93,11 +93,13 @@ impl Engine {
         let outcome = match (verdict, header.kind) {
             (Verdict::Apply, CommandKind::Client) => {
                 let (session, events) = self.applier.apply_session(index, &command)?;
+                // A test's command to move cluster time forward is a session command too.
                 self.follow_skipped_time(header.timestamp_ns);
                 Some((ClaimAnswer::Session(session), events))
             }
             (Verdict::Apply, CommandKind::Group) => {
                 let initial_members = self.sorted_conf_state().voters;
+                // A new group's ID is its entry's index with the epoch, so that no recovery uses an ID again.
                 let entry =
                     if mutants::on(Mutant::RecoverReusesGroupIds) { index } else { epoch::qualify(index, term) };
                 let (group, changed) = self.applier.apply_group(entry, &command, initial_members)?;
@@ -113,6 +115,7 @@ impl Engine {
             (Verdict::Apply, _) => Some(self.applier.apply_coordination(index, &command)?),
             // A client's command that was applied before: the answer may have been lost with the node that proposed it.
             (Verdict::Duplicate, CommandKind::Coordination) if !mutants::on(Mutant::LoseClaimAnswers) => {
+                // `apply_coordination` would do this: the answer must not show a claim that has expired at this entry.
                 self.expire_claims_and_sessions(index);
                 self.applier.answer_for_duplicate(&command).map(|answer| (answer, Vec::new()))
             }

@@ -1,4 +1,6 @@
-//! How far back the logs of this node and of its cluster reach (rule A4).
+//! How far back the logs of this node and of its cluster reach (rule A4). Point-in-time recovery needs the entries
+//! that `Config.log_retention` keeps after compaction. So a metric shows how far back they go, and `aioraft drain` warns
+//! if a node that leaves has the only ones.
 //!
 //! A *reach* is the wall time from which a node has all entries of all its logs. It is 0 while they have lost none, and
 //! [`NO_REACH`] for a node that has no history.

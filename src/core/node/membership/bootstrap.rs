@@ -47,10 +47,11 @@ impl Node {
         self.members.borrow().living_member.clone().filter(|_| is_used)
     }
 
-    /// Applies [`Self::restraint`], and takes the next bootstrap step that it allows.
+    /// Applies [`Self::restraint`], and stores the next stage of the bootstrap protocol if it allows one.
     pub(in crate::node) fn continue_bootstrap(&mut self) {
         let holds_back = self.restraint().is_some();
-        if self.members.borrow_mut().bootstrap.hold_back(holds_back) {
+        let has_changed = self.members.borrow_mut().bootstrap.hold_back(holds_back);
+        if has_changed {
             self.report_bootstrap(self.other_members());
             let next = self.members.borrow().bootstrap.next_stage();
             self.store_stage(next);
