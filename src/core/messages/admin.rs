@@ -713,6 +713,7 @@ pub fn decode_response(body: &[u8]) -> Result<Response, WireError> {
     decode(FrameKind::AdminResponse, body)
 }
 
+/// Encodes a whole frame whose body is a CRC-32 and then `message`. Fails if the body exceeds `bytes_max`.
 fn encode(kind: FrameKind, message: &impl Message, bytes_max: usize) -> Result<Vec<u8>, WireError> {
     frame(PROTOCOL_VERSION, kind, 0, bytes_max, |buffer| {
         let start = reserve_checksum(buffer);

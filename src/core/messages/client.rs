@@ -394,6 +394,7 @@ impl ClientRequest<'_> {
 }
 
 impl ClientRead<'_> {
+    /// Appends this read as a `ClientRequest::Ask`: its own tag, `call` and `timeout_ms`, and then its fields.
     fn put(&self, buffer: &mut Vec<u8>, call: u64, timeout_ms: u64) {
         match self {
             Self::Barrier => put(buffer, tag::BARRIER, &[call, timeout_ms]),

@@ -176,7 +176,8 @@ impl GroupReport {
         self.encode_raw(buffer);
     }
 
-    /// The memory of its lists, without their texts.
+    /// The memory of its lists, without their texts. The network counts it among the memory of the frames that the node
+    /// has yet to handle.
     pub fn weight(&self) -> usize {
         let ReplicaHealth { failed, leaderless, empty, growing, lagging, storing_peers, .. } = &self.health;
         let ids = failed.len() + leaderless.len() + empty.len() + growing.len() + lagging.len() + storing_peers.len();

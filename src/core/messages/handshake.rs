@@ -285,7 +285,8 @@ pub trait PeerAdmission {
     /// `to` is only the id that it claims to have.
     fn hello(&self, to: NodeId) -> Hello;
 
-    /// Sees the Hello of a node before it is checked, so also one that was meant for an earlier node at this address.
+    /// Sees the Hello of a node before it is checked, so also one that was meant for an earlier node at this address. A
+    /// node thereby learns that its cluster exists, and does not bootstrap another (rule M5).
     fn notice(&self, _hello: &Hello) {}
 
     /// Whether the other side may connect to this node.

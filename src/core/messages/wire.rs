@@ -262,7 +262,8 @@ pub struct Size {
     pub weight: usize,
 }
 
-/// The size of `message`.
+/// The size of `message`. The sender computes the weight as the receiver does in `weigh_message`, so that it fills no
+/// frame beyond the limit.
 pub fn size_of_message(message: &Message) -> Size {
     let bytes = message.encoded_len();
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());

@@ -153,6 +153,7 @@ impl MemoryWriter {
         for (write, (change, truncated)) in batch.groups.into_iter().zip(changes) {
             let group = groups.entry(write.group).or_default();
             let bytes_before = group.bytes;
+            // A snapshot that the log does not match replaces all entries (Raft paper, section 7).
             if change.is_reset {
                 group.entries.clear();
                 (group.start, group.bytes) = (truncated, 0);
@@ -162,6 +163,7 @@ impl MemoryWriter {
                 let (removed_ns, early_loss) =
                     group.compact(truncated.0.saturating_add(1), retention, self.figures.bytes - bytes_before);
                 early_loss.into_iter().for_each(|cause| self.early_losses.note(cause));
+                // The status reports from which wall time on the retained log is complete.
                 let LogHistory { main_log_since_ns, groups_since_ns, .. } = &mut self.figures.history;
                 let since_ns = if write.group == crate::ids::MAIN_LOG { main_log_since_ns } else { groups_since_ns };
                 *since_ns = removed_ns.max(*since_ns);

@@ -251,7 +251,8 @@ impl ApplicationQueue {
         self.buffer.shrink_to_fit();
     }
 
-    /// Advances past the entry at `index`, which is not for the application.
+    /// Advances past the entry at `index`, which is not for the application. Its `bytes` count towards
+    /// `SKIPPED_BYTES_MAX`.
     pub fn advance_past(&mut self, index: u64, bytes: usize) {
         self.skipped_bytes = self.skipped_bytes.saturating_add(bytes);
         if self.buffered_through + 1 == index {
@@ -269,7 +270,8 @@ impl ApplicationQueue {
         self.upgrades.retain(|upgrade| *upgrade > index);
     }
 
-    /// The upgrade entry at which delivery has stopped (rule E19). A durable state may contain it already.
+    /// The upgrade entry at which delivery has stopped (rule E19). A durable state may contain it already. `None` while
+    /// earlier entries, a restore or a snapshot come first.
     pub fn blocking_upgrade(&self) -> Option<u64> {
         let first = self.upgrades.get(self.upgrades.partition_point(|upgrade| *upgrade <= self.released_through))?;
         let is_capture_first = self.marker.as_ref().is_some_and(|marker| marker.index < *first);
@@ -354,6 +356,7 @@ impl ApplicationQueue {
             }
             return Ok(Some(ApplicationStep::Capture(marker)));
         }
+        // A batch ends at `checked`, where the application compares its state with that of its previous run.
         let end = if self.delivered < self.checked { end.min(self.checked) } else { end };
         let end = self.end_at_upgrade(end);
         if self.buffer.is_empty() && self.buffered_through == self.delivered {

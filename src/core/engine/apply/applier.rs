@@ -81,6 +81,7 @@ impl Applier {
     /// Gives a group the state with which it begins. Call this before [`Self::resume`]. `start` continues the indexes,
     /// fencing tokens and held locks of removed groups.
     pub fn begin_group(&mut self, start: &GroupStart) {
+        // The upper bits of `incarnation` count the cluster's recoveries from the loss of a quorum.
         self.state.membership.incarnation = start.recoveries << RECOVERY_SHIFT;
         self.state.raise_tokens(start.log_id().0, start.token);
         self.state.coordination = Coordination::with_taken_locks(self.position(start.log_id().0), &start.locks);
@@ -163,7 +164,8 @@ impl Applier {
         self.queue.forget_upgrades_through(index);
     }
 
-    /// Carries out a command about locks and timers that [`Self::admit`] has accepted.
+    /// Carries out a command about locks and timers that [`Self::admit`] has accepted. Returns the answer for its
+    /// caller, and the changes of locks that other calls may wait for.
     pub fn apply_coordination(
         &mut self,
         index: u64,
@@ -238,6 +240,8 @@ impl Applier {
         let (group, is_changed) = match action.ok_or(Fault::Unknown { what: "a command about groups", index })? {
             TableAction::Create { kind, name, replicas } => {
                 let eligible = eligible(membership, &voters);
+                // `former` remembers removed groups, so that a new group reuses none of their indexes and fencing
+                // tokens. `create` returns `entry` as the id only if the group did not exist yet.
                 let start = groups.former.start_of(&kind, &name, membership.recoveries(), *timestamp_ns);
                 let group =
                     groups.create(entry, Group { start, ..Group::new(&kind, &name, voters) }, replicas, &eligible);
@@ -261,6 +265,8 @@ impl Applier {
                 None => (0, false),
             },
             TableAction::AwaitRemoval { kind, name } => (groups.find(&kind, &name).unwrap_or(0), false),
+            // Unlike most of these commands, a seal is in the log of the group that is being removed. No later command
+            // of the application takes effect there.
             TableAction::Seal => {
                 self.is_sealed = true;
                 (0, false)
@@ -281,6 +287,7 @@ impl Applier {
                 }
                 (group, groups.remove(group))
             }
+            // A recovery of the cluster may have lost groups. Later groups begin beyond what those can have reached.
             TableAction::GroupsLost => {
                 groups.former.note_lost_group(wall_ns);
                 groups.former.note_token(token);
@@ -290,6 +297,7 @@ impl Applier {
                 self.state.raise_tokens(index, floor);
                 (0, false)
             }
+            // Replicas have finished moving. `version` identifies the placement, so an outdated report changes nothing.
             TableAction::FinishMoves(settled) => {
                 let changed = settled.into_iter().filter(|(group, version)| groups.finish_move(*group, *version));
                 return Ok((0, changed.map(|(group, _)| group).collect()));
@@ -299,6 +307,7 @@ impl Applier {
                     hosts.into_iter().filter(|(group, version, id)| groups.finish_leaving(*group, *version, *id));
                 return Ok((0, changed.map(|(group, ..)| group).collect()));
             }
+            // An absent member has long been unreachable, so its replicas move to other members.
             TableAction::Absent { node, is_absent } => {
                 if is_absent {
                     groups.absent.insert(node);
@@ -388,6 +397,7 @@ impl Applier {
         }
         self.advance_past(index, command.as_bytes().len());
         if !takes_effect {
+            // The command stays in the log, so later reads of the log must know to leave it out.
             self.state.skipped.push(index);
         } else if header.kind.is_for_objects() {
             // The command is for a replicated object, but the application has none. Skipping it would make this replica

@@ -74,9 +74,12 @@ impl Engine {
             *run = SessionRun::default();
             return self.apply_engine_command(index, entry.term, command);
         }
+        // This node's snapshots lack the application's state. If the entry is a version upgrade, a lagging voter may
+        // need a full snapshot from just before it, and that needs the engine's state as it is now.
         if self.snapshots.takes_metadata_snapshots {
             self.save_state_before_upgrade(entry);
         }
+        // If this node has proposed the command, its call now waits for the application to apply it.
         let calls = &mut self.calls;
         let (header, verdict) = self.applier.apply((index, entry.term), command, run, |header| {
             let (token, deadline_ns) = calls.proposals.take_applied(header)?;
@@ -106,6 +109,7 @@ impl Engine {
         if self.repairs.is_receiving() {
             return Ok(None);
         }
+        // Only a replica with an application tells its peers to expect its attempt at a version upgrade.
         self.upgrades.attempts.note_application();
         match self.applier.queue.next_step(&self.applier.state, self.raw.store(), max_bytes)? {
             None => Ok(self.next_upgrade_step()?.map(ApplicationStep::Upgrade)),

@@ -65,7 +65,8 @@ impl Engine {
         self.effects.push(Effect::Persist(PersistRequest { replay, sync: true, ..Default::default() }));
     }
 
-    /// Whether a replay would apply a command.
+    /// Whether a replay would apply a command. A closing node then takes a checkpoint, because its next run may have
+    /// other code.
     pub fn has_commands_to_replay(&self) -> bool {
         self.snapshots.policy.is_supported && self.applier.last_command > self.snapshots.newest_index()
     }

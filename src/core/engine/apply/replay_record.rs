@@ -136,6 +136,7 @@ impl ReplayRecord {
         let begin = snapshot.max(state.truncated.0);
         record.check.take_if(|check| check.index <= begin || state.term(check.index) != Some(check.term));
         record.stop.take_if(|stop| stop.last_suspect() <= snapshot);
+        // The floor must cover every skip, including those that the next line drops because they are compacted.
         record.catch_up_floor = record.catch_up_floor.map(|known| record.skips.iter().copied().fold(known, u64::max));
         record.skips.retain(|index| *index > state.truncated.0);
         record

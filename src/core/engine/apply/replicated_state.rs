@@ -125,7 +125,8 @@ pub enum MetaError {
 }
 
 impl ReplicatedState {
-    /// The position of the entry at `index`, if that is applied to this state.
+    /// The position of the entry at `index`, if that is applied to this state. It has what the locks need: cluster
+    /// time, and the offset of fencing tokens.
     pub fn position(&self, index: u64) -> LogPosition {
         let token_offset = match self.dated_offset {
             0 => compat::undated_offset(self.membership.recoveries()),

@@ -67,6 +67,7 @@ pub(in crate::engine) struct Elections {
 }
 
 impl Elections {
+    /// `first_election_ticks` is 0 unless this node should campaign without waiting for an election timeout.
     pub fn new(settings: &EngineSettings, first_election_ticks: usize) -> Self {
         let timeout = ElectionTimeout::new(settings.seed, settings.election_ticks);
         let early_campaign = EarlyCampaign::new(settings.seed, settings.election_timeout_ns);
@@ -85,6 +86,8 @@ impl Elections {
 impl Engine {
     /// Handles a tick, the unit of election and heartbeat timeouts.
     pub fn handle_tick(&mut self) {
+        // New proposals wait for a sequence number until the oldest one ends. If that is a membership change that waits
+        // on this leader, taking it back lets it get a newer number.
         if self.calls.proposals.is_blocked() {
             self.return_own_changes();
         }
@@ -94,6 +97,8 @@ impl Engine {
         self.peers.route_changes.tick();
         self.snapshots.tick();
         self.tick_exports();
+        // A new member normally waits for a snapshot. It gets the log instead if the snapshot is long overdue, or if an
+        // export (a snapshot that is taken only for a peer) has failed.
         let has_export_failed = self.exports.as_ref().is_some_and(|exports| exports.has_failed());
         self.raw.mut_store().new_members_get_snapshot =
             !has_export_failed && !self.snapshots.is_overdue(self.settings.election_ticks);
@@ -108,6 +113,7 @@ impl Engine {
         self.tick_repairs();
         self.tick_upgrades();
         self.forget_passed_stop();
+        // Storing the commit index only makes a restart faster, so it happens once a tick and without an fsync.
         if self.writes.is_commit_unsaved {
             self.writes.is_commit_unsaved = false;
             let hard_state = Some(self.raw.store().hard_state.clone());
@@ -131,6 +137,7 @@ impl Engine {
         }
         self.elections.timeout.redraw_if_reset(&mut self.raw.raft);
         let raft = &self.raw.raft;
+        // At the election timeout `raw.tick` would campaign by itself, so that tick goes to `campaign` instead.
         let is_before_timeout = raft.election_elapsed + 1 < raft.randomized_election_timeout();
         if raft.state == StateRole::Leader || is_before_timeout || !raft.promotable() {
             self.raw.tick();
@@ -217,7 +224,8 @@ impl Engine {
         progress.has_quorum(&progress.conf().voters().ids().iter().filter(may_grant).collect())
     }
 
-    /// Notes if `message` answers a request for a vote after this node has given up on it.
+    /// Notes if `message` answers a request for a vote after this node has given up on it. Late answers show that the
+    /// voters' disks are slow, so the next candidacy waits longer (rule H2).
     pub(in crate::engine) fn observe_vote_answer(&mut self, message: &Message) {
         let is_answer = message.msg_type == MessageType::MsgRequestVoteResponse as i32;
         if is_answer && self.raw.raft.state != StateRole::Candidate && !mutants::on(Mutant::ImpatientElections) {
@@ -231,6 +239,7 @@ impl Engine {
     /// raft-rs' own check (`hup`) reads all unapplied entries, which can be the whole log just after the node has
     /// started. Instead, `LogView` remembers the index of the last entry that may change the voters.
     pub(super) fn campaign(&mut self) -> bool {
+        // A replica that may become the leader must not count as hibernating.
         self.end_dormancy();
         if mutants::on(Mutant::CampaignDuringInstall) {
             return self.raw.campaign().is_ok();
@@ -299,6 +308,8 @@ impl Engine {
             }
             return;
         }
+        // This node waits for a candidate that it could vote for. A candidate with an older log may lose, so this node
+        // then campaigns sooner.
         if raft.raft_log.is_up_to_date(message.index, message.log_term) {
             self.elections.early_campaign.yield_to_candidate();
         } else {

@@ -35,7 +35,8 @@ impl Failures {
         };
     }
 
-    /// The peer may have restarted. If its failure lasts, it reports that again.
+    /// The peer may have restarted. If its failure lasts, it reports that again. `is_leader` says whether the peer is
+    /// this replica's leader, which must then get this replica's notice again.
     pub fn handle_disconnected(&mut self, peer: NodeId, is_leader: bool) {
         self.followers.remove(&peer);
         self.is_reported &= !is_leader;
@@ -103,7 +104,8 @@ impl Engine {
         self.can_store(peer) && !self.failures.followers.contains(&peer) && !self.hangs(peer)
     }
 
-    /// Whether a snapshot would be due, if there were an application to take it.
+    /// Whether a snapshot would be due, if there were an application to take it. That is a reason for the node to
+    /// rebuild a failed application, because the log would otherwise keep growing.
     pub fn needs_compaction(&self) -> bool {
         self.snapshots.is_compaction_outstanding(self.applied(), self.applier.applied_bytes)
     }

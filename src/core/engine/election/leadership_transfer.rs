@@ -140,7 +140,8 @@ impl Transfers {
         self.closing_until_ns = Some(self.closing_until_ns.map_or(deadline_ns, |earlier| earlier.min(deadline_ns)));
     }
 
-    /// Starts no transfer until the connected followers know that `index` is committed, or until `deadline_ns`.
+    /// Starts no transfer until the connected followers know that `index` is committed, or until `deadline_ns`. A
+    /// closing leader uses this, so that followers which close with it can still apply what it has committed.
     pub fn await_followers(&mut self, index: u64, deadline_ns: u64) {
         self.awaited = Some((index, deadline_ns));
     }
@@ -207,6 +208,8 @@ impl Transfers {
             return;
         }
         let Some(to) = self.best_target(raw, connected) else {
+            // A voter that has reconnected with the whole log stays in raft-rs' `Probe` state until it gets an append.
+            // An empty one makes it ready.
             for peer in connected {
                 flow_control::probe_if_idle(raw, *peer);
             }
@@ -316,6 +319,7 @@ impl Transfers {
         }
     }
 
+    /// What a transfer was waiting for, for the error of a call that times out.
     fn timeout_reason(&self, raw: &RawNode<LogView>) -> String {
         let last = raw.raft.raft_log.last_index();
         let matched = |to| raw.raft.prs().get(to).map_or(0, |progress| progress.matched);

@@ -62,7 +62,8 @@ pub struct Hibernation {
 }
 
 /// Whether this message is no reason to wake a leader. That holds for the answer to the last heartbeat and, if the
-/// leader `is_hibernating`, for every answer to a heartbeat whose context asks for nothing.
+/// leader `is_hibernating`, for every answer to a heartbeat whose context asks for nothing. Messages about cluster
+/// time, repairs and upgrades have the same type, but need the leader.
 pub fn lets_leader_hibernate(message: &Message, is_hibernating: bool) -> bool {
     let is_answer = message.msg_type == MessageType::MsgHeartbeatResponse as i32;
     is_answer
@@ -77,6 +78,7 @@ impl Engine {
     /// An event has woken this replica from hibernation. A replica without a leader stays dormant until `seek_leader`.
     pub fn handle_wakeup(&mut self) {
         self.hibernation.idle_ticks = 0;
+        // A hibernating leader sends no heartbeats, so a follower that stays awake would start an election.
         self.hibernation.must_wake_leader |= self.hibernation.leader_hibernation_ticks.take().is_some();
         self.hibernation.is_dormant &= !self.has_leader();
     }
@@ -87,11 +89,13 @@ impl Engine {
         if !std::mem::take(&mut self.hibernation.is_dormant) || self.has_leader() {
             return;
         }
+        // The peers were silent because they hibernate. That is no lost majority, which would stop cluster time.
         self.cluster_clock.end_silence();
         // A request for a pre-vote also wakes a leader that hibernates. A learner cannot send one.
         if !self.raw.raft.promotable() {
             return self.wake_voters();
         }
+        // The voters campaign in turn, the group's preferred leader first, without waiting for an election timeout.
         let first = preferred_leader(self.group(), &self.conf_state().voters);
         self.begin_early_campaign(first.unwrap_or_default());
     }
@@ -99,6 +103,7 @@ impl Engine {
     /// What a poll does in place of the ticks that a hibernating replica lacks.
     pub(in crate::engine) fn poll_while_hibernating(&mut self) {
         if self.hibernation.is_dormant {
+            // The node has stored where its application last failed. That record goes once the application is past it.
             self.forget_passed_stop();
             if self.has_pending_calls() || !self.upgrades.is_idle() {
                 self.seek_leader();
@@ -116,7 +121,7 @@ impl Engine {
         self.hibernation.is_dormant
     }
 
-    /// Whether this replica has no leader, and could be elected.
+    /// Whether this replica has no leader, and could be elected. The node gives such a hibernating replica a turn.
     pub fn needs_election(&self) -> bool {
         !self.has_leader() && self.raw.raft.promotable() && self.reaches_majority()
     }
@@ -148,6 +153,7 @@ impl Engine {
     pub(in crate::engine) fn observe_hibernation_request(&mut self, from: NodeId, message: &mut Message) {
         let raft = &self.raw.raft;
         let is_heartbeat = message.msg_type == MessageType::MsgHeartbeat as i32;
+        // Only messages of the known leader count, and the heartbeat of a new one.
         let is_known = from == raft.leader_id && message.term == raft.term;
         if !(is_known || is_heartbeat && message.term >= raft.term) {
             return;

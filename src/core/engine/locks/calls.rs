@@ -105,6 +105,7 @@ impl Engine {
                 let (group, changed) = self.applier.apply_group(entry, &command, initial_members)?;
                 // The node adds or removes its replica before the caller learns of the change.
                 self.report_changed_groups(changed);
+                // The call ends only when the group is gone. Taking it here keeps it from being answered below.
                 if self.groups().is_being_removed(group) {
                     if let Some((token, deadline_ns)) = self.calls.proposals.take_applied(&header) {
                         self.calls.removals.push(Waiter { token, deadline_ns }, group);
@@ -162,7 +163,8 @@ impl Engine {
         self.writes.replays_until.is_some()
     }
 
-    /// Reports all groups again when the replay ends.
+    /// Reports all groups again when the replay ends. The node creates no group's log during the replay, so it needs
+    /// this second report.
     pub(in crate::engine) fn finish_replay(&mut self) {
         let applied = self.applied();
         if self.writes.replays_until.take_if(|commit| *commit <= applied).is_some() {
@@ -237,6 +239,7 @@ impl Engine {
             if mutants::on(Mutant::ReleaseForAnyStart) {
                 (start.boot, start.nonce) = self.applier.state.sessions.start_of(start.id).unwrap_or_default();
             }
+            // The exited start has no claims, or this leader has appended its `Close` already.
             if self.coordination().boot_of(start.id) != Some(start.boot) || leading.released.contains(&start) {
                 continue;
             }
@@ -270,6 +273,7 @@ impl Engine {
         self.answer_calls(answered);
     }
 
+    /// Answers the watches that these changes of claims and holders end.
     fn answer_watches(&mut self, events: &[CoordinationEvent]) {
         for event in events {
             let answered = self.calls.watches.take(&self.applier.state.coordination, event);

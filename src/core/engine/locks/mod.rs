@@ -484,6 +484,7 @@ impl Coordination {
             CoordinationAction::Acquire { claim, name, permits, ttl_ns, note } => {
                 self.owners.entry(owner).or_insert_with(|| Owner::new(header.boot, now_ns));
                 let new = Claim { name: name.clone(), since: position.index, permits, ttl_ns, held_since_ns: 0, note };
+                // A new claim also renews the owner's other claims, because they share `renewed_ns`.
                 let is_new = self.update_owner(owner, |claimant| {
                     claimant.renewed_ns = now_ns;
                     let is_new = !claimant.claims.contains_key(&claim);
@@ -509,6 +510,8 @@ impl Coordination {
                 ClaimAnswer::Done
             }
             CoordinationAction::Tick { claim, at_ns, is_cluster_time, is_done, keep_ns } => {
+                // Only the holder of a timer's lock claims ticks, and only later ones than the last. So each tick is
+                // claimed once, even if the holder changes (rule L2).
                 let Some(name) = self.name_held_by(owner, claim) else { return ClaimAnswer::NotHeld };
                 name.keep_ns = keep_ns;
                 let last = name.tick.get_or_insert_default();
@@ -570,6 +573,7 @@ impl Coordination {
         let expired =
             self.owners_by_expiry.range(..=(now_ns, NodeId::MAX)).map(|(_, owner)| *owner).collect::<Vec<_>>();
         for owner in expired {
+            // Only the claims whose time to live has passed since the owner's last renewal end.
             let renewed_ns = self.owners.get(&owner).map_or(now_ns, |owner| owner.renewed_ns);
             self.remove_all(owner, now_ns - renewed_ns, changes);
         }

@@ -95,6 +95,7 @@ impl Watches {
                     .collect();
             }
         };
+        // `add_claim` checks each call again, and puts back those that must keep waiting.
         let waiting = self.claims.remove(&claim).unwrap_or_default().into_iter();
         waiting.filter_map(|(token, until)| self.add_claim(table, token, claim, until)).collect()
     }
@@ -124,6 +125,7 @@ impl Watches {
         answered
     }
 
+    /// Drops the calls whose callers have given up, without an answer.
     pub fn drop_abandoned(&mut self, is_abandoned: impl Fn(Token) -> bool) {
         self.claims.retain(|_, waiting| {
             waiting.retain(|(token, _)| !is_abandoned(*token));

@@ -83,11 +83,13 @@ impl Engine {
 
     /// Updates the estimate of where each other member's log ends. Call this with each tick.
     pub(in crate::engine) fn update_member_positions(&mut self) {
+        // Only the main log keeps missed entries, and a limit of 0 entries switches that off.
         if self.group() != MAIN_LOG || self.snapshots.policy.catch_up_entries == 0 {
             return;
         }
         let (raft, positions) = (&self.raw.raft, &mut self.missed.positions);
         let trail_start = self.snapshots.newest_index().saturating_sub(self.snapshots.policy.trail);
+        // A member whose log ends in this range needs entries that an ordinary compaction would remove.
         let kept = raft.store().truncated_index()..trail_start;
         positions.retain(|id, _| raft.prs().get(*id).is_some());
         for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != self.id) {
@@ -118,11 +120,13 @@ impl Engine {
             true => self.missed.durable_state_bytes.unwrap_or(u64::MAX),
             false => self.snapshots.bytes(),
         };
+        // Entries that are larger than the state are not worth keeping: the member gets a snapshot sooner.
         let bytes_max = state_bytes.min(policy.bytes).min(policy.catch_up_bytes);
         let lowest = log.truncated_index().max(self.catch_up_floor());
         let lagging =
             self.missed.positions.iter().filter(|(_, position)| position.may_lack(lowest, target, policy.trail));
         let within_limits = lagging.filter_map(|(member, position)| {
+            // The deferral that keeps the entries after `begin`; `None` if they exceed a limit already.
             let keep_after = |begin: u64| {
                 let index_max = Some(begin.saturating_add(policy.catch_up_entries)).filter(|max| applied <= *max)?;
                 let spare_bytes = bytes_max.checked_sub(log.bytes(begin + 1, applied + 1))?;

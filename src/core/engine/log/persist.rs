@@ -48,7 +48,8 @@ impl PersistRequest {
         Self { truncated: Some(truncated), hard_state: Some(hard_state), sync: true, ..Self::default() }
     }
 
-    /// Converts this write into the part of a batch that belongs to `group`.
+    /// Converts this write into the part of a batch that belongs to `group`. The snapshot's name and the replay record
+    /// become key-value records of that group.
     pub fn into_write(self, group: GroupId) -> GroupWrite {
         let name = self.snapshot.map(|name| (snapshot::SNAPSHOT_RECORD_KEY.to_vec(), name.encode_to_vec()));
         GroupWrite {
@@ -82,7 +83,8 @@ pub struct PersistQueue {
 
 impl PersistQueue {
     /// Adds a Ready that the engine has taken from raft-rs. Its `messages` are sent when it and all earlier ones are
-    /// durable.
+    /// durable. A Ready without `has_data` writes nothing, and only waits for the earlier ones. `bytes` is the size of
+    /// its entries.
     pub fn push(&mut self, number: u64, has_data: bool, bytes: u64, messages: Vec<OutgoingMessage>) {
         let is_durable = !has_data || mutants::on(Mutant::AcknowledgeBeforeFsync);
         self.slots.push_back(PendingReady { number, is_durable, bytes, messages });

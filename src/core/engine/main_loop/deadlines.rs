@@ -53,7 +53,7 @@ impl Engine {
     }
 
     /// As [`Self::has_pending_calls`], but ignores the proposals that the node made by itself. `internal_proposals` is
-    /// how many there are.
+    /// how many there are. A closing node waits until this is false.
     pub fn has_pending_calls_beyond(&self, internal_proposals: usize) -> bool {
         self.calls.has_pending_beyond(internal_proposals) || !self.transfers.is_idle()
     }
@@ -99,9 +99,12 @@ impl Engine {
             failed(token, Failure::TimedOutUnsent { reason });
         });
         self.transfers.expire(&mut self.raw, now.boottime_ns, &mut self.calls.transfers, &mut failed);
+        // The entries of these calls are applied, so the removal or the membership change may still finish.
         self.calls.removals.expire(now.boottime_ns, |token, _| failed(token, Failure::TimedOut));
         self.calls.changes.expire(now.boottime_ns, |token, _| failed(token, Failure::TimedOut));
         let applied = self.applier.queue.applied;
+        // These calls have their outcome, and wait for the application to apply `index`. Once it has, they no longer
+        // time out.
         self.calls.application.expire(now.boottime_ns, |token, index| {
             if *index > applied {
                 failed(token, Failure::TimedOut);
@@ -123,6 +126,7 @@ impl Engine {
                 let reason = known.unwrap_or(Cow::Borrowed("there is no connection to the leader"));
                 [reason.clone(), reason]
             }
+            // The leader has refused nothing: proposals wait here because too many bytes are in flight.
             _ if self.calls.proposals.is_held_back() && self.calls.wait_reasons.refusal.is_none() => {
                 let reason = "earlier proposals were not committed in time: the cluster is overloaded, or a majority \
                               does not answer";

@@ -12,6 +12,7 @@ impl Engine {
     /// Handles a Raft message from the authenticated peer `from`. The error says why it was dropped. Messages about
     /// repairs and upgrades have the type of a heartbeat's answer, and never reach raft-rs.
     pub fn handle_message(&mut self, from: NodeId, mut message: Message) -> Result<(), DropReason> {
+        // `retired` has the IDs of removed members.
         if self.applier.state.membership.retired.contains(from) {
             return Err(DropReason::NotAMember);
         }
@@ -36,6 +37,9 @@ impl Engine {
         if message.msg_type == MessageType::MsgRequestPreVote as i32 && self.is_storing_vote_slowly() {
             return Ok(());
         }
+        // Any message wakes a replica that hibernates without a leader. The `observe_` calls only update this node's
+        // timing of elections and hibernation, except that the last may rewrite a heartbeat's context to wake the
+        // leader.
         self.seek_leader();
         self.observe_vote_request(&message);
         self.observe_vote_answer(&message);
@@ -50,6 +54,7 @@ impl Engine {
         } else {
             self.step_with_time(message);
         }
+        // If the sender leads, it may have yet to learn that this replica's application has failed or works again.
         self.report_failure_to(from);
         Ok(())
     }
@@ -71,7 +76,8 @@ impl Engine {
         self.peers.route_changes.begin(&mut self.raw, peer);
     }
 
-    /// The connection to this peer has ended. Messages may be lost.
+    /// The connection to this peer has ended. Messages may be lost. So the engine forgets what the peer has reported,
+    /// and repeats the proposals, reads and transfer that were waiting for its answer.
     pub fn handle_disconnected(&mut self, peer: NodeId) {
         self.peers.connected.remove(&peer);
         self.repairs.handle_disconnected(peer);

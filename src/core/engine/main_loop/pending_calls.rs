@@ -173,8 +173,11 @@ impl Calls {
             .min(self.deferred.next_deadline_ns.min(self.removals.next_deadline_ns))
     }
 
-    /// Whether the number of pending proposals exceeds `proposals`, or a call of another kind is pending. Transfers of
-    /// leadership, and waits for locks or for the removal of a group, do not count.
+    /// Whether a call is pending for which a closing node should wait, or a group should stay awake. `proposals` is how
+    /// many proposals do not count: a closing node does not wait for those that it has made itself.
+    ///
+    /// Waits for a lock or for a group's removal do not count, because they may last indefinitely and need no work of
+    /// this replica. The engine checks leadership transfers itself, because one can run without a call.
     pub fn has_pending_beyond(&self, proposals: usize) -> bool {
         let others =
             [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty(), self.deferred.is_empty()];
@@ -185,7 +188,8 @@ impl Calls {
     }
 
     /// Whether the node's own application waits for a command, or for its result. Calls that the node makes itself or
-    /// for clients have `DRIVER_TOKEN` in their token, and do not count.
+    /// for clients have `DRIVER_TOKEN` in their token, and do not count. A replica that moves to another node stays
+    /// until this is false, because only a member learns the outcomes.
     pub fn has_application_calls(&self) -> bool {
         let is_of_application = |(waiter, _): &(Waiter, u64)| waiter.token & crate::ids::DRIVER_TOKEN == 0;
         self.proposals.application_count() > 0

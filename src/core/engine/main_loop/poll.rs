@@ -18,6 +18,9 @@ impl Engine {
         self.run_timers(now);
         self.has_more = self.handle_readies(now)?;
         self.release_cached_entries();
+        // These steps depend on what the Readies have applied. Each does nothing unless it has work: the end of the
+        // replay at startup, a postponed leadership transfer to this node, a repair of the application's state, or a
+        // version upgrade.
         self.finish_replay();
         self.resume_takeover();
         self.continue_repairs(now.boottime_ns);
@@ -27,6 +30,7 @@ impl Engine {
         if let Some(error) = self.take_read_failure() {
             return Err(error.into());
         }
+        // This comes last, because it writes cluster time into the messages that the earlier steps have queued.
         self.share_time(now);
         Ok(std::mem::take(&mut self.effects))
     }
@@ -39,6 +43,7 @@ impl Engine {
         self.save_time_if_closing(now);
         self.poll_while_hibernating();
         self.campaign_early_if_due(now);
+        // Appends to a follower wait while its connection changes, so that they stay in order.
         self.peers.route_changes.resume_followers(&mut self.raw);
     }
 
@@ -66,6 +71,7 @@ impl Engine {
     /// Passes the waiting leadership transfers, proposals and reads to raft-rs.
     fn submit_calls(&mut self, now: Now) -> Result<(), Fault> {
         self.continue_transfer();
+        // Some commands about locks and groups are deferred until they are safe to propose.
         self.release_deferred();
         self.send_proposals(now)?;
         for (token, failure) in self.calls.proposals.take_ended() {
@@ -102,6 +108,7 @@ impl Engine {
     pub fn idle_ticks(&self) -> usize {
         let raft = &self.raw.raft;
         let has_entries_to_append = self.leader_state.as_ref().is_some_and(|leading| {
+            // A tick retries a refused entry for cluster time, and counts the wait of deferred membership changes.
             let is_refused = leading.time_entry.is_some_and(|entry| !entry.is_appended);
             is_refused || !leading.changes.deferred().is_empty()
         });

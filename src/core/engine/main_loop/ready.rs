@@ -94,6 +94,8 @@ impl Engine {
         self.raw.mut_store().cache.mark_durable(number);
         self.effects.extend(messages.into_iter().map(send_effect));
         self.writes.term_ready.take_if(|ready| *ready <= number);
+        // The application may restore an installed snapshot, and the node may act on new members, only once they are
+        // durable.
         self.finish_install(number);
         self.publish_members(number);
     }
@@ -140,6 +142,7 @@ impl Engine {
             self.writes.term_ready = Some(number);
         }
         *previous = hard_state.clone();
+        // raft-rs requires no write if only the commit index has changed. The next write or tick stores it.
         self.writes.is_commit_unsaved = true;
     }
 
@@ -200,7 +203,8 @@ impl Engine {
     fn request_write(&mut self, number: u64, entries: Arc<[Entry]>, snapshot: Option<&InstalledSnapshot>) {
         self.writes.is_commit_unsaved = false;
         let snapshot = snapshot.map(|snapshot| snapshot.name);
-        // Rule R3: the state counts too, because it may be that of a snapshot which this write installs.
+        // `format` makes older releases refuse the data directory if they cannot read this write (rule R3). The
+        // replicated state counts too, because it may be that of a snapshot which this write installs.
         let levels = entries.iter().map(|entry| feature_level::needed_for(&entry.data));
         let format = levels.fold(self.level_in_use(), u64::max);
         let request = PersistRequest {

@@ -95,6 +95,8 @@ impl Engine {
         reader: Arc<dyn LogReader>,
         logger: &slog::Logger,
     ) -> Result<Self, Fault> {
+        // `origin` is the index after which the group's log first began, and `begin` the one after which it begins now.
+        // A snapshot must cover the entries between them.
         let InitialState { group, start, mut state, snapshot, durable, is_new_cluster } = initial;
         let (origin, begin) = (start.log_id().0, state.truncated.0);
         if begin > origin && snapshot.as_ref().is_none_or(|(name, _)| name.index < begin) {
@@ -107,6 +109,8 @@ impl Engine {
         let snapshot_index = snapshot.as_ref().map_or(0, |(name, _)| name.index);
         let mut replay = ReplayRecord::read(&state, snapshot_index);
         snapshot.iter().for_each(|(_, meta)| replay.versions.adopt(&meta.versions));
+        // A member that lags behind this floor must catch up from a snapshot. If none is stored, the floor is the log's
+        // beginning or the last entry that an operator has skipped.
         replay.catch_up_floor.get_or_insert(replay.skips.iter().copied().fold(begin, u64::max));
         let stopped = replay.stop.as_ref().map_or(0, |stop| stop.index.min(state.last_index));
         let known = snapshot_index.max(replay.checked_index()).max(stopped).max(durable.map_or(0, |(index, _)| index));
@@ -122,6 +126,7 @@ impl Engine {
         let applied = newest.as_ref().map_or(begin, |(name, _)| name.index);
         let mut log = LogView::new(group, state, conf_state, reader, settings.entry_cache_bytes);
         let metadata_snapshot = snapshot.as_ref().and_then(|(_, meta)| meta.metadata_snapshot);
+        // A metadata snapshot lacks the application's state, so raft-rs must not send it to a follower.
         (log.snapshot, log.has_metadata_snapshot) =
             (newest.clone().filter(|_| metadata_snapshot.is_none()), metadata_snapshot.is_some());
         log.origin = origin;
@@ -164,6 +169,7 @@ impl Engine {
         let mut snapshots = Snapshots::new(settings.snapshots, begin, newest);
         snapshots.phase = SnapshotPhase::of_node(settings.id);
         snapshots.is_metadata_snapshot = metadata_snapshot.is_some();
+        // A snapshot soon removes the entries that an operator has skipped, so that no other node gets them (rule E4).
         snapshots.compacts_after = replay.skips.iter().copied().max();
         let budget_bytes_min = settings.max_message_bytes.min(BUDGET_BYTES_MIN as u64) as usize;
         let budget = SendBudget::new(budget_bytes_min, settings.election_timeout_ns / 2);
@@ -196,7 +202,10 @@ impl Engine {
             has_more: false,
             effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
         };
+        // This lets followers get compacted entries that the disk retains. It must follow `RawNode::new`, which would
+        // take the lower first index for its commit index.
         engine.allow_resending();
+        // The durable state may end with a version upgrade whose outcome the cluster has yet to decide.
         if let Some((index, _)) = durable.filter(|(index, _)| *index > begin) {
             engine.recover_upgrade_attempt(index)?;
         }

@@ -201,6 +201,7 @@ impl Engine {
 
     /// On the leader: appends the next waiting change, once the previous change is applied.
     pub(in crate::engine) fn append_changes(&mut self, leading: &mut LeaderState, now: Now) {
+        // Changes of other nodes that have waited long go back to them, so that their callers learn why they wait.
         let deferred_too_long = leading.changes.take_long_deferred(self.id);
         if !deferred_too_long.is_empty() {
             let known = self.calls.wait_reasons.change.clone();
@@ -232,6 +233,8 @@ impl Engine {
                 let reason = format!("node {id} has closed, or is about to: promote it when it runs again");
                 return self.refuse_change(&mut leading.changes, at, &reason);
             }
+            // A guarded change needs a majority of the new voters that is reachable, and one that works: a connected
+            // voter may lag, or its disk or application may hang. If they may recover, the change only waits.
             let mut lost_majority = self.lost_majority(&conf, &changes, command.payload());
             let mut wait_reason = None;
             match self.check_working_majority(&conf, &changes, command.payload()) {
@@ -305,6 +308,8 @@ impl Engine {
             Err(InvalidChange::NotYet(reason)) => return Err(reason),
         };
         let state = &self.applier.state;
+        // An entry that is not applied yet may create the first group. A member must leave all groups before its
+        // removal, because they may need its vote (rule G2).
         let has_groups = !state.groups.is_empty() || leading.last_group_index > state.index;
         let still_in_groups = plan.removed().find(|id| has_groups && !self.peers.departed.contains(id));
         if let Some(id) = still_in_groups {
@@ -362,6 +367,7 @@ impl Engine {
         }
         if self.append_membership_entry(leading, entry) {
             let index = self.raw.raft.raft_log.last_index();
+            // This makes the leader send the entry's commit index without the usual delay.
             leading.broadcast.record_forwarded(index..=index);
             plan.promoted.iter().for_each(|learner| leading.changes.forget_round(*learner));
             leading.changes.remove(at);
@@ -443,6 +449,7 @@ impl Engine {
     ) -> Result<(), Fault> {
         let verdict = self.applier.admit(index, &command)?;
         self.applier.advance_past(index, command.as_bytes().len());
+        // The command is a duplicate, its origin has given it up, or its origin is no longer a member.
         if verdict == Verdict::Skip && !mutants::on(Mutant::ReapplyChange) {
             return Ok(());
         }
@@ -451,6 +458,7 @@ impl Engine {
         self.calls.wait_reasons.change = None;
         match outcome {
             Err(reason) => self.effects.push(Effect::Ended(token, CallEnd::Failed(Failure::Refused { reason }))),
+            // A change that has entered a joint configuration ends only when the cluster leaves that configuration.
             Ok(ids) if self.conf_state().voters_outgoing.is_empty() || voters.is_none() => {
                 self.effects.push(Effect::Ended(token, CallEnd::Changed { index, ids }));
             }
@@ -541,6 +549,7 @@ impl Engine {
         }
     }
 
+    /// Makes a leader step down once it has applied its own removal.
     fn step_down_if_removed(&mut self) {
         let raft = &self.raw.raft;
         // raft-rs panics if a leader appends entries without being a member.

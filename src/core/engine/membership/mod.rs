@@ -473,6 +473,7 @@ impl Membership {
                 push_change(plan, *id, ConfChangeType::RemoveNode);
                 Ok(*id)
             }
+            // The member becomes a learner until it has left all groups. `apply_plan` sets `leaving_since`.
             Change::Leave(id) => {
                 let Some(member) = plan.members.get_mut(id) else { return not_a_member(id) };
                 if member.leaving_since == 0 {
@@ -485,6 +486,7 @@ impl Membership {
                 }
                 Ok(*id)
             }
+            // raft-rs forgets the member, but `is_former` keeps its id from being retired.
             Change::Withdraw(id) => {
                 let Some(member) = plan.members.get_mut(id) else { return not_a_member(id) };
                 if !std::mem::replace(&mut member.is_former, true) {
@@ -537,6 +539,7 @@ impl Membership {
             self.readmit(plan, known, push_change);
             return Ok(known);
         }
+        // The new id must also be above those that earlier changes of this call have added.
         let id = if id == 0 { self.next_id().max(plan.members.keys().next_back().map_or(0, |id| id + 1)) } else { id };
         if id >= CLIENT_BIT {
             return invalid("a member has the highest possible id, so none can be assigned: give the new node an id");

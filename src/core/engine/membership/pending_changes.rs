@@ -176,6 +176,7 @@ impl DeferredChanges {
         if round.ticks <= self.election_ticks {
             return Ok(());
         }
+        // The round took too long, so the learner may have fallen behind again. Another round begins.
         *round = CatchUpRound { target: last_index, ticks: 0 };
         match progress.matched == last_index {
             true => Ok(()),

@@ -21,7 +21,7 @@ const FIRST_BOOT: u64 = 1 << 55;
 const ANOTHER_LOSS: &str = "another replica of the group was lost in the meantime: try again";
 
 impl Engine {
-    /// Where this replica's log ends.
+    /// Where this replica's log ends. A quorum recovery compares these to choose the replica that continues.
     pub fn log_end(&self) -> LogEnd {
         let log = &self.raw.raft.raft_log;
         LogEnd {
@@ -90,6 +90,7 @@ impl Engine {
         let mut entries = vec![Entry { data: raise, ..Entry::default() }];
         // A joint configuration must end first, in a step of its own. That may withdraw this replica.
         if conf.voters_outgoing.is_empty() {
+            // One change makes this replica a voter if it is none yet, and removes the lost voters.
             let member = Member { identity, ..Member::default() };
             let own = [Change::AddLearner { id: self.id, member }, Change::Promote(self.id)];
             let removals = lost.iter().filter(|id| conf.voters.contains(id)).map(|id| Change::Remove(*id));
@@ -101,6 +102,7 @@ impl Engine {
             let context = command(CommandKind::Membership, &encode_changes(&changes, false), 2);
             entries.push(conf_change(plan.conf_change(context).encode_to_vec()));
         }
+        // An empty conf change leaves the joint configuration.
         entries.push(conf_change(Vec::new()));
         self.commit_alone(self.raw.raft.term + 1, entries);
         Ok(false)

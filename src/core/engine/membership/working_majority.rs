@@ -62,6 +62,7 @@ impl Engine {
         let recovery_of = |id: NodeId| self.peers.impaired.get(&id).map(|member| &member.recovery);
         let works = |id: NodeId| is_connected(id) && recovery_of(id).is_none();
 
+        // Only the loss of a working voter's vote can cost the majority.
         let mut outgoing = conf.voters.iter().copied().filter(|id| !plan.voters.contains(id));
         if !outgoing.any(|id| works(id) && !self.is_demoted_for_shutdown(id, changes)) {
             return Ok(());

@@ -87,6 +87,7 @@ impl Engine {
         // A refusal by a previous leader must not delay commands to the current leader.
         let is_from_leader = self.raw.raft.leader_id == from;
         match advice {
+            // This advice refuses no command: it ends an earlier `WhenCapacity`.
             RetryAdvice::Now => return self.calls.proposals.set_leader_has_capacity(from),
             RetryAdvice::Never => self.calls.proposals.set_final_refusal(reason),
             RetryAdvice::WhenCapacity if is_from_leader => self.calls.proposals.set_leader_full(from),
@@ -95,6 +96,7 @@ impl Engine {
         for number in numbers {
             self.calls.proposals.handle_refusal(*boot, *number, from, advice);
         }
+        // Calls that time out later report this reason.
         if !reason.is_empty() {
             self.calls.wait_reasons.change = Some(reason.clone());
             self.calls.wait_reasons.refusal = Some(reason.clone());
@@ -118,6 +120,7 @@ impl Engine {
         }
         self.leader_state = None;
         self.forward();
+        // As the leader, this node may have wanted to hand over before losing its vote. The empty set cancels that.
         self.transfers.transfer_away(BTreeSet::new(), &self.calls.transfers);
         Ok(())
     }
@@ -140,14 +143,18 @@ impl Engine {
             }
         }
         self.append_forwarded(leading, now);
+        // While the node's logs are over their budget, proposals wait for a compaction. The entries below, which the
+        // leader creates itself, and membership changes do not wait.
         if self.writes.capacity == LogCapacity::Free {
             self.append_own(leading, now);
             self.report_capacity(leading);
         }
+        // These entries free the locks of exited peers, decide a version upgrade, and advance cluster time when idle.
         self.release_exited(leading, now);
         self.append_upgrade_decision(leading, now);
         self.append_time_entry(leading, now);
         self.append_changes(leading, now);
+        // The followers get this time with the next messages, so that a later leader can continue from it.
         self.cluster_clock
             .set_as_leader((self.raw.raft.raft_log.last_index(), term), leading.timestamper.timestamp(now));
         Ok(())
@@ -162,6 +169,7 @@ impl Engine {
         self.reject(refused.iter().map(Command::header), "this node is not the leader", RetryAdvice::Later);
         if !self.calls.proposals.is_paused && leader != raft::INVALID_ID && self.peers.connected.contains(&leader) {
             let limit = self.peers.entry_limits.get(&leader).copied().unwrap_or(u64::MAX);
+            // The leader has a lower limit than this node, and would refuse longer commands anyway.
             if limit < self.settings.max_entry_bytes && !mutants::on(Mutant::RetryRefused) {
                 self.calls.proposals.refuse_longer(limit, |command| too_long_reason(leader, limit, command));
             }
@@ -181,6 +189,7 @@ impl Engine {
         }
         let forwarded = std::mem::take(&mut self.peers.forwarded);
         let (mut changes, mut forwarded) = forwarded.into_iter().partition::<Vec<_>, _>(Command::is_membership);
+        // `defer` returns false if its queue is full, so only those changes remain.
         changes.retain(|command| !leading.changes.defer(command.clone()));
         let too_many = changes.iter().map(Command::header);
         self.reject(too_many, "too many pending membership changes", RetryAdvice::Later);
@@ -213,6 +222,8 @@ impl Engine {
             before > 0 && uncommitted > self.settings.max_uncommitted_bytes
         });
         let excess = forwarded.split_off(full_at.unwrap_or(forwarded.len()));
+        // `appended` covers one term and one membership. `insert` returns false for a command that is in the log
+        // already.
         leading.appended.set_scope(self.raw.raft.term, self.membership().version);
         forwarded.retain(|command| leading.appended.insert(&command.header()) || mutants::on(Mutant::ResendOverdue));
         if !forwarded.is_empty() {
@@ -221,6 +232,7 @@ impl Engine {
             if self.append(leading, forwarded, now) {
                 leading.broadcast.record_forwarded(first..=self.raw.raft.raft_log.last_index());
             } else {
+                // `appended` now lists commands that are not in the log, whose retries must not be dropped.
                 leading.appended.clear();
                 self.reject(headers, "the leader is not accepting proposals at the moment", RetryAdvice::Later);
             }
@@ -327,6 +339,7 @@ impl Engine {
         if !self.accepts_proposals() {
             return false;
         }
+        // Only one version upgrade may be in progress, so further requests become entries without effect.
         if commands.iter().any(|command| CommandKind::Upgrade.is_kind_of(command.as_bytes())) {
             self.merge_upgrade_requests(leading, &mut commands);
         }
@@ -338,6 +351,7 @@ impl Engine {
         });
         let is_appended = batches::propose(&mut self.raw, entries.collect(), &mut self.outbox);
         self.record_append(leading, is_appended);
+        // The removal of a member must wait for groups that are appended but not applied yet.
         if is_appended && is_about_groups {
             leading.last_group_index = self.raw.raft.raft_log.last_index();
         }

@@ -49,6 +49,7 @@ impl Engine {
         let others = self.membership().members.iter().filter(|(id, _)| **id != self.id);
         let below = others.filter(|(id, member)| match self.peers.levels.of(**id) {
             Some(known) => known < level,
+            // The identity is 0 until the member has first connected.
             None => member.identity != 0 || !self.knows_members(),
         });
         below.map(|(id, _)| *id).collect()
@@ -104,6 +105,8 @@ impl Engine {
             return self.propose_fenced(caller, command);
         }
         if CommandKind::Coordination.is_kind_of(command.as_bytes()) {
+            // Any lock command of this run would end the claims of earlier runs. So the application's commands wait
+            // while those runs may hold locks.
             let is_of_application = caller.token & DRIVER_TOKEN == 0;
             return match is_of_application && self.earlier_runs.is_some() {
                 true => self.calls.deferred.push(caller, command),
@@ -116,6 +119,7 @@ impl Engine {
         let below =
             if is_main_log { self.members_below(feature_level::needed_for(entry.as_bytes())) } else { Vec::new() };
         if below.is_empty() {
+            // A new group avoids the voters that are down. `None` means that the members are not known yet.
             match self.avoid_lost_voters(entry) {
                 Some(entry) => self.calls.proposals.add(caller.token, entry, caller.deadline_ns),
                 None => self.calls.deferred.push(caller, command),
@@ -131,6 +135,7 @@ impl Engine {
     /// Proposes or refuses the deferred commands that need not wait any more.
     pub(in crate::engine) fn release_deferred(&mut self) {
         if let Some(EarlierRuns { last_entry: (index, term), .. }) = self.earlier_runs {
+            // The log is applied as far as it went at this run's start, or a later leader has replaced its end.
             let has_caught_up = self.applied() >= index || self.applied_term() > term;
             if has_caught_up && !self.holds_protected_locks() {
                 self.earlier_runs = None;

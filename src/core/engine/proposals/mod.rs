@@ -267,6 +267,8 @@ impl Proposals {
             let Some((number, pending)) = self.window.next_due() else { return };
             let made_ns = pending.times.made_ns;
             let may_skip = pending.attempts == 0 && !pending.is_urgent;
+            // Under overload, a command that would miss its deadline is never sent, which leaves the capacity to
+            // others.
             if may_skip && self.budget.is_too_late(made_ns, pending.deadline_ns, self.now_ns) {
                 self.window.replace(number, Attempt::TooLate);
             } else if self.send_one(number, to, term, &mut send) {
@@ -378,6 +380,7 @@ impl Proposals {
             Attempt::Appended { term: sent } | Attempt::Forwarded { term: sent, .. } => sent < term,
             Attempt::Due | Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } | Attempt::TooLate => false,
         };
+        // Commands that are bound to this node's ended term fail instead.
         self.refuse_fenced(|pending| is_lost(pending.attempt));
         self.window.make_due(is_lost, |_| 0);
     }
@@ -410,6 +413,8 @@ impl Proposals {
         let backoff_max = 8 * self.election_ticks;
         self.abandoned.take_refused(number);
         let Some(pending) = self.window.get(number) else { return };
+        // The refusal is always counted, but it causes a retry only if the current attempt went to `by`. If it shows
+        // that no attempt of a permanently refused command is in a log, that proposal ends now.
         pending.refused_attempts = (pending.refused_attempts + 1).min(pending.attempts);
         match pending.attempt {
             Attempt::Forwarded { to, .. } if to == by => {}
@@ -448,6 +453,7 @@ impl Proposals {
             // The answer to another command that was sent at the same time.
             return;
         }
+        // That message can be lost, so this node tries again after a backoff in any case.
         let until = self.ticks + ((2 * self.election_ticks) << self.full_count.min(4));
         self.full_count += 1;
         self.full_leader = Some(FullLeader { leader, until });
@@ -460,7 +466,8 @@ impl Proposals {
         }
     }
 
-    /// Makes these commands due again, because this node, as the leader, did not append them.
+    /// Makes these commands due again, because this node, as the leader, did not append them. Their attempts count as
+    /// refused.
     pub fn requeue(&mut self, numbers: &[u64]) {
         for &number in numbers {
             self.window.set_due(number, 1, 0);
@@ -490,6 +497,7 @@ impl Proposals {
         if !pending.is_urgent {
             self.budget.record_answer(pending.counted_bytes(), pending.times, self.now_ns);
         }
+        // A command that was sent only once shows that earlier ones without an answer are lost.
         let was_resent = pending.attempts - pending.refused_attempts > 1;
         self.retransmitter.record_applied(pending.times.sent_ns, was_resent, self.ticks);
         self.raise_floor();
@@ -501,6 +509,7 @@ impl Proposals {
     /// refused proposals get another attempt.
     pub fn handle_snapshot_installed(&mut self, sessions: &Sessions, mut ended: impl FnMut(Token, u64, &Command)) {
         self.abandoned = Abandoned::default();
+        // The snapshot has no session of this run, so it contains none of its commands.
         if sessions.start_of(self.own.id) != Some((self.own.boot, self.own.nonce)) {
             return;
         }

@@ -224,6 +224,7 @@ impl Window {
         self.urgent.iter().copied().collect()
     }
 
+    /// The numbers of the pending proposals whose last attempt satisfies `predicate`, ascending.
     pub fn numbers_where(&self, predicate: impl Fn(Attempt) -> bool) -> Vec<u64> {
         let slots = (self.floor..).zip(&self.slots);
         let matching = slots.filter(|(_, slot)| slot.as_ref().is_some_and(|pending| predicate(pending.attempt)));

@@ -150,6 +150,7 @@ impl Sessions {
         Some(sessions)
     }
 
+    /// The state of each session, for the node's status.
     pub fn statuses(&self) -> Vec<SessionStatus> {
         let figures = self.origins.iter().map(|(origin, session)| {
             let Session { boot, floor, .. } = *session;

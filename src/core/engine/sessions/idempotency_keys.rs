@@ -87,6 +87,7 @@ impl Keys {
             self.buckets.push(Arc::new(Bucket { ttl_class, ..Bucket::default() }));
             self.buckets.len() - 1
         });
+        // This copies the bucket if a snapshot shares it, which `BUCKET_KEYS_MAX` keeps cheap.
         let bucket = Arc::make_mut(&mut self.buckets[at]);
         let expiry_ns = now_ns.saturating_add(key.ttl_ns);
         bucket.last_expiry_ns = bucket.last_expiry_ns.max(expiry_ns);

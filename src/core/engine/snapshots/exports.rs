@@ -88,6 +88,8 @@ impl Engine {
     /// application's. [`Self::backup_file`] then has it.
     pub fn handle_backup_call(&mut self, token: Token, index: Option<u64>, deadline_ns: u64) {
         let index = index.unwrap_or(self.applier.queue.applied);
+        // Without `exports`, ordinary snapshots are whole. That path also fails the call if the application has no
+        // snapshots.
         if self.exports.is_none() || !self.are_snapshots_possible() {
             return self.handle_snapshot_call_from(token, index, deadline_ns);
         }
@@ -153,7 +155,8 @@ impl Engine {
         true
     }
 
-    /// Handles the outcome of the snapshot at `index`. Returns false if that is not an export.
+    /// Handles the outcome of the snapshot at `index`. Returns false if that is not an export. Otherwise offers the
+    /// file to peers or begins a backoff, and ends the backups that waited for it.
     pub(super) fn finish_export(&mut self, index: u64, outcome: &Result<SnapshotName, String>) -> bool {
         let Some(exports) = &mut self.exports else { return false };
         let Some((_, conf_state)) = exports.in_progress.take_if(|(at, _)| *at == index) else { return false };
@@ -186,6 +189,7 @@ impl Engine {
     /// may have the same index, and the outcome of one must not be taken for that of the other.
     pub(super) fn is_writing_metadata_snapshot_or_export(&self) -> bool {
         let is_begun = self.exports.as_ref().is_some_and(|it| it.in_progress.is_some() || self.snapshots.is_taking());
+        // While the marker is in the queue, the application has not received the request yet.
         is_begun && self.applier.queue.marker.is_none()
     }
 

@@ -111,6 +111,7 @@ impl Engine {
     /// The snapshot that the application was asked to take at `index` ([`crate::engine::ApplicationStep::Capture`]) is
     /// durable, or could not be taken. Unless it is an export, the log then names it, and is compacted.
     pub fn handle_captured(&mut self, index: u64, outcome: Result<SnapshotName, String>) {
+        // Peers that wait for this snapshot to repair their state must not wait for ever.
         if outcome.is_err() {
             self.refuse_state_requests(index);
         }
@@ -119,11 +120,13 @@ impl Engine {
         }
         match outcome {
             Ok(name) => {
+                // A snapshot that a caller has requested always compacts the log, even if it began as a checkpoint.
                 let kept = match self.snapshots.is_checkpoint {
                     _ if !self.calls.snapshots.is_empty() => Kept::Trail,
                     true => Kept::All,
                     false => Kept::Missed,
                 };
+                // `handle_taken` returns false if the snapshot was discarded, or a newer one has arrived.
                 if self.snapshots.handle_taken(name) {
                     let persist = self.record_snapshot(name, kept);
                     self.effects.push(Effect::Persist(persist));
@@ -157,6 +160,7 @@ impl Engine {
     pub fn handle_snapshot_recorded(&mut self, name: SnapshotName) {
         let index = name.index;
         self.snapshots.record(name);
+        // If the snapshot came from a peer for a repair, the application may restore it now.
         self.release_adopted_state(name);
         let answered = self.calls.snapshots.take_where(|at| *at <= index).into_iter();
         self.effects.extend(answered.map(|Waiter { token, .. }| Effect::Ended(token, CallEnd::Snapshot(index))));
@@ -273,9 +277,11 @@ impl Engine {
 
     /// If a snapshot is due, marks the point in the application's queue at which the application must take it.
     pub(in crate::engine) fn request_snapshot_if_due(&mut self) {
+        // An undecided version upgrade may change the durable state, which cannot be exported until the decision.
         let blocking_upgrade = if self.snapshots.takes_metadata_snapshots { self.undecided_upgrade() } else { None };
         // A follower that still needs a snapshot after the upgrade asks again.
         if self.raw.store().needs_newer_snapshot.take() && blocking_upgrade.is_none() {
+            // `want_export` returns false if ordinary snapshots have the application's state, and so serve followers.
             self.snapshots.is_wanted |= !self.want_export();
         }
         let (applied, bytes) = (self.applier.state.index, self.applier.applied_bytes);
@@ -338,6 +344,8 @@ impl Engine {
     /// Removes the entries that the last compaction has left for a follower, once the follower has them. Otherwise they
     /// would stay until the next snapshot, which a group without proposals never takes.
     pub(in crate::engine) fn resume_compaction(&mut self) {
+        // The entries were kept for a follower that got a snapshot, or for an absent member. Both calls clear a record,
+        // so both must run.
         let is_due = self.snapshots.catch_up.take_resume_compaction() | self.take_ended_deferral();
         if !is_due || self.writes.snapshot_ready.is_some() {
             return;
@@ -371,6 +379,7 @@ impl Engine {
         if self.raw.raft.state != StateRole::Leader || self.snapshots.must_free_space {
             self.snapshots.catch_up.clear();
         }
+        // The compaction stops before the trail, and before what absent members or a snapshot's receiver still need.
         let index = match kept {
             Kept::All => begin,
             Kept::Missed | Kept::Trail => {
@@ -387,6 +396,7 @@ impl Engine {
         let truncated = truncated.filter(|_| index > begin && !mutants::on(Mutant::NeverCompact));
         if let Some((index, term)) = truncated {
             log.compact(index, term);
+            // The disk may retain compacted entries. The list of skipped commands must cover all that can be read.
             let forgotten = if mutants::on(Mutant::RetainWithoutSkipped) { index } else { log.readable_after().0 };
             self.applier.handle_compacted(forgotten);
             self.allow_resending();

@@ -222,6 +222,8 @@ impl Snapshots {
         while self.earlier_positions.front().is_some_and(|point| point.0 <= by_entries) {
             self.earlier_positions.pop_front();
         }
+        // `earlier_positions` has (index, applied bytes) pairs. The limit by bytes is the newest one that is at least
+        // `policy.bytes` before this snapshot.
         let (_, bytes) = self.last_position;
         let exceeds_trail_bytes = |point: &(u64, u64)| bytes.saturating_sub(point.1) >= self.policy.bytes;
         while self.earlier_positions.get(1).is_some_and(exceeds_trail_bytes) {
@@ -232,6 +234,7 @@ impl Snapshots {
         by_entries.max(by_bytes.min(index))
     }
 
+    /// Counts a tick for the backoff, and for how long a snapshot has been outstanding.
     pub fn tick(&mut self) {
         self.attempts.ticks += 1;
         let is_outstanding = self.is_wanted || self.in_progress.is_some();
@@ -296,6 +299,8 @@ impl Snapshots {
     /// Whether the log has passed a threshold of the policy since the last snapshot.
     fn has_log_grown(&self, applied: u64, bytes: u64) -> bool {
         let (last_index, last_bytes) = self.last_position;
+        // Out of phase, each node shortens the threshold by another amount, so that the nodes take their snapshots at
+        // different times. `next_index` shifts the threshold of entries for the same reason.
         let has_grown_by = |threshold| {
             bytes.saturating_sub(last_bytes) >= if self.is_in_phase { threshold } else { self.phase.shorten(threshold) }
         };

@@ -220,15 +220,17 @@ impl Engine {
         }
     }
 
-    /// Handles a message for which [`is_of_repair`] holds.
+    /// Handles a message for which [`is_of_repair`] holds. It may be an order, a request for the state, or an answer to
+    /// either.
     pub(in crate::engine) fn handle_repair_message(&mut self, from: NodeId, message: &Message) {
         match &message.context[..] {
             ORDER_CONTEXT => self.handle_order(ReplyTo { node: from, order_id: message.reject_hint }, message.index),
             DONE_CONTEXT | NOT_RECEIVED_CONTEXT | NOT_RESTORED_CONTEXT => self.handle_answer(from, message),
             NO_STATE_CONTEXT => self.handle_no_state(from),
+            // A follower reports that its application has failed or works again, which decides whether it may lead.
             context @ (FAILED_CONTEXT | MENDED_CONTEXT) => self.failures.handle_notice(from, context == FAILED_CONTEXT),
-            // Otherwise two opposite repairs would wait for each other, and neither node would apply entries.
-            // What remains is a request for the state. A node that itself waits for a state refuses it.
+            // What remains is a request for the state. A node that itself waits for a state refuses it. Otherwise two
+            // opposite repairs would wait for each other, and neither node would apply entries.
             _ if !self.are_snapshots_possible() || self.repairs.is_receiving() => {
                 self.repairs.outgoing.retain(|peer, state| *peer != from || *state == OutgoingState::Sent);
                 self.send_for_repair(from, NO_STATE_CONTEXT, 0);
@@ -266,6 +268,7 @@ impl Engine {
             (_, Some(adopted)) if adopted.source == source => adopted.reply_to = reply_to.or(adopted.reply_to),
             (None, None) if source != self.id => {
                 self.repairs.incoming = Some(Box::new(IncomingState { source, reply_to, end_tick, arrived: None }));
+                // A snapshot that is still wanted would be of the state that is being replaced.
                 self.snapshots.give_up_checkpoint();
                 self.request_state();
             }
@@ -278,6 +281,7 @@ impl Engine {
         let Some(&SentOrder { source, id, .. }) = self.repairs.orders.get(&node) else { return };
         let refusal = |reason| CallEnd::Failed(Failure::Refused { reason });
         let end = match &answer.context[..] {
+            // Release 0.3.0 sends no order ID, and has not restored the state yet. Index 0 reports that.
             DONE_CONTEXT if answer.reject_hint == 0 => CallEnd::Snapshot(0),
             _ if answer.reject_hint != id => return,
             DONE_CONTEXT => CallEnd::Snapshot(answer.index),
@@ -316,7 +320,9 @@ impl Engine {
         }
     }
 
-    /// The lowest index that the incoming state may have. Neither the application nor the log may go back.
+    /// The lowest index that the incoming state may have. Neither the application nor the log may go back. So the state
+    /// must also cover the last entry at which the application's state was checked, or at which the application has
+    /// stopped.
     fn lowest_incoming_index(&self) -> u64 {
         let stopped = self.replay.stop.as_ref().map_or(0, |stop| stop.index);
         let stored = self.snapshots.newest_index().max(self.replay.checked_index()).max(stopped);
@@ -359,6 +365,7 @@ impl Engine {
                 self.end_order(node, CallEnd::Failed(Failure::ChangeTimedOut { reason }));
             }
         }
+        // The application has ended before it restored the state, so the repair fails.
         if !self.has_application() && self.repairs.adopted.as_ref().is_some_and(|adopted| adopted.awaits_restore) {
             self.finish_repair(None);
         }
@@ -387,6 +394,10 @@ impl Engine {
         for (peer, state) in self.repairs.outgoing.clone() {
             let OutgoingState::Requested(index) = state else { continue };
             let Some((name, conf_state)) = self.whole_snapshot().filter(|(name, _)| name.index >= index) else {
+                // `exports` is `None` if this node's ordinary snapshots contain the application's state. A checkpoint
+                // (a snapshot without a compaction) is enough then. Otherwise only an export, a temporary snapshot for
+                // a peer, contains that state. An export is taken at the applied index, so the request waits until that
+                // is high enough.
                 if self.exports.is_none() {
                     self.snapshots.want_checkpoint(index);
                 } else if index <= self.applied() {
@@ -401,6 +412,8 @@ impl Engine {
             (metadata.index, metadata.term, metadata.conf_state) = (name.index, name.term, Some(conf_state));
             self.effects.push(send_effect(message.into()));
             self.repairs.outgoing.insert(peer, OutgoingState::Sent);
+            // A member that lags behind this index has missed the repair, and should catch up from a snapshot. The
+            // floor keeps this node from holding or resending older entries for such a member (rules P6, A5).
             self.raise_catch_up_floor(name.index);
         }
     }

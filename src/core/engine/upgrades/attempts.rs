@@ -110,7 +110,8 @@ impl Attempts {
         self.has_application = true;
     }
 
-    /// The application's part of a report about the entry at `index`, which the engine `can_deliver` or not.
+    /// The application's part of a report about the entry at `index`, which the engine `can_deliver` or not. Peers wait
+    /// for a replica that is `Approaching` the entry, but only briefly for one that is `Behind`.
     pub fn report(&self, index: u64, can_deliver: bool) -> Report {
         let is_approaching = can_deliver && self.has_application && self.at(index).is_none();
         let stage = if is_approaching { Stage::Approaching } else { self.stage(index) };
@@ -235,6 +236,7 @@ impl Engine {
         }
         let (history, delivered) = (self.replay.versions.clone(), self.applier.queue.delivered());
         let version = history.at(index);
+        // This build's migration differs from the one that the cluster has run, so its replica would diverge.
         if history.has_other_sql(version, &self.upgrades.own_sql) {
             return Some(UpgradeStep::StopForOtherSql { index, version });
         }

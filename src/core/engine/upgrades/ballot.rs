@@ -180,6 +180,8 @@ impl Ballot<'_> {
         let has_other_sql = |one: &Report| self.votes().any(|other| !is_same_sql(one.sql, other.sql));
         let objections =
             self.votes().filter(|report| report.has_failed() || !report.has_succeeded() && has_other_sql(report));
+        // The backoff before the next attempt depends on the longest failed one. Without an objection, a success counts
+        // even without a quorum.
         let longest = objections.max_by_key(|report| report.failure.as_ref().map(|failure| failure.duration_ms));
         longest.or_else(|| successes().next()).map(Report::as_decision)
     }

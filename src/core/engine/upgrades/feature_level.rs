@@ -39,6 +39,7 @@ pub fn needed_for(command: &[u8]) -> Level {
     let payload = || command::body_of(command);
     match CommandKind::of(command) {
         Some(CommandKind::Group) => TableAction::decode(payload()).map_or(OWN, |action| action.level()),
+        // `Disown` keeps the locks of a node's earlier run held. A skip moves cluster time forward for tests.
         Some(CommandKind::Coordination) if CoordinationAction::is_disown(payload()) => EPOCHS,
         Some(CommandKind::Client) if SessionAction::is_skip(command) => FENCES,
         Some(CommandKind::Fenced | CommandKind::FencedKeyed | CommandKind::FencedObject) => FENCES,

@@ -242,6 +242,7 @@ impl Engine {
             self.store_replay_record();
         }
         self.withhold_failed_upgrade();
+        // No extra entries are kept or resent for a member that has missed a failed upgrade: it needs a snapshot.
         self.raise_catch_up_floor(self.versions().failed_at());
     }
 
@@ -285,9 +286,11 @@ impl Engine {
         let Some(report) = encoded.and_then(|encoded| Report::decode(encoded).ok()) else { return };
         let index = report.index;
         self.upgrades.snapshots.handle_report(from, &report);
+        // A replica that is still catching up may have the decision in its log, so it does not answer yet.
         if report.wants_reply && (index <= self.versions().decided_through() || self.has_applied_earlier_terms()) {
             self.send_upgrade_report(from, &self.upgrade_report(index, report.version));
         }
+        // This replica cannot undo its upgrade, so it replaces its state by the peer's.
         if report.offers_state && self.outvoted_at() == Some(index) {
             self.take_state_of(from);
         }
@@ -311,6 +314,7 @@ impl Engine {
                 last_failure.as_ref().filter(|last| last.index == index).and_then(|last| last.failure.clone());
             Decision { index, has_succeeded, sql, failure }
         });
+        // `is_receiving` means that this replica waits for a peer's state itself, and applies no entries meanwhile.
         let offers_state = is_applied && self.are_snapshots_possible() && !self.repairs.is_receiving();
         let needs_state = self.repairs.is_receiving() || self.outvoted_at().is_some();
         let can_deliver = self.undecided_upgrade() == Some(index) && !needs_state;
@@ -375,7 +379,8 @@ impl Engine {
         self.ballot().is_some_and(|ballot| ballot.reports.get(&self.id).is_some_and(|own| ballot.should_attempt(own)))
     }
 
-    /// The pending entry and the peers whose results it needs, if this replica has long been waiting for them.
+    /// The pending entry and the peers whose results it needs, if this replica has long been waiting for them. The node
+    /// logs a warning with them.
     pub fn overdue_upgrade(&self) -> Option<(u64, Vec<NodeId>)> {
         let awaited = self.ballot().filter(|ballot| ballot.is_overdue)?.awaited();
         let index = self.undecided_upgrade()?;

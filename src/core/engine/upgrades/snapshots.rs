@@ -87,6 +87,7 @@ impl Engine {
     /// the entry are a majority, and must serve.
     pub(super) fn awaits_snapshot_before_upgrade(&self, index: u64) -> bool {
         let Some(plan) = self.needed_snapshot_plan(index) else { return false };
+        // `is_metadata_snapshot` describes the newest snapshot. If that is whole, it can serve the voter already.
         let has_yet_to_begin = self.snapshots.is_metadata_snapshot && !plan.was_begun;
         has_yet_to_begin || self.snapshots.is_writing()
     }

@@ -31,6 +31,7 @@ impl Engine {
         }
         let (term, timestamp_ns) = (message.term, leaders_time(&message));
         // `step` returns an error for responses of nodes that are no longer members: they are ignored.
+        // `flow_control::step` wraps raft-rs' `step`, so that a leader sends no entries twice.
         let _ = flow_control::step(&mut self.raw, &self.peers.route_changes, message);
         let raft = &self.raw.raft;
         // Only a log that ends with an entry of this leader is known to be a prefix of the leader's log.

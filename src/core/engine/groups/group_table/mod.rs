@@ -75,7 +75,8 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Whether the hosts, and no other members, vote in the group.
+    /// Whether the hosts, and no other members, vote in the group. The group must have no learners either, so a move of
+    /// its replicas is complete then.
     pub fn has_only_hosts(&self, conf: &ConfState) -> bool {
         let is_host = |id: &NodeId| self.hosts.contains(id);
         let is_joint = !conf.voters_outgoing.is_empty();
@@ -314,6 +315,8 @@ impl GroupTable {
                 retain_hosts(placement, loads, |host| host != crowded);
                 add_missing_hosts(placement, &eligible, zones, loads);
             }
+            // To even out the load, at most one replica moves: from the busiest host to a member with at least two
+            // replicas fewer, unless that spreads the group over fewer zones.
             let load = |id: &NodeId| loads.get(id).copied().unwrap_or(0);
             let most_loaded = placement.hosts.iter().copied().max_by_key(load);
             let is_uneven = |busiest| {
@@ -324,6 +327,7 @@ impl GroupTable {
                 retain_hosts(placement, loads, |host| host != busiest);
                 add_missing_hosts(placement, &eligible, zones, loads);
             }
+            // A former host stays in `leaving` until the group has taken its vote away.
             if placement.hosts != before {
                 placement.leaving.extend(before);
                 placement.leaving.sort_unstable();
@@ -344,7 +348,8 @@ impl GroupTable {
         unsettled.map(|placement| placement.leaving.clear()).is_some()
     }
 
-    /// As [`Self::finish_move`], for one former host.
+    /// As [`Self::finish_move`], for one former host. Older releases cannot read this command, so `raise_level` keeps
+    /// them out.
     pub fn finish_leaving(&mut self, group: GroupId, version: u64, host: NodeId) -> bool {
         self.raise_level();
         let placement = self.groups.get_mut(&group).and_then(|group| group.placement.as_mut());
@@ -368,7 +373,8 @@ impl GroupTable {
         stored.collect()
     }
 
-    /// Decodes [`Self::to_stored`]; `None` if it is invalid.
+    /// Decodes [`Self::to_stored`]; `None` if it is invalid. `ids`, `loads` and `sizes` are not stored, so this
+    /// rebuilds them.
     pub fn from_stored(stored: Vec<StoredGroup>, absent: Vec<NodeId>) -> Option<Self> {
         let mut table = Self { absent: absent.into_iter().collect(), ..Self::default() };
         for StoredGroup { id, kind, name, initial_members, placement, start, is_being_removed } in stored {

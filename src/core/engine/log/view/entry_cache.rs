@@ -114,7 +114,7 @@ impl EntryCache {
         while self.bytes > TAIL_BYTES && self.readies.front().is_some_and(is_done) {
             self.drop_oldest();
         }
-        // A ring touches all its memory in time, however few entries it has.
+        // A `VecDeque` is a ring buffer, which in time touches all its capacity, however few entries it has.
         if self.readies.capacity() > 8 * self.readies.len() {
             self.readies.shrink_to(2 * self.readies.len());
         }

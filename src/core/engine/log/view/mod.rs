@@ -207,6 +207,7 @@ impl LogView {
         if low < cached_from {
             let end = high.min(cached_from);
             from_disk = self.reader.entries(self.group, low, end, max_bytes)?;
+            // `max_bytes` has ended the read, so cached entries would leave a gap.
             if (from_disk.len() as u64) < end - low {
                 return Ok((from_disk, cached));
             }
@@ -257,6 +258,8 @@ impl Storage for LogView {
         Ok(RaftState { hard_state: self.hard_state.clone(), conf_state: self.conf_state.clone() })
     }
 
+    /// raft-rs reads entries to send them to a follower, to apply them, or to search for conf changes. A follower that
+    /// lacks compacted entries gets them if the disk retains them, and otherwise a snapshot.
     fn entries(
         &self,
         low: u64,

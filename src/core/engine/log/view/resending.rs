@@ -44,6 +44,7 @@ impl LogView {
             return None;
         }
         let (accepted_low, accepted_last) = accepted.get();
+        // A follower that catches up asks for ever shorter parts of the accepted range, which need no new measurement.
         let fits = low >= accepted_low && last == accepted_last || self.bytes(low, last + 1) <= *bytes_max;
         let entries = fits.then(|| self.read(low, last + 1, max_bytes).inspect_err(warn_if_unreadable).ok()).flatten();
         match entries {

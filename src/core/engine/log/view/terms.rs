@@ -44,6 +44,7 @@ impl Terms {
         self.last_index = index;
     }
 
+    /// The term of an entry, or of the last compacted one. The errors are those that raft-rs expects of its `Storage`.
     pub fn term_at(&self, index: u64) -> raft::Result<u64> {
         if index == self.truncated.0 {
             return Ok(self.truncated.1);

@@ -341,6 +341,8 @@ impl Bootstrap {
     /// the voters may have forgotten that the removal was committed, and need the removed node's vote to elect a
     /// leader. An unformed node has no vote, so any report stops it.
     pub fn check(&self, peer: NodeId, report: &BootstrapReport) -> Result<(), ClusterMismatch> {
+        // A formed peer lists the members. The checks are: this node against that list, the peer against what this node
+        // has stored, and that both belong to the same cluster.
         if let Some(theirs) = &report.membership {
             self.check_own(peer, theirs)
                 .map_err(|mismatch| mismatch.reported_by(report.is_voter || !self.is_formed()))?;
@@ -530,7 +532,7 @@ fn is_formed(report: &BootstrapReport) -> bool {
     matches!(report.stage, BootstrapStage::Formed(_))
 }
 
-/// The membership that consists of the initial members in `stage`.
+/// The membership that consists of the initial members in `stage`. It is empty while no set is stored.
 fn initial_membership(stage: &BootstrapStage) -> Membership {
     let identities = stage.identities().cloned().unwrap_or_default();
     Membership::from_initial_members(&identities.keys().copied().collect::<Vec<_>>(), &identities)

@@ -69,6 +69,7 @@ fn broadcast(raw: &mut RawNode<LogView>, outbox: &mut Outbox) {
         if let Some(progress) = raft.mut_prs().get_mut(follower) {
             progress.update_state(append.index + entries.count() as u64);
         }
+        // raft-rs' queued messages are older, and must leave before this append.
         outbox.extend(raft.msgs.drain(..).map(OutgoingMessage::from));
         outbox.push(OutgoingMessage { message: append, shared_entries: Some(Arc::clone(entries)) });
     }
