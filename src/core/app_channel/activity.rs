@@ -158,7 +158,8 @@ impl Activity {
         self.begin(Work::Other);
     }
 
-    /// Called by the application when entries begin to wait: for the slow write at this index, or else for a checkpoint.
+    /// Called by the application when entries begin to wait: for the slow write at this index, or else for a
+    /// checkpoint. During a pause, this only changes what the entries wait for.
     pub fn begin_pause(&self, slow_write: Option<u64>) {
         self.shared.slow_write.store(slow_write.unwrap_or(0), Release);
         if self.pause().is_none() {
@@ -186,7 +187,7 @@ impl Activity {
         }
     }
 
-    /// Called by the driver.
+    /// Called by the driver, whose watchdog compares consecutive samples to detect a stalled application.
     pub fn sample(&self) -> ActivitySample {
         // The counter is written first and read last.
         let work = Work::from_words(self.shared.work.each_ref().map(|slot| slot.load(Acquire)));

@@ -559,7 +559,8 @@ pub enum Completion {
 }
 
 impl Completion {
-    /// Whether this overtakes other completions ([`URGENT_TOKEN`]).
+    /// Whether this overtakes other completions ([`URGENT_TOKEN`]). The answer to a renewal of locks does, so that a
+    /// long queue of entries costs no lease.
     pub(super) fn is_urgent(&self) -> bool {
         match self {
             Self::Ended(token, CallEnd::Answered { .. } | CallEnd::Failed(_)) => {

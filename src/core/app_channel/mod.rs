@@ -200,7 +200,7 @@ impl Completions {
         }
     }
 
-    /// Called by the application after it was woken, before it reads the queue.
+    /// Called by the application after it was woken, before it reads the queue. The next `push` then wakes it again.
     pub fn acknowledge_wake(&self) {
         self.is_woken.store(false, Ordering::Release);
     }

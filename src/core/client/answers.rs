@@ -62,6 +62,7 @@ impl<C: Connection> Client<C> {
         if was_on_trial || was_open && !host.is_open || !was_open && host.session != self.session.id {
             self.request_session(link);
         } else if !was_open && link.host.is_open {
+            // The new host may be behind what this client has seen, so all reads wait for this barrier (rule W2).
             if link.host.is_catching_up {
                 link.put(&ClientRequest::Ask { call: CATCH_UP, timeout_ms: u64::MAX, ask: ClientRead::Barrier });
             }
@@ -75,8 +76,10 @@ impl<C: Connection> Client<C> {
     /// Handles one answer of a host that is not on trial. An error is the reason to close the connection.
     fn handle_answer(&mut self, answer: Reply<'_>, host: &mut Host) -> Result<(), String> {
         match answer {
+            // A hibernating client that is attached to this host has requested a session for its next command.
             Reply::Open { session: session @ 1.., .. } if host.is_waking => self.on_woken(host, session),
             Reply::Open { session, applied, payload_bytes_max } => {
+                // The client has requested either a new session (0) or this one. Only a hibernating client gets ID 0.
                 let is_requested = host.session == self.session.id && (host.session == 0 || host.session == session);
                 if !is_requested || (session == 0) != self.hibernation.is_hibernating || host.is_open {
                     return Err("it opened a session that this client has not requested".to_owned());
@@ -101,6 +104,7 @@ impl<C: Connection> Client<C> {
             }
             Reply::Expired => return Err("it ended a session that this client does not have".to_owned()),
             Reply::HostClosing => host.health.cannot_serve = true,
+            // The host does not serve this group. `Refused` is final. Otherwise `addresses` lists nodes that may.
             Reply::NoGroup { problem, reason, addresses } => {
                 let reason = printable(reason);
                 if problem == ReadFailure::Refused {
@@ -116,6 +120,7 @@ impl<C: Connection> Client<C> {
             }
             // This answers a stale query that was sent before the session was open.
             Reply::Answered { call, index, answer } if call & SESSIONLESS != 0 => {
+                // An answer from an older state than this client has seen is dropped, and the query is retried.
                 if self.accepts_without_session(host, index) {
                     self.handle_call_answer(host, call & !SESSIONLESS, index, answer);
                 }
@@ -172,6 +177,7 @@ impl<C: Connection> Client<C> {
                     );
                 }
             }
+            // This and `Leadership` outdate the host's last status, so even an idle client sends another heartbeat.
             Reply::Applied(index) => {
                 host.unsettled_at.get_or_insert(self.now);
                 self.deliveries.advance(index);
@@ -190,6 +196,7 @@ impl<C: Connection> Client<C> {
     fn on_session_opened(&mut self, host: &Host, applied: u64) {
         self.proposals.mark_all_unsent();
         self.calls.mark_all_unsent();
+        // What the send budgets have learned about the previous connection does not hold for this one.
         self.in_flight().for_each(|it| *it = InFlight::new(host.keepalive_interval));
         self.deliveries.advance(applied);
         let status = self.status.edit();
@@ -202,6 +209,7 @@ impl<C: Connection> Client<C> {
         let id = host.id;
         let address = &host.address;
         tracing::info!(host = id, %address, "connected to node {id} at {address}, which forwards this client's calls");
+        // `Listening` ends the application's wait for the client's start.
         if !std::mem::replace(&mut self.session.has_started, true) {
             self.complete(Completion::Listening { address: host.endpoint });
         }
@@ -386,6 +394,8 @@ impl<C: Connection> Client<C> {
     fn check_application(&mut self, host: &mut Host, status: &Status) {
         let now = self.now;
         let applied_index = status.application_applied;
+        // `is_checking` says that commands of this client wait for the application's check. A *deferred* query runs in
+        // a thread of the host, and counts only if the host reports a stall.
         let has_work = std::mem::take(&mut host.health.is_checking)
             || applied_index < status.commit
             || self.calls.awaits_query(status.leader != 0)

@@ -241,6 +241,7 @@ impl Calls {
     ) -> u64 {
         for (number, call) in self.pending.range(after.saturating_add(1)..) {
             let request = ClientRequest::Ask {
+                // The flag marks the answer as one from a host that may be behind this client.
                 call: number | SESSIONLESS,
                 timeout_ms: call.timeout_ms(now_ns),
                 ask: call.read.ask(),
@@ -274,7 +275,8 @@ impl Calls {
         self.queues.iter_mut().map(|queue| &mut queue.in_flight)
     }
 
-    /// Whether a query was sent that the host's application should answer now.
+    /// Whether a query was sent that the host's application should answer now. A linearizable query counts only while
+    /// the host `has_leader`. The client uses this to detect a hung application, and to postpone a change of hosts.
     pub fn awaits_query(&self, has_leader: bool) -> bool {
         let is_due =
             |read: &ReadRequest| matches!(read, ReadRequest::Query { is_stale, .. } if *is_stale || has_leader);
@@ -293,7 +295,8 @@ impl Calls {
         self.deferred_count > 0
     }
 
-    /// Whether a pending call waits for this query of the host.
+    /// Whether a pending call waits for this query of the host. `running` is the query that the host reports as
+    /// running. The client stays at such a host (rule H5).
     pub fn awaits(&self, running: RunningQuery) -> bool {
         match running {
             RunningQuery::Call(number) => self.pending.contains_key(&(number & !SESSIONLESS)),
@@ -309,7 +312,8 @@ impl Calls {
         self.pending.values().any(|call| matches!(call.read, ReadRequest::Query { .. }) && call.times.made_ns < time_ns)
     }
 
-    /// Removes and returns the calls for which `predicate` is true, with their numbers.
+    /// Removes and returns the calls for which `predicate` is true, with their numbers. The host may still be working
+    /// on them, so their bytes stay in flight until it answers a later heartbeat.
     pub fn take_where(&mut self, predicate: impl Fn(&PendingCall) -> bool) -> Vec<(u64, PendingCall)> {
         let numbers: Vec<_> =
             self.pending.iter().filter(|(_, call)| predicate(call)).map(|(number, _)| *number).collect();

@@ -89,6 +89,7 @@ impl<C: Connection> Client<C> {
             return;
         }
         self.failover.targets = Some(Arc::clone(targets));
+        // The clients of this worker's groups read the targets from its status.
         self.status.edit().failover_targets = Some(Arc::clone(targets));
         if self.failover.can_fail_over() {
             self.hosts.forget_added();
@@ -126,7 +127,8 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    /// When the host becomes overdue. The first session of a group may wait for that group's first election.
+    /// When a worker stops waiting for its host's answer, and looks for another host; `None` if it awaits no answer, or
+    /// cannot fail over. The first session of a group has no such limit: it may wait for that group's first election.
     pub(super) fn overdue_at(&self) -> Option<Duration> {
         let can_be_overdue =
             self.failover.can_fail_over() && (self.session.has_started || self.settings.group.is_none());
@@ -143,6 +145,7 @@ impl<C: Connection> Client<C> {
             self.links.next_host.take_if(|next| match host.needs_replacement() {
                 // An own node that still hangs must not keep the worker from a third one.
                 true => next.host.address.is_local() && next.host.is_on_trial && now >= next.host.since + OVERDUE_AFTER,
+                // While the host is healthy, the only move is back to the worker's own node.
                 false => !next.host.address.is_local(),
             });
         }
@@ -176,12 +179,14 @@ impl<C: Connection> Client<C> {
             return Some(NOT_ADMITTED);
         }
         let targets = self.failover.targets().filter(|_| !address.is_local())?;
+        // `lineage` identifies a cluster. A node that knows of fewer recoveries may have been left out of the last one.
         let is_foreign = reached.lineage != targets.lineage || reached.recoveries < self.session.recoveries;
         is_foreign.then_some("it is not in the cluster of this worker's node")
     }
 
     /// Begins the trial of a new connection, or requests the session if it needs none.
     pub(super) fn greet(&mut self, link: &mut Link<C>) {
+        // The own node needs no trial while there is no open session that it would replace.
         let is_served = self.links.host.as_ref().is_some_and(|it| it.host.is_open);
         let needs_trial = is_served || !link.host.address.is_local();
         let Some(targets) = self.failover.targets().filter(|_| needs_trial) else { return self.request_session(link) };
@@ -216,6 +221,7 @@ pub(super) fn judge_trial(answer: Reply<'_>, host: &mut Host, member: NodeId) ->
             let is_listed = Status::decode(answer).is_ok_and(|status| status.peers.iter().any(|it| it.id == member));
             is_listed.then_some(()).ok_or_else(|| format!("this worker's node, {member}, is not among its members"))
         }
+        // The worker's own node passes with any answer. Only other members must confirm that they run its code.
         Reply::Answered { call: TRIAL, answer, .. } if answer == YES || host.address.is_local() => {
             host.is_on_trial = false;
             Ok(())

@@ -34,7 +34,8 @@ pub(super) struct Hibernation {
 }
 
 impl Hibernation {
-    /// The application proposes this command.
+    /// Called for each command of the application: marks the session as used, and tracks the claims that closing it
+    /// would free.
     pub fn record_command(&mut self, command: &Command) {
         self.unused_since = None;
         if CommandKind::Coordination.is_kind_of(command.as_bytes()) {
@@ -73,6 +74,7 @@ impl<C: Connection> Client<C> {
             (self.session.id, link.host.session) = (0, 0);
             self.hibernation = Hibernation { is_hibernating: true, ..Hibernation::default() };
         } else if self.hibernation.is_hibernating && self.proposals.len() > 0 && !link.host.is_waking {
+            // `on_woken` continues when the host has opened the session.
             link.host.is_waking = true;
             link.put(&open);
         }
@@ -81,6 +83,7 @@ impl<C: Connection> Client<C> {
     /// The host has opened the session that ends the hibernation.
     pub(super) fn on_woken(&mut self, host: &mut Host, session: u64) {
         (self.session.id, self.hibernation.is_hibernating, self.status.edit().id) = (session, false, session);
+        // `floor` is the number below which the host knows all proposals as answered. It begins at 0 in each session.
         (host.session, host.floor, host.is_waking, host.is_resumed) = (session, 0, false, false);
         // That node was not asked for this session.
         self.links.next_host = None;

@@ -145,7 +145,8 @@ impl Hosts {
         is_round_over
     }
 
-    /// Records the loss of a host that was connected since the time `since`.
+    /// Records the loss of a host that was connected since the time `since`. After a short connection the backoff keeps
+    /// growing, so that a node that accepts and drops connections causes no busy loop.
     pub fn record_host_lost(&mut self, since: Duration, now: Duration) {
         self.failed_attempts = 0;
         if now.saturating_sub(since) >= STABLE_CONNECTION_MIN {

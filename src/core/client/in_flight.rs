@@ -79,6 +79,7 @@ impl InFlight {
         }
     }
 
+    /// The client no longer waits for a request of this size, which may still occupy the link.
     pub fn record_given_up(&mut self, bytes: usize) {
         self.awaited_bytes -= bytes;
         self.given_up_bytes += bytes;

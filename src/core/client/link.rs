@@ -285,7 +285,8 @@ impl<C: Connection> Link<C> {
         self.connection.put(request);
     }
 
-    /// Informs the host that all proposals below `floor` have an outcome, unless it knows that.
+    /// Informs the host that all proposals below `floor` have an outcome, unless it knows that. The nodes can then drop
+    /// the results that they keep for these proposals.
     pub fn put_floor(&mut self, floor: u64) {
         if floor > self.host.floor {
             self.host.floor = floor;

@@ -32,7 +32,8 @@ pub struct PendingProposal {
 }
 
 impl PendingProposal {
-    /// The request that proposes it, after the host's check if it is unchecked.
+    /// The request that proposes it, after the host's check if it is unchecked. `is_retry` says that an earlier host
+    /// may have proposed it already, so this host cannot simply decline it (rule S4).
     pub fn request(&self, number: u64) -> ClientRequest<'_> {
         let payload = self.command.body();
         let kind = CommandKind::of(self.command.as_bytes());
@@ -81,6 +82,7 @@ impl Proposals {
     /// the completion has.
     pub fn push(&mut self, token: Token, command: Command, deadline_ns: u64, now_ns: u64) {
         self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
+        // Renewals of locks are urgent: a lease must not expire while they wait behind other commands.
         if command.is_urgent() {
             self.urgent.push(self.first + self.pending.len() as u64);
         }
@@ -189,7 +191,8 @@ impl Proposals {
         self.pending.iter_mut().flatten().for_each(|proposal| (proposal.is_sent, proposal.counted_bytes) = (false, 0));
     }
 
-    /// Removes and returns the proposals for which `predicate` is true, with their numbers.
+    /// Removes and returns the proposals for which `predicate` is true, with their numbers. The host may still be
+    /// working on them, so they keep their part of the send budget for now.
     pub fn take_where(&mut self, predicate: impl Fn(&PendingProposal) -> bool) -> Vec<(u64, PendingProposal)> {
         let slots = (self.first..).zip(&mut self.pending);
         let taken: Vec<_> =

@@ -39,6 +39,7 @@ impl<C: Connection> Client<C> {
         if self.links.next_host.is_some() && self.stays_for_query() {
             self.links.next_host = None;
         } else if self.is_move_postponed() {
+            // This reads the next host's answers, unless the move must be postponed further.
             self.handle_next_host(Ok(()));
         }
     }

@@ -157,6 +157,7 @@ impl<C: Connection> Client<C> {
         self.fail_timed_out_calls();
         self.fail_hopeless_calls();
         self.check_hosts(self.now, self.is_reading(unapplied_bytes));
+        // These two end or complete a change of hosts: a worker's failover, and a move that waits for a query.
         self.review_failover();
         self.review_move();
         self.hibernate_or_wake();
@@ -168,7 +169,8 @@ impl<C: Connection> Client<C> {
     }
 
     /// A connection, and whether the environment may read from it while the application has yet to process
-    /// `unapplied_bytes` of results.
+    /// `unapplied_bytes` of results. Backpressure never holds up the opening of a session. The next host is not read
+    /// while the move to it is postponed.
     pub fn connection(&mut self, id: LinkId, unapplied_bytes: usize) -> Option<(&mut C, bool)> {
         let is_reading = self.is_reading(unapplied_bytes) || id == LinkId::NextHost;
         let is_postponed = id == LinkId::NextHost && self.is_move_postponed();
@@ -230,6 +232,7 @@ impl<C: Connection> Client<C> {
                 (token, deadline_ns, ReadRequest::LocalQuery { is_stale, payload })
             }
             Request::EnableFailover(targets) => return self.set_failover_targets(&targets),
+            // The application has read a replica directly. No later answer may come from an older state (rule W2).
             Request::Seen(index) => return self.deliveries.advance(index),
             Request::Wait { token, payload, watched } => (token, None, ReadRequest::Wait { payload, watched }),
             Request::CancelQuery { token } => {
@@ -263,6 +266,7 @@ impl<C: Connection> Client<C> {
                         .into();
                 return self.fail(token, Failure::Refused { reason });
             }
+            // These requests concern a replica, which a client lacks. No caller waits for an answer to them.
             Request::Alarm { .. }
             | Request::Replay(_)
             | Request::ReportDifference { .. }
@@ -299,6 +303,7 @@ impl<C: Connection> Client<C> {
         self.calls.push(token, read, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
     }
 
+    /// Drops these queries without a completion, because their callers no longer wait.
     fn cancel_queries(&mut self, tokens: &BTreeSet<Token>) {
         if tokens.is_empty() {
             return;
@@ -314,7 +319,8 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    /// Fails calls that have timed out.
+    /// Fails calls that have timed out. A proposal that was never sent is certainly not committed, whereas the outcome
+    /// of any other is unknown. The host is informed, so that it can drop the call too.
     fn fail_timed_out_calls(&mut self) {
         let now_ns = self.now_ns;
         for (number, PendingProposal { token, attempts, is_sent, .. }) in self.proposals.take_timed_out(now_ns) {
@@ -409,6 +415,7 @@ impl<C: Connection> Client<C> {
             }
             Some(link) if is_silent(link) => {
                 let address = link.host.address.clone();
+                // A worker stays connected to its own node while that runs, and only counts a failed attempt.
                 if self.keep_own_node() {
                     self.handle_dial_failure(&address, &no_session(), now)
                 } else {
@@ -451,6 +458,7 @@ impl<C: Connection> Client<C> {
             Some(link) if !link.host.needs_replacement() && self.failover.can_fail_over() => {
                 let may_fail_back = link.host.is_open && self.close_deadline_ns.is_none();
                 if may_fail_back {
+                    // A worker on another member keeps trying to fail back to its own node.
                     self.return_at(&link.host)
                 } else {
                     None
@@ -480,6 +488,7 @@ impl<C: Connection> Client<C> {
 
     /// Call this before each round of a group's client. `home` returns the status of the node or client that has opened
     /// the group. That one knows the current nodes, which may all have been replaced while this client was hibernating.
+    /// A worker's group also takes its failover targets from there.
     pub fn learn_addresses<S: std::ops::Deref<Target = Status>>(&mut self, home: impl FnOnce() -> S) {
         let is_lost =
             self.hosts.has_any_failed() && self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement());
@@ -508,6 +517,7 @@ impl<C: Connection> Client<C> {
                 self.links.dialling = self.begin_return();
                 return self.links.dialling.clone();
             }
+            // A worker without a host first tries the known addresses, and adds other members only after a failure.
             None if !self.hosts.has_any_failed() => {}
             _ => self.add_failover_addresses(),
         }
@@ -541,6 +551,7 @@ impl<C: Connection> Client<C> {
         self.set_time(now);
         let Some(address) = self.links.dialling.take() else { return };
         let now = self.now;
+        // A worker uses no node of another cluster, and none but its own once the cluster has refused that.
         if let Some(reason) = dialled.as_ref().ok().and_then(|(reached, _)| self.why_unfit(&address, reached)) {
             return self.handle_dial_failure(&address, reason, now);
         }
@@ -551,8 +562,10 @@ impl<C: Connection> Client<C> {
             }
             Ok((reached, connection)) => {
                 self.hosts.add_addresses([address.clone()]);
+                // This ends the session if the cluster was recovered since the session was opened.
                 self.check_recoveries(reached.recoveries, reached.lineage);
                 let mut link = Link::new(reached, connection, address, self.settings.silence_timeout, now);
+                // This requests the session, or first has a worker test the node with a query.
                 self.greet(&mut link);
                 self.failures.refused_at.clear();
                 match &self.links.host {
@@ -597,6 +610,7 @@ impl<C: Connection> Client<C> {
         link.host.since = self.now;
         let request = match self.settings.group {
             Some(group) if self.hibernation.is_hibernating => {
+                // `Attach` asks for reads without a session, from a state that is at least as new as `seen`.
                 ClientRequest::Attach { group, seen: self.deliveries.through() }
             }
             _ => self.open_request(),
@@ -739,6 +753,8 @@ impl<C: Connection> Client<C> {
                     link.put(&proposal.request(number));
                 }
             }
+            // Reads wait while the host may be behind this client (rule W2), and while a change of hosts waits for the
+            // answers to earlier queries.
             if !link.host.is_catching_up && !is_moving {
                 too_long = self
                     .calls
@@ -782,6 +798,7 @@ impl<C: Connection> Client<C> {
         self.fail(token, failure);
     }
 
+    /// Fails a proposal that the host's application has not admitted in its check. It never takes effect.
     pub(super) fn fail_declined_proposal(&mut self, number: u64) {
         if let Some(proposal) = self.proposals.take(number, self.now_ns) {
             self.fail(proposal.token, Failure::Declined);

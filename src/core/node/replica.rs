@@ -152,6 +152,7 @@ impl Replica {
         }
         self.has_more |= self.engine.has_more();
         let through = self.delivered_through;
+        // A call whose result is lost ends only after its entry, so that its caller then sees the command's effect.
         self.answer_overtaken(|it| it.index <= through, outputs);
         Ok(unapplied)
     }
@@ -165,7 +166,8 @@ impl Replica {
         }
     }
 
-    /// Whether calls of the application, of clients or of tools are pending, or the leader transfers its leadership.
+    /// Whether calls of the application, of clients or of tools are pending, or the leader transfers its leadership. A
+    /// closing node waits for these, but not for its own calls.
     pub(super) fn has_pending_calls(&self) -> bool {
         self.engine.has_pending_calls_beyond(self.internal_calls.pending())
     }
@@ -321,6 +323,7 @@ impl Replica {
             Effect::Reject { to, rejection } => {
                 let (leader, term) = self.engine.leader();
                 let leader = leader.unwrap_or(0);
+                // The node that has forwarded the commands finds them by its `boot` number and their `numbers`.
                 let Rejection { boot, numbers, reason, advice } = rejection;
                 let rejected = Rejected { boot, numbers, leader, term, reason, advice };
                 return outputs.push_back(Output::Send { to, packet: Packet::Reject(group, rejected) });

@@ -44,8 +44,11 @@ impl Node {
         let BackupRequest { group, deadline_ns } = request;
         match *end {
             CallEnd::Barrier(index) | CallEnd::Answered { index, .. } => {
+                // The engines were already polled in this round, so the next call needs another round.
                 self.admin_calls.has_more = true;
                 self.call_for_backup(caller, request, |engine, token| {
+                    // `Barrier` ends the read, and `Answered` that entry. `has_alarm` says that the state waits for a
+                    // time.
                     if matches!(end, CallEnd::Barrier(_)) && engine.has_alarm() {
                         let renewal = SessionAction::Renew { clients: Vec::new() }.encode();
                         engine.handle_proposal(token, Command::of(CommandKind::Client, &renewal), deadline_ns);

@@ -44,6 +44,7 @@ impl Node {
                 self.call_engine(request, group, |engine, call| engine.handle_transfer(call, to, deadline_ns))
             }
             GroupOperation::Snapshot(()) => {
+                // A snapshot comes from the application, so a replica whose application has failed cannot take one.
                 if let Some(failure) = self.describe_failure(group) {
                     return Err(refused(failure));
                 }
@@ -68,7 +69,8 @@ impl Node {
         })
     }
 
-    /// Removes a group as an application does. This node needs no replica of it.
+    /// Removes a group as an application does. This node needs no replica of it. An ordinary removal needs the group's
+    /// majority, and a forced one does not.
     pub(super) fn remove_for_operator(&mut self, request: ToolRequest, group: RemoveGroup) -> Result<(), Problem> {
         let RemoveGroup { kind, name, is_forced } = group;
         check_kind_and_name(&kind, &name).map_err(refused)?;

@@ -64,7 +64,9 @@ impl Node {
             committed: 0,
             now_ns: self.now.clock.wall_ns,
             has_retention: engine.has_retention(),
+            // `BOOTSTRAP` and `row.start` are where the main log and a group's log originally began.
             is_whole: start <= main_log.groups().get(group).map_or(BOOTSTRAP, |row| row.start.log_id()).0,
+            // No entry before the range is from after this wall time; 0 if that is unknown.
             lost_until_ns: if group == MAIN_LOG {
                 self.history.main_log_since_ns
             } else {
@@ -88,6 +90,8 @@ impl Node {
             }
             error => refused(format!("node {me} cannot read its log: {error}")),
         })?;
+        // The tool must know which entries had no effect: commands that the application never got, such as duplicates,
+        // and failed upgrades. It also gets the first upgrade whose outcome is still unknown.
         let skipped = entries.iter().filter(|entry| engine.has_skipped(entry)).map(|entry| entry.index).collect();
         let mut is_continued = false;
         // An entry that is longer than a page is always the only one.

@@ -38,6 +38,7 @@ impl Node {
     ) -> Result<(), Problem> {
         let (changes, is_guarded) = (self.check_changes(encoded)?, is_guarded(encoded));
         tracing::info!(node = self.id, ?changes, is_guarded, "an operator requested a membership change");
+        // A node may learn of its own removal from a peer, and never apply it. `SelfRemoval` makes that a success.
         let purpose = if changes == [Change::Remove(self.id)] { Purpose::SelfRemoval } else { Purpose::Plain };
         let token = self.admin_calls.begin(request.caller, purpose);
         self.change_members(token, &changes, is_guarded, request.deadline_ns, routes);
@@ -97,6 +98,8 @@ impl Node {
             let reason = "a joining node must send its name, its address and the identity of its data directory";
             return Err(refused(reason));
         }
+        // The new node's build must know the cluster's version of the state machine. A node that states none (0) knows
+        // the first.
         OlderBuild::check(join.known_version.max(versions::FIRST), self.replica.engine.versions().newest())
             .map_err(|older| Problem { is_older_build: true, ..refused(older.to_string()) })?;
         let is_running = |id| id == self.id || routes.is_connected(id);

@@ -88,6 +88,7 @@ impl Node {
         let (group, wall_ns, identity) = (pending.group, self.now.clock.wall_ns, self.members.borrow().record.identity);
         let removed = || refused("the group was removed");
         if let Some(quorum_recovery) = &pending.begun {
+            // The engine drops the `lost` members step by step, and returns true once the group has a leader again.
             let engine = self.engine_of(group).ok_or_else(removed)?;
             return Ok(
                 match engine.continue_quorum_recovery(&quorum_recovery.lost, identity, wall_ns).map_err(refused)? {
@@ -133,6 +134,8 @@ impl Node {
                 None => return Ok(Progress::WaitsFor(format!("the report of node {peer}"))),
             }
         }
+        // The best log is the most up-to-date one (Raft paper 5.4.1). Ties end with the lowest ID, so all nodes choose
+        // the same. `is_replica` is false for a replica that has not arrived yet, or has moved away.
         let best =
             logs.iter().max_by_key(|(id, it)| (it.last_term, it.last_index, it.commit, it.is_replica, Reverse(*id)));
         let Some(&(node, best)) = best.filter(|(_, log)| log.is_replica) else {

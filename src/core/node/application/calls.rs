@@ -54,6 +54,7 @@ impl Node {
         replica.results = results;
         replica.engine.set_snapshots_possible(takes_snapshots);
         if self.settings.checks_replays {
+            // The application first gets the record of its last run, against which it checks its replay (rule E2).
             replica.announce_replay(&mut self.outputs);
         }
         // The new application has missed the earlier notifications about which node leads.
@@ -102,6 +103,7 @@ impl Node {
         match request {
             Request::Change { token, changes, is_guarded, deadline_ns } if is_main_log => {
                 if changes == [Change::Remove(self.id)] {
+                    // This call must succeed even if the node learns of its removal from a peer, and never applies it.
                     self.changes.self_removals.insert(token);
                 }
                 self.change_members(token, &changes, is_guarded, deadline_ns.unwrap_or(u64::MAX), routes);
@@ -170,6 +172,7 @@ impl Node {
     /// Begins a graceful shutdown. Pending calls have `drain` to end.
     fn handle_close(&mut self, drain: Duration) {
         self.push_output(Output::RedirectClients);
+        // A closing node takes snapshots, so that its next run replays no commands with changed code (rule E1).
         self.prepare_last_checkpoints(drain);
         // A leader that must close at once has no time to transfer its leadership.
         if let Some(transfer_timeout_ns) = transfer_timeout_ns(drain) {
@@ -211,6 +214,7 @@ impl Node {
                 batch_bytes: batch_bytes.min(queue_bytes_max / QUEUE_DIVISOR),
             }
         } else {
+            // A limit of 1 byte allows a batch only while the application's queue is empty.
             DeliveryLimits { queue_bytes_max: 1, batch_bytes: batch_bytes.min(SMALL_BATCH_BYTES) }
         };
         let waiting = replica.deliver_entries(queued, limits, &mut self.outputs)?;

@@ -52,6 +52,8 @@ impl Node {
         let is_awake = |group: &GroupId| self.is_group_awake(*group);
         for group in self.checked_groups(|_| true).into_iter().filter(is_awake).collect::<Vec<_>>() {
             if let Some(engine) = self.engine_of(group) {
+                // A follower fetches the committed entries that it lacks, or its next build would apply them. A leader
+                // waits for its followers instead.
                 engine.catch_up_before_closing(CATCH_UP_TOKEN, deadline_ns);
             }
         }
@@ -93,6 +95,7 @@ impl Node {
         while checkpoints.running.len() < CONCURRENT_MAX && self.now.uptime < checkpoints.end_at {
             let Some(group) = checkpoints.waiting.pop() else { break };
             if let Some(engine) = self.engine_of(group) {
+                // The engine may find that it needs no snapshot, and then takes no slot.
                 engine.handle_checkpoint();
                 checkpoints.running.extend(engine.is_taking_snapshot().then_some(group));
             }

@@ -27,6 +27,7 @@ impl Node {
             return Some(self.members.borrow().stated_version(member));
         }
         let of_kind = |row: &Group| Some(self.builds(member)?.get(&row.kind)?.version);
+        // A member that has stated nothing for this kind of group counts as knowing only the first version.
         Some(self.replica.engine.groups().get(group).and_then(of_kind).unwrap_or(versions::FIRST))
     }
 
@@ -44,6 +45,7 @@ impl Node {
         members.bootstrap.bootstrap_version = members.record.bootstrap_version;
         // This node may have gone back to an older build since the cluster was formed.
         engine.set_bootstrap_version(members.record.bootstrap_version.min(members.known_version));
+        // Every log begins at `BOOTSTRAP`, so only a later index is a real entry.
         members.upgrades.has_entries = engine.log_end().last_index > BOOTSTRAP.0;
         // A handshake has shown that the cluster's database was created with other SQL. A node whose log is still empty
         // stops for that (rule E23).
@@ -66,7 +68,8 @@ impl Node {
         }
     }
 
-    /// Warns of a peer that would stop at this node's commands, and keeps it from being promoted (rule D7).
+    /// Warns of a peer that would stop at this node's commands, and keeps it from being promoted (rule D7). Such a peer
+    /// has no state machine for the main log, while this node has one, alone or beside replicated objects.
     pub(in crate::node) fn check_peer_state_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
         let own = self.members.borrow().upgrades.presence;
         let has_state_machine = matches!(own, MachinePresence::Alone | MachinePresence::WithObjects);

@@ -222,7 +222,8 @@ impl Node {
         let engine = &self.replica.engine;
         // A sealed group has applied its last entry, and counts as removed.
         let Some(Group { kind, .. }) = engine.groups().get(group).filter(|_| !self.groups.is_sealed(group)) else {
-            // A group's id is the index of the entry that created it.
+            // A group's id is the index of the entry that created it. So the group is gone if this node has applied
+            // that entry, or if the ID is from a cluster that an older backup has replaced.
             return match engine.has_passed(group) || engine.is_of_another_cluster(group) {
                 true => GroupAccess::Refused(ReadFailure::Refused, GROUP_REMOVED_REASON.to_owned(), Vec::new()),
                 false => GroupAccess::Pending,

@@ -342,6 +342,7 @@ impl HostedClients {
                 ClientRequest::Ask { call, timeout_ms, ask } => {
                     self.handle_ask(context, connection, call, timeout_ms, ask)
                 }
+                // The first two guards cancel the call if it is of their kind. That avoids a scan of all calls.
                 ClientRequest::Cancel { call } if self.waits.cancel(context, connection, call..=call) => {}
                 ClientRequest::Cancel { call } if self.cancel_holder_watch(context, connection, call) => {}
                 ClientRequest::Cancel { call: cancelled } => self.forget_calls(context, |call| match call {
@@ -355,6 +356,7 @@ impl HostedClients {
                 ClientRequest::GiveUp { number } => drop(self.given_up.insert((connection, number))),
                 ClientRequest::Follow => {
                     if let Some(client) = self.connected.get_mut(&connection) {
+                        // From 0, the next `send_due_answers` sends the current applied index.
                         client.reported_applied = Some(0);
                     }
                 }
@@ -365,6 +367,7 @@ impl HostedClients {
                 }
             }
         }
+        // The application checks the unchecked commands of these requests together.
         self.begin_checks(context, connection);
     }
 
@@ -579,6 +582,7 @@ impl HostedClients {
         let bytes = payload.len() - kind.prefix_len();
         let mut completed_action = Vec::new();
         let refusal = if !context.routes.client_may_write(connection) {
+            // A read-only client may open an existing group. `find_group` returns true if it will answer the request.
             if kind == CommandKind::Group && self.find_group(context, connection, number, payload) {
                 return;
             }
@@ -697,6 +701,7 @@ impl HostedClients {
                 let group = context.replica.group;
                 if group != MAIN_LOG {
                     if let Some(client) = self.connected.get_mut(&connection) {
+                        // `send_due_answers` notifies the client once the group has applied more than this.
                         client.status_index = Some(context.replica.engine.applied());
                     }
                 }
@@ -769,6 +774,7 @@ impl HostedClients {
         }
     }
 
+    /// Disconnects a client that gets no session, because the cluster has reached its limit of sessions.
     fn refuse_session(&self, context: &mut ClientContext<'_>, connection: u64) {
         context.put(Output::LimitReached(Limit::ClientSessions));
         let reason = format!(
@@ -810,6 +816,7 @@ impl HostedClients {
                 if self.session_of(connection) == Some(client)
                     && context.replica.engine.clients().floor(client).is_none() =>
             {
+                // The session has no floor in the replicated state any more, so it has expired.
                 self.on_session_expired(context, connection);
             }
             (ClientCall::Propose { connection, number, arrived_ns, .. }, failure) => {
@@ -863,6 +870,7 @@ impl HostedClients {
                     self.end_check(context, connection, token, answer == [u8::from(true)]);
                 }
                 (None, Some(answer)) => {
+                    // Waits are not among `calls`.
                     if let Some((connection, call)) = self.waits.take(token) {
                         context.send(connection, ToClient::Answered { call, index, answer });
                     }
@@ -885,6 +893,7 @@ impl HostedClients {
             due.into_iter().for_each(|(index, waiting)| self.answer_waiting_call(context, index, waiting));
         }
         for (connection, client) in &mut self.connected {
+            // The idle client of a group sends no heartbeats, so it gets one notice that its last status is outdated.
             let is_outdated = client.status_index.take_if(|index| *index < context.replica.engine.applied()).is_some();
             if client.reported_applied.as_mut().is_some_and(|known| std::mem::replace(known, applied) < applied)
                 || is_outdated

@@ -41,7 +41,8 @@ impl HostedClients {
         }
     }
 
-    /// Begins a read barrier, which keeps the replica awake until its leader is confirmed, or has been missed.
+    /// Begins a read barrier, which keeps the replica awake until its leader is confirmed, or has been missed. The node
+    /// calls this when it may be partitioned. No call is registered for the token, so the result is dropped.
     pub(in crate::node) fn check_leader(&mut self, context: &mut ClientContext<'_>, timeout: Duration) {
         if context.replica.engine.leader().0.is_some() {
             let deadline_ns = context.now.clock.boottime_ns.saturating_add(timeout.as_nanos() as u64);

@@ -68,7 +68,8 @@ impl Failure {
 }
 
 impl Node {
-    /// The application of a group has failed. Call this before it is closed.
+    /// Records that the application of a group has failed, and schedules the rebuild. Call this before the application
+    /// is closed.
     pub(in crate::node) fn begin_failure(&mut self, group: GroupId) {
         let now = self.now.uptime;
         let is_in_use = self.groups.is_in_use(group) == Some(true);
@@ -94,7 +95,8 @@ impl Node {
         self.groups.turns.request_at(now + backoff, group);
     }
 
-    /// A group has a new application, or its replica has moved away.
+    /// Ends the failure, because the group has a new application or its replica has moved away. The record stays, so
+    /// that the backoff grows if the next application fails too.
     pub(in crate::node) fn end_failure(&mut self, group: GroupId) {
         let Some(local) = self.groups.replicas.get_mut(&group) else { return };
         if let Some(failure) = &mut local.failure {
@@ -122,6 +124,7 @@ impl Node {
             return;
         };
         let (engine, Some(failure)) = (&mut local.replica.engine, &mut local.failure) else { return };
+        // Without an application there are no snapshots, so only a rebuild can compact a log that has grown too long.
         let is_due = failure.rebuild_at.is_some_and(|at| now >= at) || engine.needs_compaction();
         if !failure.may_rebuild(now) || !is_due || self.closing.has_begun() {
             return;
@@ -139,6 +142,7 @@ impl Node {
         let time_ns = u64::try_from(failure.grown(timeout * REBUILD_ELECTION_TIMEOUTS).as_nanos()).unwrap_or(u64::MAX);
         let deadline_ns = self.now.clock.boottime_ns.saturating_add(time_ns);
         failure.is_rebuilding = true;
+        // `None` means that this node's own replica is repaired.
         engine.handle_repair(Reader { token: REBUILD_TOKEN, deadline_ns }, None, *source);
         self.groups.wake(group);
     }

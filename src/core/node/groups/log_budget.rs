@@ -14,9 +14,9 @@
 //! Commands can come faster than snapshots are written. Then the longer logs stop growing briefly ([`LogCapacity`]),
 //! but only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
 //!
-//! That part is the engine's `log_allowance`: the size of the group's last snapshot, or 0 if the disk is too full for
-//! it. A *trail* is the entries that a compaction leaves for followers that lag a little. A *purge* rewrites the log's
-//! files, which all groups share, without the compacted entries.
+//! The uncounted part of a log is the engine's `log_allowance`: the size of the group's last snapshot, or 0 if the disk
+//! is too full for it. A *trail* is the entries that a compaction leaves for followers that lag a little. A *purge*
+//! rewrites the log's files, which all groups share, without the compacted entries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -188,6 +188,7 @@ impl Node {
                 failure.hasten();
                 groups.wake(group);
             } else {
+                // The argument says whether the log keeps a trail.
                 local.replica.engine.force_compaction(!groups.logs.is_urgent);
             }
             groups.logs.running.insert(group, now + SNAPSHOT_WAIT_MAX);
@@ -227,6 +228,7 @@ impl Node {
         let compact = |engine: &mut Engine| {
             engine.set_spare_disk_bytes(spare_disk_bytes);
             if engine.log_allowance() <= file_bytes {
+                // This requests the snapshot, and the removal of the entries before it.
                 engine.handle_low_disk_space();
             }
         };

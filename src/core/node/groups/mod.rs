@@ -199,8 +199,12 @@ impl GroupReplicas {
     /// Passes a replica its share of the common resources, before a round that polls this many groups.
     pub(super) fn prepare_poll(&mut self, group: GroupId, groups_in_round: usize) {
         let Some(local) = self.replicas.get_mut(&group) else { return };
+        // All groups write to the same disks, so those that are awake share the minimum budget for commands in flight.
         local.replica.engine.share_send_budget(self.awake.len());
+        // The more groups a round polls, the longer a leader waits for entries that can carry its new commit index,
+        // before it sends that index by itself.
         local.replica.engine.set_groups_in_round(groups_in_round);
+        // A long log stops growing while all logs together are far over their budget.
         local.replica.engine.set_log_capacity(self.logs.capacity_for(local.log_size));
     }
 
@@ -333,6 +337,7 @@ impl Node {
         let usage = local.replica.engine.usage();
         local.load.measure_log(&usage, |low, high| self.groups.store.reader.bytes(group, low, high));
         self.groups.logs.recount(local, self.now.uptime);
+        // `update` returns true if the replica has applied new commands.
         if local.load.update(&usage, self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
@@ -347,6 +352,7 @@ impl Node {
             self.groups.due.insert(group);
         } else if local.has_moved_away() || local.replica.engine.may_hibernate() && !can_end {
             local.replica.engine.begin_hibernation();
+            // A replica without a leader gets no ticks now, so it needs a turn in which to start an election.
             if !local.has_moved_away() && local.replica.engine.needs_election() {
                 self.groups.turns.request(group);
             }

@@ -126,7 +126,8 @@ impl Node {
         self.groups.transfer_turns = transfers;
     }
 
-    /// Whether this node leads a group, and a connected host of it has acknowledged no entry.
+    /// Whether this node leads a group, and a connected host of it has acknowledged no entry. A *host* is a member to
+    /// which the main log assigns a replica. Such a host is probably new, and needs the whole state.
     fn must_send_state(&self, group: GroupId, routes: &dyn Routes) -> bool {
         let main_log = &self.replica.engine;
         let (Some(replica), Some(info)) = (self.groups.get(group), main_log.groups().get(group)) else { return false };

@@ -47,7 +47,9 @@ impl GroupStore {
             stored.unwrap_or_else(|| StoredGroup { state: GroupState::bootstrap(start.log_id()), snapshot: None });
         let mut settings = self.settings.clone();
         settings.voters.clone_from(&group.initial_members);
+        // These identities belong to the cluster's initial members, which need not be this group's.
         settings.identities.clear();
+        // Each group gets different random election timeouts.
         settings.seed ^= id;
         settings.has_objects = true;
         settings.max_buffered_bytes /= shares;

@@ -48,6 +48,7 @@ impl Node {
                 self.groups.poll_soon(*group);
                 self.groups.turns.request(*group);
             }
+            // `GroupAdded` also reports a move. A sealed group has ended its log, and was already reported as removed.
             if before != Some(presence) && !self.groups.is_sealed(*group) {
                 let (Group { kind, name, .. }, is_leaving) = (info, presence == Presence::Leaving);
                 self.deliver(Completion::GroupAdded { group: *group, kind, name, is_here, is_leaving });
@@ -87,6 +88,7 @@ impl Node {
             replica.engine.handle_connected(peer);
         }
         let added = GroupReplica {
+            // Entries that are committed already are only replayed, and do not count as load.
             load: Load::new(replica.engine.status().commit),
             log_size: Default::default(),
             replica,
@@ -105,6 +107,7 @@ impl Node {
         self.groups.share_memory();
         self.groups.due.insert(id);
         self.groups.awake.insert(id);
+        // Peer admission accepts snapshots only for the groups in this set.
         self.members.borrow_mut().groups.insert(id);
         let Group { kind, name, .. } = group;
         tracing::debug!(node = self.id, group = id, kind, name, "node {} has a replica of {kind} {name:?}", self.id);

@@ -133,7 +133,7 @@ impl Node {
         (!by_advice.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
     }
 
-    /// An election timeout, and at least a second.
+    /// The unit in which stalls are measured: an election timeout, and at least a second.
     fn stall_period(&self) -> Duration {
         self.settings.tuning.election_timeout.max(Duration::from_secs(1))
     }
@@ -142,8 +142,8 @@ impl Node {
         duration.div_duration_f64(self.settings.tuning.tick_interval()).ceil() as u64
     }
 
-    /// Only the event loop can end a pause. So the pause counts until the loop's last progress, and is not blamed for
-    /// other code that blocks the loop.
+    /// Whether entries have waited too long in a pause. Only the event loop can end one. So the pause counts until the
+    /// loop's last progress, and is not blamed for other code that blocks the loop.
     fn is_pause_stalled(&self) -> bool {
         let (Some(pause_tick), Some(progress_tick)) =
             (self.progress_watchdog.pause_tick, self.progress_watchdog.progress_tick)

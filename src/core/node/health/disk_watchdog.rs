@@ -35,7 +35,8 @@ impl DiskWatch {
         self.waiting_since = tick;
     }
 
-    /// Passes the known state of the disks to an engine.
+    /// Passes the known state of the disks to an engine. With it, a leader whose disk hangs decides whether the other
+    /// voters could elect a successor, and so whether to step down.
     pub fn inform(&self, engine: &mut Engine) {
         engine.set_hung_disks(&self.hung_nodes);
         engine.set_reached_by_peers(&self.reached_by_peers);

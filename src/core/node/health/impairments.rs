@@ -168,6 +168,8 @@ impl Impairments {
         let mut members = BTreeMap::new();
         for (&id, &impairment) in &self.found {
             let recovery = match impairment {
+                // `Recovery` says how the member can count again: once these voters are gone, by itself, or through an
+                // operator.
                 Impairment::CutOff => Recovery::WithoutVoters(self.partial_partitions.unreached_by(id).collect()),
                 _ if impairment.is_passing() => Recovery::Automatic,
                 _ => Recovery::Manual,
@@ -217,6 +219,7 @@ impl Node {
     /// This node's application has passed all checks of its start.
     pub fn handle_application_accepted(&mut self) {
         self.impairments.is_accepted = true;
+        // A restored node refuses clients until these checks have shown that no other cluster runs (rule M8).
         self.members.borrow_mut().withholds_clients = false;
         self.groups.status_reports.request();
     }

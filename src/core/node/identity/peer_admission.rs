@@ -330,6 +330,7 @@ impl Members {
         if self.upgrades.has_entries || versions::is_same_sql(self.upgrades.first_sql, hello.upgrades.first_sql) {
             return Ok(());
         }
+        // The peer's cluster has data already, so this new node is the one with the wrong SQL, and must stop.
         if hello.upgrades.has_entries {
             self.other_schema_on = Some(hello.from);
         }
@@ -362,10 +363,12 @@ impl Members {
         peer_record.check(self.record.id, hello)?;
         self.stated_versions.insert(hello.from, (known_version, hello.upgrades));
         self.earlier_nonces.insert(hello.from, hello.earlier_nonces.clone());
+        // Nodes pass on the levels that they know, so each also learns those of members that it has never reached.
         let (levels, retired) = (&mut self.record.levels, &self.bootstrap.membership().retired);
         let mut reported = hello.levels.clone();
         reported.retain(|id| !retired.contains(id));
         self.is_changed |= levels.merge(&reported) | levels.set(hello.from, hello.boot, hello.level());
+        // `admit` returns true for a start that this node has not recorded yet.
         if peer_record.admit(hello) {
             // The next record is the first that contains this start.
             self.admitted_at.insert(hello.from, self.last_submitted_write + 1);
@@ -515,7 +518,8 @@ impl messages::PeerAdmission for PeerAdmission {
         Ok(())
     }
 
-    /// Whether the log gives the address of `peer` to another member too.
+    /// Whether the log gives the address of `peer` to another member too. If another node then answers at that address,
+    /// the network logs no warning.
     fn is_replaced(&self, peer: NodeId) -> bool {
         let members = self.members.borrow();
         let all = &members.bootstrap.membership().members;

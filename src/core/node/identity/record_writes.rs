@@ -65,6 +65,7 @@ impl Node {
             members.record.stage = stage.clone();
             members.next_record()
         };
+        // The engine needs `bootstrap_version` in case this node becomes the first leader.
         self.share_versions();
         self.push_output(Output::Write(WriteTask::NodeRecord { number, record }));
         self.records.stages.insert(number, stage);
@@ -170,6 +171,7 @@ impl Node {
         }
         self.send(peer, Packet::Durable(self.replica.group, self.records.reported_durable));
         if self.records.reported_batch > 0 {
+            // With the pseudo group `WHOLE_LOG`, the number is a batch and not an index.
             self.send(peer, Packet::Durable(WHOLE_LOG, self.records.reported_batch));
         }
         if let Some(load) = self.groups.balance.reported_load() {
@@ -198,7 +200,8 @@ impl Node {
         }
     }
 
-    /// As the leader, remembers which committed entries the followers hold.
+    /// As the leader, remembers which committed entries the followers hold. A follower that restarts without them is
+    /// refused, because its data directory was rolled back.
     fn note_acknowledged(&mut self) {
         let status = self.replica.engine.status();
         let mut members = self.members.borrow_mut();

@@ -19,16 +19,20 @@ impl Node {
         self.reporting.is_status_changed |= !event.is_routine();
         let formed = self.members.borrow().bootstrap.is_formed();
         if let NetworkEvent::Refused { peer, by_us: false, code, .. } = &event {
-            // Any process that dials in can name any id, so only members are kept.
+            // Any process that dials in can name any id, so only members are kept. `denies_membership` means that the
+            // peer takes this node for a clone or for a removed member.
             if code.denies_membership() && self.replica.engine.membership().members.contains_key(peer) {
                 self.reporting.refusing_peers.insert(*peer);
             }
         }
         match event {
+            // The handshake has updated the *levels*, which say what formats each member's release can read.
+            // `joins_ballots` says whether the peer's release takes part in the vote on an upgrade's outcome.
             NetworkEvent::Up { peer, hello, .. } => {
                 self.reporting.refusing_peers.remove(&peer);
                 self.closing.closed_peers.remove(&peer);
                 self.groups.status_reports.reset_peer(peer);
+                // The peer does not count as healthy until its first reports have arrived.
                 self.await_first_reports(peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
@@ -61,6 +65,7 @@ impl Node {
                     self.send_reports(peer);
                 } else {
                     for replica in self.groups.iter_mut().chain([&mut self.replica]) {
+                        // No message is lost, but new ones may overtake those on the previous connection.
                         replica.engine.handle_rerouted(peer);
                     }
                 }
@@ -78,6 +83,8 @@ impl Node {
                 self.note_disconnected(peer);
                 self.members.borrow_mut().bootstrap.handle_disconnected(peer);
             }
+            // The followers of this peer start an election without waiting for their timeout. The engine returns
+            // whether the peer was its leader.
             NetworkEvent::ProcessEnded { peer } => {
                 if self.replica.engine.handle_peer_process_ended(peer) {
                     tracing::info!(node = self.id, peer, "the process of node {peer}, the leader, has exited");
@@ -118,6 +125,7 @@ impl Node {
                 self.groups.status_reports.handle_report(from, *report, self.now.uptime);
                 self.note_first_reports(from);
             }
+            // Only the main log's durable index is recorded. The other groups are covered by `WHOLE_LOG`.
             NetworkEvent::Durable { group, .. } if group != self.replica.group => {}
             // Before its cluster is formed, a node neither votes nor acknowledges entries (rule M1). A Raft message
             // that arrives earlier is not a fault of its sender, so it is ignored without a warning.

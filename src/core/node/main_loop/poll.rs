@@ -20,6 +20,7 @@ impl Node {
         // An *overtaken* proposal was applied within an installed snapshot. Its call still ends at its deadline.
         replica.answer_expired_overtaken(now.boottime_ns, outputs);
         self.polled.push(group);
+        // This decides when the replica is polled again, and whether it hibernates until then.
         self.reschedule(group);
         if self.clients(group).is_some() {
             self.with_clients_no_wake(group, routes, |clients, context| clients.send_due_answers(context));
@@ -36,7 +37,9 @@ impl Node {
         let spare_disk_bytes = self.spare_disk_bytes();
         let Some(replica) = self.groups.get_or_main_log(&mut self.replica, group) else { return Ok(None) };
         replica.sync_applied_index();
+        // The engine may postpone the snapshot of a large state only while the disk has space for it.
         replica.engine.set_spare_disk_bytes(spare_disk_bytes);
+        // A node that is about to close does not wait for calls whose majority has closed already.
         self.closing.fail_hopeless_calls(&mut replica.engine);
         if let Some(obstacle) = obstacle {
             replica.engine.set_no_leader_reason(obstacle);
@@ -130,6 +133,7 @@ impl Node {
         // `HostedClients` holds a client's answer until the application has reached its index. A tool is answered in
         // this round.
         let Some((token, end)) = effect.into_end() else { return };
+        // True means that this was the node's own change of the table, for which no caller waits.
         if self.finish_table_change(token) {
             return;
         }
@@ -151,7 +155,8 @@ impl Node {
         }
     }
 
-    /// What an effect of the main log means for the whole node.
+    /// What an effect of the main log means for the whole node. It may change the status, the peers to dial, or which
+    /// of the application's membership changes are pending.
     fn note_cluster_effect(&mut self, effect: &Effect, routes: &dyn Routes) {
         match effect {
             Effect::Ended(token, CallEnd::Failed(_)) | Effect::AppliedWithoutResult { token, .. } => {

@@ -101,6 +101,7 @@ pub fn round<E: Environment>(environment: &mut E) -> Result<ControlFlow<()>, E::
     environment.send_completions(has_ticked);
 
     let node = environment.node();
+    // A node that is no longer a member stops only here, after this round's answers and messages have gone out.
     if let Some(exclusion) = node.exclusion() {
         return Err(exclusion.into());
     }

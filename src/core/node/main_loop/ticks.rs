@@ -57,6 +57,7 @@ impl Node {
             return false;
         }
         let is_formed = self.members.borrow().bootstrap.is_formed();
+        // Until the cluster is formed, the engines get no ticks, so that they start no election (rule M1).
         if is_due {
             // If the process was paused, further ticks that it missed are not counted. So messages that arrived
             // meanwhile are handled before an election timeout can pass.

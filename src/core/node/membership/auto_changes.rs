@@ -94,6 +94,7 @@ impl AutoChanges<'_> {
     }
 
     /// Requests the vote again that this node lent when it closed, now that it is back and knows the current members.
+    /// With `auto_promote`, the request is already in the log.
     fn reclaim_vote(&self) -> Option<Change> {
         let own = self.engine.membership().members.get(&self.id())?;
         let is_back = self.departure.is_none() && own.leaving_since == 0 && self.engine.knows_members();
@@ -109,7 +110,9 @@ impl AutoChanges<'_> {
         own.wanted_voters().is_none() && (is_owed || offers && (votes() || own.auto_promote))
     }
 
-    /// The application's metadata, or the `known` ones if it has set only a policy or nothing; and this run's policy.
+    /// The metadata that the log should have for this node. They are the application's, or the `known` ones if it has
+    /// set only a policy or nothing, plus this run's *policy*: the keys from which the leader chooses voters, such as
+    /// `voters=` and the departure.
     fn own_metadata(&self, known: &Member) -> Metadata {
         let given = self.metadata.filter(|it| it.is_empty() || !it.keys().all(|key| policy::is_key(key)));
         let mut metadata = given.unwrap_or(&known.metadata).clone();

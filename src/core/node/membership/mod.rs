@@ -60,6 +60,7 @@ impl Node {
     /// The members have changed: adjusts which peers are dialled, and informs them.
     pub(super) fn update_peers(&mut self, routes: &dyn Routes) {
         self.push_output(Output::MembersChanged);
+        // The members of each group follow the cluster's, so the hibernating leaders on this node must wake.
         self.request_turns_for_leaders();
         self.groups.status_reports.request();
         let after = self.replica.engine.membership().clone();
@@ -104,8 +105,10 @@ impl Node {
         if self.replica.engine.leader().0.is_none() {
             return;
         }
+        // `None` means that this node is not a member yet. It keeps dialling all listed nodes until it is.
         let Some(extra) = self.members.borrow().extra_peers(&self.settings.listed_members) else { return };
         for peer in extra {
+            // A connected peer has passed admission, so it may be a member that this node's log does not have yet.
             if !routes.is_connected(peer) {
                 self.push_output(Output::StopDialling(peer));
             }
@@ -194,6 +197,7 @@ impl Node {
 
     /// Disconnects removed members, and requests the next change that this node makes by itself ([`AutoChanges`]).
     pub(super) fn tick_members(&mut self, routes: &dyn Routes) {
+        // From now on, this node refuses peers whose release cannot read the formats in the replicated state (rule R1).
         self.members.borrow_mut().require_level(self.replica.engine.level_in_use());
         let now = self.now.uptime;
         let expired = self.changes.disconnect_at.iter().filter(|(_, until)| **until <= now).map(|(id, _)| *id);
@@ -211,9 +215,12 @@ impl Node {
             self.replica.internal_calls.begin(now);
             return self.replica.engine.handle_proposal(OWN, command, self.internal_deadline_ns());
         }
+        // Each returns true if it has begun a call, and this node makes only one at a time. The second continues the
+        // removal of members that must first leave their groups.
         if self.transfer_if_stalled(routes) || self.tick_departures() {
             return;
         }
+        // This is `None` unless the node closes or leaves. A seed node delays it, so that seeds close last (rule V4).
         let departure = self.departure_to_announce(routes);
         let (drain, lends_vote) = (self.roles.drain, self.roles.lends_vote);
         let changes = {

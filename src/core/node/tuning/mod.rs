@@ -111,7 +111,8 @@ impl Tuning {
         (self.heartbeat_interval / Self::HEARTBEAT_TICKS).max(Duration::from_millis(1))
     }
 
-    /// The number of ticks in an election timeout.
+    /// The number of ticks in an election timeout. It always exceeds the ticks between two heartbeats, as raft-rs
+    /// requires.
     pub fn election_ticks(&self) -> usize {
         let ticks = self.election_timeout.as_nanos() / self.tick_interval().as_nanos().max(1);
         usize::try_from(ticks).unwrap_or(usize::MAX / 4).max(Self::HEARTBEAT_TICKS as usize + 1)

@@ -126,12 +126,15 @@ pub fn dispatch(this: &Bound<'_, DriverHandle>, length: Duration) -> PyResult<()
         let found = groups.handles.lock().get(&group).map(|handle| handle.clone_ref(py));
         if let Some(found) = found {
             if has_node_stopped {
+                // The group then applies its remaining entries only until the node's deadline for closing.
                 found.get().close_with(handle);
             }
+            // `ends` is true if the loop's tasks must run before any further slice.
             outcome = completions::run(found.bind(py), SLICE).map(|ends| ends_turn = ends);
             let has_stopped = found.get().state.lock().lifecycle.phase() == Phase::Stopped;
             if has_stopped {
                 drop(groups.handles.lock().remove(&group));
+                // `reap` resolves the group's calls of `close`.
                 outcome = outcome.and(DriverHandle::reap(found.bind(py)));
             }
         }

@@ -161,7 +161,8 @@ impl DriverHandle {
         }
     }
 
-    /// Makes `event_loop` call `_dispatch` once, through its method `method_name`.
+    /// Makes `event_loop` call `_dispatch` once, through its method `method_name`. As elsewhere in this file, the
+    /// `PythonCall` guard makes the interpreter's exit wait until Rust has returned from Python code.
     pub(super) fn schedule_dispatch(
         &self,
         this: &Bound<'_, Self>,
@@ -178,6 +179,7 @@ impl DriverHandle {
     /// Stops the event loop from calling `_dispatch`.
     pub(super) fn unwatch(&self, py: Python<'_>) {
         let _call = PythonCall::begin();
+        // Only a waker with a descriptor, and without its own thread, was registered with `add_reader`.
         if let Some(fd) = self.waker.fd().filter(|_| !self.waker.has_thread()) {
             let removed = self.futures.event_loop(py).call_method1("remove_reader", (fd,));
             if let Err(error) = removed {
@@ -218,11 +220,13 @@ impl DriverHandle {
         };
         // `aioraft._binding._cluster._stop_log` knows the record by this text.
         let arguments = ("%s has stopped: %s", subject, message);
+        // If aioraft itself has refused this build, the message has the cause and the fix, and needs no traceback.
         let cause = cause.filter(|cause| !errors::refuses_build(py, cause));
         self.logs.loggers.error(py, "node", arguments, ("node", self.identity.node_id), cause);
     }
 
-    /// Handles the driver's last completion.
+    /// Handles the driver's last completion. If the node has failed before it listened, the call of `start` gets the
+    /// reason.
     pub(super) fn handle_stopped(&self, py: Python<'_>, fatal: Option<Fatal>) {
         if let Some(fatal) = &fatal {
             let start_waiter = self.state.lock().lifecycle.start_waiter.take();

@@ -88,6 +88,7 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         groups: status.groups.map(AsDict),
         group_health: status.group_health.clone().map(AsDict),
         longest_drain_ns: application.longest_drain_ns,
+        // This is how far this machine's wall clock is ahead of the median of the connected members' clocks.
         clock_ahead_ns: clock::now().clock_skew_ns(connected.filter_map(|peer| peer.traffic.epoch_ns)),
         peers: peers,
     });

@@ -139,6 +139,7 @@ impl AppChannelService<'_> {
     /// The log cannot be read.
     pub fn pass_calls(&mut self, is_hung: bool) -> Result<(), Fault> {
         if !is_hung {
+            // The watchdog detects a stall by comparing these samples of what the event loop is running.
             self.node.handle_activity(self.app_channels.main_log.activity.sample());
         }
         // `woken_groups` has the groups whose application channels need attention. Take this set before the node's main
@@ -191,12 +192,15 @@ impl AppChannelService<'_> {
                     }
                 }
                 Request::ReportStateMachine(mut report) => {
+                    // These three fields go to the peers. The status later gets them back, combined with the peers'
+                    // own.
                     self.node.groups.status_reports.set_schedule_trouble(report.schedule_trouble.take());
                     self.node.groups.status_reports.set_snapshot_trouble(report.snapshot_trouble.take());
                     self.node.groups.status_reports.set_sqlite_release(report.sqlite_releases.remove(&self.node.id));
                     self.node.progress_watchdog.migrations.clone_from(&report.migrations);
                     self.app_channels.reported.machine = Some(*report);
                 }
+                // This is the client of a group, which shares this node's thread.
                 Request::Client(client) => client.start(),
                 Request::OpenGroup { group, app_channel, takes_snapshots } => {
                     self.open_group(group, app_channel, takes_snapshots)

@@ -109,6 +109,7 @@ impl AppChannelService<'_> {
             boot: members.record.boot,
             stated_machines: members.stated_machines(),
             address: members.advertise.clone(),
+            // A member refuses this node as a clone or as removed. Its workers must then not fail over (rule W4).
             is_refused: engine.peers.iter().any(|(id, _)| self.node.reporting.refusing_peers.contains(id)),
             out_of_reach,
             certificates_expire_s,
@@ -300,6 +301,7 @@ impl AppChannelService<'_> {
         };
         status.measured = self.app_channels.reported.measured;
         let differences = status.peers.iter().filter_map(|peer| self.app_channels.reported.differences.get(&peer.id));
+        // A member that runs from two copies of its data directory counts as a difference: the logs may have diverged.
         let differences = self.node.describe_clones().chain(differences.cloned()).collect::<Vec<_>>();
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
         // Only the node's own status counts groups. That of a group would be outdated while the group hibernates.

@@ -40,6 +40,7 @@ impl Node {
         for (group, local) in &mut self.groups.replicas {
             // A leader gives a replica its vote only when it has caught up.
             let engine = &local.replica.engine;
+            // A learner of the cluster gets no vote, so there it is enough that the group has added the replica.
             let has_arrived = if main_log.is_voter() { engine.is_voter() } else { engine.is_in_configuration() };
             // `Presence::Host` means that the table assigns a replica to this node.
             local.is_arriving = local.presence == Presence::Host && !has_arrived && !local.is_ending();

@@ -74,6 +74,7 @@ impl LeaderBalancer {
         self.busy.retain(|group| {
             let Some((load, leads)) = load_of(*group) else { return false };
             own_load += if leads { load } else { 0.0 };
+            // A group whose load has decayed is no longer measured, until `note_work` adds it again.
             load >= BUSY_LOAD_MIN / 2.0
         });
         self.own_load = own_load;
@@ -115,7 +116,8 @@ impl LeaderBalancer {
         Some(self.peers.get(&peer)? + self.transferred_load.get(&peer).unwrap_or(&0.0))
     }
 
-    /// The groups to choose from in this round.
+    /// The groups to choose from in this round. There are none unless a transfer is allowed now, and a peer has much
+    /// less load.
     pub fn transferable_groups(&self) -> impl Iterator<Item = GroupId> + '_ {
         let has_choice =
             self.may_choose() && self.peers.values().any(|peer_load| is_much_busier(self.own_load, *peer_load));

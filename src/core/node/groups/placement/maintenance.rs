@@ -56,6 +56,7 @@ impl Node {
             }
         }
         let removals = departed.iter().map(|id| Change::Remove(*id)).collect::<Vec<_>>();
+        // The engine lets only `departed` members be removed. `needed_by` names the groups that hold up the others.
         engine.handle_departed(departed, needed_by);
         // A requested removal that waits on this leader first needs the change that makes its members leave.
         let before = engine.change_before_removal();
@@ -101,6 +102,7 @@ impl Node {
             if leader != me {
                 local.next_transfer_at = now + LEADER_TRANSFER_INTERVAL;
                 local.calls_end_at = None;
+                // A previous host leaves the group by itself, once its application has no calls or locks in it.
                 if let Some(changes) = local.withdrawal(me, &self.replica) {
                     local.replica.internal_calls.begin(now);
                     local.replica.change_members(OWN, &changes, true, deadline_ns);
@@ -114,6 +116,7 @@ impl Node {
             // An unreachable host that no member can replace keeps its vote, although the table has dropped it.
             let kept = placement.and_then(|it| with_irreplaceable_voters(it, &group_conf, is_absent_voter));
             let placement = kept.as_ref().or(placement);
+            // `has_time` is false once previous hosts have had long enough to end their calls.
             let has_time = local.waits_for_calls(placement, now, self.settings.tuning.election_timeout);
             let engine = &mut local.replica.engine;
             let changes = match placement {
@@ -141,6 +144,7 @@ impl Node {
                 local.replica.change_members(OWN, &changes, true, deadline_ns);
                 continue;
             }
+            // True means that this leader's application has failed, and that a healthy voter is to take over.
             if local.hand_over_if_failed(now, self.settings.tuning.election_timeout, deadline_ns) {
                 continue;
             }
@@ -166,6 +170,7 @@ impl Node {
             };
             let mut is_moving = placement.is_some_and(is_moving);
             if let Some(plan) = placement.filter(|plan| !is_moving && !plan.leaving.is_empty()) {
+                // The move still waits for some previous hosts. The table can already drop those that have left.
                 let hosts = departed_hosts(plan, engine);
                 is_moving = !hosts.is_empty();
                 departed.extend(hosts.into_iter().filter(|_| is_final).map(|host| (*group, plan.version, host)));
@@ -260,6 +265,7 @@ impl Node {
             unreached.entry(*id).or_insert(now);
         }
         let timeout = self.settings.tuning.absence_timeout;
+        // Marking a voter absent helps only if some group has fewer replicas than there are voters.
         let is_replaceable = table.has_spare_among(voters.len());
         let absence_change = voters.into_iter().find_map(|node| {
             let is_absent = match unreached.get(&node) {
@@ -282,7 +288,8 @@ impl Node {
         self.replica.engine.handle_proposal(TABLE_CHANGE_TOKEN, command, deadline_ns);
     }
 
-    /// Notes that a call has ended. Returns whether it was an automatic change of the table.
+    /// Notes that a call has ended. Returns whether it was an automatic change of the table, which includes the last
+    /// step of a group's removal. No caller waits for such a call.
     pub(in crate::node) fn finish_table_change(&mut self, token: Token) -> bool {
         self.groups.is_table_change_pending &= token != TABLE_CHANGE_TOKEN;
         token == TABLE_CHANGE_TOKEN || token == REMOVAL_TOKEN

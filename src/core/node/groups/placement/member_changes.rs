@@ -87,6 +87,7 @@ pub(super) fn next_moves(
         let is_complete =
             has_successor && placement.hosts.iter().all(|id| group_conf.voters.contains(id) || promoted.contains(&id));
         let previous = group_conf.voters.iter().chain(&group_conf.learners).filter(|id| is_complete && !is_host(id));
+        // The group still lists withdrawn members. It retires those that the cluster has removed since.
         let gone = members.members.keys().filter(|id| cluster.retired.contains(**id) && !has_replica(id));
         changes.extend(promoted.iter().map(|id| Change::Promote(**id)));
         let dismiss = |id: &NodeId| match placement.leaving.contains(id) && by_itself(*id) {

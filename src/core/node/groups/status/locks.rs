@@ -14,6 +14,7 @@ impl Node {
     /// leaders of the other groups have reported.
     pub fn group_locks(&self, most: usize, text: &str) -> GroupLockList {
         let (table, counts) = (self.replica.engine.groups(), self.group_counts());
+        // The peers' reports matter only if this node lacks a replica (`copies`) of some `known` group.
         let reports = self.groups.status_reports.peers.values().filter(|_| counts.copies < counts.known);
         let is_elsewhere = |lock: &&GroupLock| table.get(lock.id).is_some_and(|group| !group.has_replica_on(self.id));
         let reported = reports.clone().flat_map(|report| &report.locks.locks).filter(is_elsewhere).cloned();
@@ -22,6 +23,7 @@ impl Node {
         let read_max = if text.is_empty() { most.saturating_add(1) } else { usize::MAX };
         let all = self.own_locks(read_max, |_, _| true).chain(reported);
         let mut list = GroupLockList::first(all.filter(|it| it.lock.name.contains(text)), most);
+        // This shows the operator that a peer has more holders than its report could carry.
         list.lacks_reported = reports.clone().any(|report| report.locks.is_truncated);
         list
     }

@@ -255,7 +255,8 @@ impl StatusReports {
         self.peers.iter().filter(|(_, report)| report.health.has_hung_disk).map(|(id, _)| *id)
     }
 
-    /// The nodes that any peer reports as connected and storing, ascending.
+    /// The nodes that any peer reports as connected and storing, ascending. A node is *storing* unless its disk hangs.
+    /// Peers report this only while some disk does.
     pub fn reached_by_peers(&self) -> Vec<NodeId> {
         let reached = self.peers.values().flat_map(|report| &report.health.storing_peers);
         reached.copied().collect::<BTreeSet<_>>().into_iter().collect()
@@ -296,6 +297,7 @@ impl StatusReports {
             (true, false) => _ = self.with_locks.remove(&local.replica.group),
             _ => {}
         }
+        // Locks and the applied index do not affect the health of groups, so they cause no scan.
         if (Observed { has_locks: before.has_locks, applied: before.applied, ..new }) != before {
             self.request();
         }
@@ -321,6 +323,7 @@ impl Node {
         if !(is_due || is_activity_due) || self.closing.has_begun() {
             return;
         }
+        // With `|`, both calls run. Each returns whether the report has changed.
         if (is_due && self.scan(routes)) | (is_activity_due && self.measure_activity(routes)) {
             self.groups.status_reports.own.number += 1;
             for peer in routes.connected_peers() {
@@ -337,10 +340,13 @@ impl Node {
         let runs = |id| id == me || connected.contains(&id);
         self.groups.status_reports.peers.retain(|id, _| connected.contains(id));
         let (mut own, due_at) = self.scan_replicas(runs);
+        // A leader whose disk hangs steps down only if the others can elect a successor. For that it needs to know
+        // which nodes with a working disk its peers reach.
         if !self.hung_disks().is_empty() {
             own.storing_peers = connected.iter().copied().filter(|peer| !self.hung_disks().contains(peer)).collect();
             own.storing_peers.sort_unstable();
         }
+        // From the voters that each voter does not reach, all nodes detect partial partitions (rule H3).
         if self.replica.engine.is_voter() {
             let members = self.replica.engine.membership().members.keys().copied();
             own.unreached = members.filter(|id| self.replica.engine.has_vote(*id) && !runs(*id)).collect();
@@ -352,8 +358,10 @@ impl Node {
         self.reporting.is_status_changed |= self.impairments.update(&running);
         self.impairments.inform(&mut self.replica.engine);
         own.failures_tolerated = self.spare_voters_of_led_groups(|id| runs(id) && !self.impairments.has_found(id));
+        // A peer that prepares a group's quorum recovery asks where this node's log of that group ends.
         let inquiries = self.groups.status_reports.peers.values().filter_map(|report| report.inquiry);
         let log_ends = inquiries.map(|it| LogEnd { inquiry: Some(it), ..self.log_end(it.group) }).collect::<Vec<_>>();
+        // Nodes compare which runs of each member they have admitted, to detect a copied data directory (rule M9).
         self.detect_clones();
         let admitted = self.admitted_starts();
         let history = self.scan_history();
@@ -388,7 +396,8 @@ impl Node {
         has_changed
     }
 
-    /// Where this node's log of a group ends, even if its replica has moved away (rule G4).
+    /// Where this node's log of a group ends, even if its replica has moved away (rule G4). A quorum recovery compares
+    /// these ends to choose the log from which the group continues.
     pub(in crate::node) fn log_end(&self, group: GroupId) -> LogEnd {
         if let Some(local) = self.groups.replicas.get(&group) {
             let log = local.replica.engine.log_end();

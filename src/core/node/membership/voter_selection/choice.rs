@@ -119,7 +119,8 @@ impl View<'_> {
         BTreeSet::from_iter(closed).into_iter().take(count).map(|(.., id)| Change::Leave(id)).collect()
     }
 
-    /// The members that should vote: [`Self::best_voters`], without those whose lent votes are spare (rule V7).
+    /// The members that should vote: [`Self::best_voters`], without those whose lent votes are spare (rule V7). A lent
+    /// vote is taken only if the remaining voters have a connected majority.
     pub fn chosen_voters(&self) -> Vec<NodeId> {
         let mut chosen = self.best_voters();
         for (lender, _) in self.members().filter(|(_, it)| it.lends_vote() && it.departure().is_some()) {

@@ -47,6 +47,7 @@ impl Node {
             tracing::info!(node = self.id, leaves, "an operator requested a drain of this node");
             self.change_drain(asked);
         }
+        // `Impossible` means that the node keeps its votes. That is a failure only if it leaves for good.
         match (self.hand_over_stage(routes), self.cost_of_stop(routes)) {
             (Stage::Waiting(left), _) => self.report_wait(left),
             (Stage::Impossible(reason), _) if self.leaves() => self.report_end(Err(reason.to_owned())),
@@ -62,6 +63,7 @@ impl Node {
         if self.roles.drain.is_some() {
             tracing::info!(node = self.id, "an operator cancelled the drain of this node");
             self.change_drain(None);
+            // A seed node lingers again at its next departure.
             if self.roles.closing.is_none() {
                 self.roles.linger = None;
             }
@@ -79,6 +81,7 @@ impl Node {
         self.end_outdated_watch();
     }
 
+    /// Sets the drain, restarts the timer that detects a stalled hand-over, and informs the application.
     fn change_drain(&mut self, drain: Option<Departure>) {
         self.roles.drain = drain;
         self.roles.hand_over.restart();

@@ -79,6 +79,7 @@ impl Node {
         deadline_ns: u64,
         goes_on: bool,
     ) {
+        // A seed node delays its announcement, so that the seeds get the votes if the whole cluster stops (rule V4).
         self.begin_to_linger(deadline_ns);
         // A node that leaves cannot take that back.
         self.roles.closing = self.roles.closing.max(Some(departure));
@@ -128,6 +129,7 @@ impl Node {
         now >= since + STALL_MIN.max(self.settings.tuning.election_timeout * STALL_ELECTION_TIMEOUTS)
     }
 
+    /// The error for a hand-over without progress, with the most likely cause that this node knows.
     pub(super) fn describe_stall(&self, left: Remainder) -> String {
         let trouble = self.describe_hung_disks().or_else(|| self.group_health()?.trouble);
         let cause = trouble.unwrap_or_else(|| "see `aioraft status`, and the logs of the other members".to_owned());
@@ -141,7 +143,8 @@ impl Node {
         if !engine.has_quorum_without(&self.closing.closed_peers) || mutants::on(Mutant::CloseWithoutHandOver) {
             return Stage::Impossible("a majority of the voters has closed");
         }
-        // A learner that is behind may yet catch up, so it is worth the wait.
+        // All connected members count as caught up: a learner that is behind may yet catch up, so it is worth the wait.
+        // There is no view while the members are uncertain, for example without a leader.
         let Some(view) = self.view(|_| true) else { return Stage::Waiting(Remainder::Cluster) };
         let departure = |id: &NodeId| view.membership.members.get(id).and_then(Member::departure);
         let chosen = view.chosen_voters();

@@ -144,6 +144,8 @@ impl Node {
         true
     }
 
+    /// Transfers the leadership of the main log. The attempt is limited to one election timeout, because proposals wait
+    /// meanwhile.
     fn begin_transfer(&mut self, to: NodeId) {
         tracing::info!(node = self.id, peer = to, "transferring leadership to node {to}");
         let (now, election_timeout) = (self.now.uptime, self.settings.tuning.election_timeout);

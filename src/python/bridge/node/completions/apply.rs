@@ -29,6 +29,7 @@ impl Dispatcher<'_> {
         if self.handle.has_stopped_applying() {
             return;
         }
+        // Python reads this cluster time to decide when the state machine's scheduled command is due.
         if self.handle.state_machine.has_schedule {
             if let Some(last) = entries.last() {
                 self.handle.state.lock().timestamp_ns = last.command.timestamp_ns();
@@ -42,6 +43,8 @@ impl Dispatcher<'_> {
         let Some(batch) = &mut backlog.batch else { return Ok(()) };
         let replay = &self.handle.state_machine.replay;
         if batch.entries.as_slice().iter().any(AppliedCommand::may_change_state) {
+            // Python then knows that the stored digests of the state, which the next replay must reproduce, are
+            // outdated.
             replay.report_change(py)?;
         }
         let mut proposals = Vec::new();
@@ -55,7 +58,8 @@ impl Dispatcher<'_> {
         let UnappliedEntries { through, bytes, .. } = *batch;
         backlog.batch = None;
         if !self.handle.has_stopped_applying() {
-            // In the slice that has applied the entry: no call that waits for it has ended yet.
+            // If the replay has reached the index of the last run's digests, this compares the state with them. It does
+            // so in the slice that has applied the entry, before any call that waits for that entry has ended.
             replay.verify(py, through)?;
         }
         self.app_channel.cursor.set_applied(through);
@@ -139,6 +143,8 @@ impl Dispatcher<'_> {
         proposals: &mut Vec<AppliedProposal<'py>>,
     ) -> Result<(), ApplyFailed> {
         let rest = batch.entries.as_slice();
+        // A part is limited in entries and in bytes. Entries of a batch that failed in the last run go one at a time,
+        // to find the one at fault.
         let part = state_machine::within_batch_bytes(&rest[..self.handle.state_machine.replay.batch_len(rest)]);
         let encoder = self.handle.state_machine.result_encoder.as_ref();
         if let Some(encoder) = encoder {
@@ -153,6 +159,7 @@ impl Dispatcher<'_> {
             let encoded_result = encoder.and_then(|encoder| self.reported(py, encoder.take(py, &applied)).flatten());
             self.record_outcome(py, applied, outcome, encoded_result, proposals);
         }
+        // The state machine may have begun work in a thread, for which all further entries must wait.
         self.slice.is_over |= self.is_paused();
         // Rule C8: the readers that have waited for this entry run before the next one can pause, or they might starve.
         if was_midway && self.handle.state.lock().cursor_waiters.has_reached(self.app_channel.cursor.applied()) {

@@ -120,6 +120,7 @@ impl Dispatcher<'_> {
         let expects_more = self.resolved_count > 1;
         let mut state = self.handle.state.lock();
         state.fresh_entries = self.fresh_entries.take();
+        // If several tasks resume, the outboxes batch their next calls. Each returns true if that needs a new flush.
         let must_flush_proposals = state.outbox.after_dispatch(expects_more);
         let must_flush_reads = state.read_outbox.after_dispatch(expects_more);
         drop(state);
@@ -188,12 +189,14 @@ impl Dispatcher<'_> {
     /// Handles the backlog in order, until it is empty or the slice is over.
     fn handle_backlog(&mut self, this: &Bound<'_, DriverHandle>, backlog: &mut Backlog) -> Result<(), ApplyFailed> {
         loop {
+            // Clients' queries were deferred while the state could not be shown, as before the check of a replay.
             if !backlog.deferred_queries.is_empty() && !self.is_state_hidden() {
                 backlog.resume_deferred_queries();
             }
             if self.slice.is_over {
                 return Ok(());
             }
+            // During a pause, entries wait for a thread, and only completions that may overtake them are handled.
             let next = if self.is_paused() {
                 self.next_during_pause(backlog).and_then(|position| backlog.completions.remove(position))
             } else if let Some(restoring) = backlog.restoring.take() {
@@ -242,6 +245,8 @@ impl Dispatcher<'_> {
                 }
             }
             Completion::Upgrade(step) => self.take_upgrade_step(py, step, backlog)?,
+            // This is the record of the last run, which comes before any entry. A build that is too old for the state's
+            // version stops here. `skips` are the entries that an operator has ordered this node to skip.
             Completion::Replay { record, snapshot, version, unconfirmed_upgrade } => {
                 self.handle.state_machine.check_version(record.versions.newest())?;
                 self.handle.state_machine.versions.continue_with(&record.versions, version, unconfirmed_upgrade);

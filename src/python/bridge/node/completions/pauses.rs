@@ -65,6 +65,7 @@ impl Dispatcher<'_> {
                     token,
                     CallEnd::Failed(late @ (Failure::TimedOut | Failure::TimedOutUnsent { .. })),
                 ) => self.fail(py, token, late),
+                // Such a read cannot end yet. It joins the calls that wait for an index, where its deadline applies.
                 Completion::Ended(token, CallEnd::Barrier(index)) if index > self.app_channel.cursor.applied() => {
                     self.handle_read_index(py, token, index)
                 }

@@ -90,6 +90,7 @@ impl Dispatcher<'_> {
         });
         let index = applied.index;
         self.app_channel.results.insert(client, index, encoded.unwrap_or_default());
+        // Only the client's host has a token. `None` makes its driver send the result from `results`.
         self.client_answers.extend(applied.token.map(|token| ApplicationAnswer { token, index, answer: None }));
     }
 

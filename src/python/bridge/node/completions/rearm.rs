@@ -23,6 +23,7 @@ impl Dispatcher<'_> {
             rearmed = self.schedule_next_slice(this);
         } else if is_blocked_by_pause || backlog.awaits_thread(this.py()) {
             self.clear_waker();
+            // The thread wakes the loop when it ends. Until then, only a new completion is a reason for a slice.
             if self.receive(&mut backlog) {
                 self.handle.waker.wake();
             }
@@ -41,7 +42,8 @@ impl Dispatcher<'_> {
         rearmed
     }
 
-    /// Makes the loop run another slice. A readable descriptor does that by itself.
+    /// Makes the loop run another slice. A readable descriptor does that by itself if the waker is *level-triggered*. A
+    /// group's waker has no descriptor, and must be set again.
     fn schedule_next_slice(&self, this: &Bound<'_, DriverHandle>) -> PyResult<()> {
         let waker = &self.handle.waker;
         if waker.fd().is_none() {

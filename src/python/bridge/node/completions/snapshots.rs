@@ -21,6 +21,7 @@ impl Dispatcher<'_> {
         if self.handle.has_stopped_applying() {
             return Ok(());
         }
+        // The next replay may begin at this snapshot, so the replay check must know of it.
         self.handle.state_machine.replay.on_capture(this.py(), capture.index())?;
         // Each call appends to the snapshot's head: the results of clients' commands, and then the state machine's
         // versions.
@@ -29,6 +30,7 @@ impl Dispatcher<'_> {
         let apply_guard = self.enter_apply(Work::Snapshot);
         let taken = self.handle.state_machine.capture(this.as_any(), capture);
         drop(apply_guard);
+        // This is only an exception such as KeyboardInterrupt. An ordinary failure was reported through `capture`.
         if let Err(error) = taken {
             self.loop_error = Some(error);
             self.slice.is_over = true;
@@ -52,6 +54,7 @@ impl Dispatcher<'_> {
         let is_restored = self.handle.state_machine.restore(py, &mut rest)?;
         drop(apply_guard);
         self.slice.read_clock();
+        // A thread restores the state. `_resume` wakes the event loop for the next step when the thread has ended.
         if let Some(thread) = rest.awaited(py) {
             self.slice.is_over = true;
             let resumes =
@@ -76,6 +79,7 @@ impl Dispatcher<'_> {
             reports.for_each(|report| self.app_channel.inbox.request(Request::Replay(report)));
         }
         self.handle.state_machine.replay.on_restore(py, head.index, rest.source)?;
+        // A repair waits for this confirmation.
         self.app_channel.inbox.request(Request::Replay(ReplayRequest::Restored(*rest.file.name())));
         Ok(None)
     }

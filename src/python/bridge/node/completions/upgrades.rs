@@ -46,6 +46,7 @@ impl Dispatcher<'_> {
         if self.handle.has_stopped_applying() {
             return Ok(());
         }
+        // Only an attempt runs the user's `upgrade`, and has an answer for the engine.
         let UpgradeStep::Attempt { ref entry, decides_alone } = *step else {
             return self.handle.state_machine.take_upgrade_step(py, *step).map(drop);
         };

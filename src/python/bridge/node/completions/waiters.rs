@@ -33,6 +33,7 @@ impl Dispatcher<'_> {
     /// Resolves the calls that this slice has made ready. Returns whether some are left for the next slice.
     pub(super) fn finish(&mut self, py: Python<'_>) -> bool {
         let applied = self.app_channel.cursor.applied();
+        // The application counts as the leader only once it has applied everything from before its term.
         let has_changed = self.handle.state.lock().leadership.refresh(applied);
         if has_changed {
             self.resolver = Resolver::default();
@@ -72,6 +73,7 @@ impl Dispatcher<'_> {
             };
             self.end_in_order(future.into_bound(py), result);
         }
+        // All readers have got the kept entries. An empty collection remains only if other readers still wait.
         self.fresh_entries = self.fresh_entries.take().and_then(|fresh| fresh.restart(applied));
         let expired = {
             let mut state = self.handle.state.lock();
@@ -130,7 +132,8 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// The epoch has changed, and with it the meaning of the indexes that `DriverHandle.wait_applied` waits for.
+    /// The epoch has changed, and with it the meaning of the indexes that `DriverHandle.wait_applied` waits for. So
+    /// these calls resolve early, and their callers check again.
     fn wake_index_waiters(&mut self, py: Python<'_>) {
         let is_index_waiter = |index, waiter: &CursorWaiter| {
             index < u64::MAX && matches!(waiter.result, CursorResult::Nothing | CursorResult::EntriesAfter(_))

@@ -107,6 +107,7 @@ impl DriverHandle {
             faults: faults.map(|faults| faults.0.clone()),
         };
         if let Some(dir) = options.data_dir.as_ref().filter(|_| !simulated_hosts::is_simulated()) {
+            // A forked child would otherwise keep the node's files open.
             owner::close_in_children(dir);
         }
         handle.state.get_mut().lifecycle.options = Some(Start::Node(Box::new(options)));
@@ -139,6 +140,7 @@ impl DriverHandle {
         group: Option<(Py<Self>, GroupId, String)>,
         keeps_host: bool,
     ) -> PyResult<Self> {
+        // The client of a group shares the waker and the log queue of the node or client that opens the group.
         let host = group.as_ref().map(|(host, ..)| (host.clone_ref(r#loop.0.py()), groups::next_number()));
         let waker = match &host {
             None => new_waker()?,
@@ -169,6 +171,7 @@ impl DriverHandle {
         let options = client::ClientOptions {
             addresses: addresses.into_iter().map(address).collect(),
             dialling: ClientDialer {
+                // With this mark, a node on the same machine detects the exit of this process, and frees its locks.
                 sends_process_mark: tuning.release_locks_on_exit,
                 ..ClientDialer::new(cluster, handle.settings.tls.clone())
             },

@@ -57,9 +57,11 @@ impl DriverHandle {
             return Ok(self.futures.resolved(py, py.None())?.into());
         }
         if self.identity.is_client {
+            // Without this, a client's applied index advances only with the answers to its own calls.
             app_channel.inbox.request(Request::Follow);
         }
-        // The cursor of a client is qualified, and that of a node is not.
+        // The cursor of a client is qualified, and that of a node is not. An index from an earlier epoch is passed by
+        // any entry of this one.
         let beyond = match epoch::of_index(beyond).cmp(&epoch::of_index(self.qualify(1))) {
             std::cmp::Ordering::Less => 0,
             std::cmp::Ordering::Equal if !self.identity.is_client => epoch::plain(beyond),

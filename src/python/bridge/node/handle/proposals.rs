@@ -167,6 +167,7 @@ impl DriverHandle {
             return Ok(false);
         }
         let proposal = state.calls.propose(call, command, times);
+        // This thread cannot schedule a flush on the loop. So it joins a batch only if one is being collected already.
         let unbatched = state.outbox.add_to_batch(proposal);
         drop(state);
         if let Some(proposal) = unbatched {

@@ -40,6 +40,7 @@ impl DriverHandle {
             return Err(RaftError::new_err("the node has been started already: start it once"));
         };
         this.logs.refresh_levels(py);
+        // From now on the event loop calls `_dispatch` whenever the driver has completions.
         this.watch(slf)?;
         if let Some((host, number)) = &this.host {
             host.get().groups.add(*number, slf.clone().unbind());
@@ -114,6 +115,7 @@ impl DriverHandle {
             state.lifecycle.set_phase(Phase::Closing);
             state.lifecycle.drain_until = until;
         }
+        // A closing node no longer acts as the leader, so its leader-only tasks must learn of that now.
         let has_leadership_changed =
             state.leadership.resign(this.app_channel.get().map_or(0, |app_channel| app_channel.cursor.applied()));
         drop(state);

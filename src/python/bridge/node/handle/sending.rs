@@ -85,6 +85,7 @@ impl DriverHandle {
     /// Makes the loop call `_flush` after all callbacks that are ready now. If that cannot be scheduled, it flushes at
     /// once, so that no call is left in an outbox.
     pub(crate) fn schedule_flush(&self, this: &Bound<'_, Self>) {
+        // The interpreter's exit waits for this guard, because ending a thread inside Rust would abort the process.
         let _call = PythonCall::begin();
         let event_loop = self.futures.event_loop(this.py());
         let scheduled = this.getattr("_flush").and_then(|flush| event_loop.call_method1("call_soon", (flush,)));

@@ -98,6 +98,7 @@ impl DriverHandle {
         }
         // Add the waiter before calling `wake_on_capacity`, which may wake the loop immediately.
         self.state.lock().capture_space_waiters.push((capture.clone_ref(py), future.clone().unbind()));
+        // False means that there is space already, so no wake-up will come.
         if !capture.get().inner.wake_on_capacity(handle) {
             self.resume_captures(py);
         }
