@@ -19,6 +19,7 @@ impl Plan {
         let observer = (machine + rng.usize(1..self.nodes)) % self.nodes;
         let at = |seconds: u64| FAULTS_BEGIN + seconds * SECOND;
         let kill = |machine, down| Fault::Crash { target: Target::Machine(machine), kind: Crash::Kill, after: 0, down };
+        // The observer restarts during this partition, which separates it and the clone from the other three.
         let apart = Fault::Partition { mask: 1 << machine | 1 << observer, one_way: false, lasts: 12 * SECOND };
         self.faults.push(scheduled(at(0), kill(observer, 12 * SECOND)));
         // Either clone may be the one that has started more often.

@@ -165,6 +165,7 @@ impl World {
         if self.machines[asked].process.is_none() {
             return;
         }
+        // The cluster tolerates the loss of all working members beyond a majority.
         let working = self.plan.nodes - self.impairments_shown_on(asked).len();
         let tolerated = working.saturating_sub(self.plan.nodes / 2 + 1);
         let leader = self.resolve(Target::LeaderOr(asked));

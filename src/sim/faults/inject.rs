@@ -159,6 +159,7 @@ impl World {
             Fault::Loss { .. } => self.network.loss_per_mille = 0,
             Fault::Clone { .. } => self.end_clones(),
             Fault::DeployFaultyBuild { machine, .. } => self.kill(machine, FOR_GOOD),
+            // A process that still runs with the wrong list is restarted with the right one.
             Fault::WrongMembers { target, .. } => {
                 let machine = self.resolve_fixed(target);
                 let machine_state = &self.machines[machine];
@@ -194,6 +195,8 @@ impl World {
             });
             self.report(machine, &MachineEvent::Resumed);
             match pid {
+                // The end of a pause or of a slow write may be scheduled for much later. The process continues now
+                // instead.
                 Some(pid) => {
                     self.schedule(self.now, ScheduledEvent::Turn(pid));
                     self.schedule(self.now, ScheduledEvent::Written(pid));
@@ -270,6 +273,7 @@ impl World {
         let formed = |machine: &Machine| machine.process.as_ref().is_some_and(|process| process.is_formed());
         // If the members have changed, the cluster is formed.
         let has_changed = self.newest_members().membership.version > BOOTSTRAP.0;
+        // If a disk is lost before all initial members have bootstrapped, the others may wait for it for ever.
         self.bootstrap.may_never_form |= !has_changed && !self.machines[..self.plan.nodes].iter().all(formed);
         self.kill(machine, down);
         self.machines[machine].has_old_disk = image.boot > 0;
@@ -335,6 +339,8 @@ impl World {
         (self.is_known_to_be_old(machine, image.boot) && self.may_run_copy(machine)).then_some((machine, image))
     }
 
+    /// Restarts the target's node from the copy of its disk that was taken at the time `copied`, if `take_copy` allows
+    /// it.
     fn roll_back(&mut self, number: usize, target: Target, copied: u64, down: u64) {
         if let Some((machine, image)) = self.take_copy(target, copied) {
             self.trace.note(self.now, &[15, number as u64], || format!("machine {machine} is rolled back"));

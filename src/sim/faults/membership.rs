@@ -52,6 +52,7 @@ impl World {
     /// Reports to the checkers what a message says about its sender's vote, disk and reads.
     pub(crate) fn report_message(&mut self, machine: MachineId, message: &Message) {
         let Message { term, from, to, index, .. } = *message;
+        // A read request and its answer carry the id of their ReadIndex round as the data of their only entry.
         let round = message.entries.first().map_or(&[][..], |entry| &entry.data);
         match message.get_msg_type() {
             MessageType::MsgRequestVoteResponse if !message.reject => {
@@ -142,6 +143,7 @@ impl World {
     pub(crate) fn members_awaiting_vote(&self, newest: &NewestMembers) -> Vec<NodeId> {
         let machines = self.machines[..self.plan.machines()].iter().filter(|machine| !machine.is_written_off);
         let named = machines.filter_map(|machine| machine.process.as_ref()).filter(|process| process.name.is_some());
+        // A member that names a number of voters leaves the choice of voters to the cluster, and may stay a learner.
         let seeking = named.filter(|process| {
             let member = process.node.main_log().engine.membership().members.get(&process.id);
             newest.membership.members.contains_key(&process.id)
@@ -170,6 +172,7 @@ impl World {
         let removed = processes.filter(|process| retired.contains(process.id));
         let informable = removed.filter(|process| informers.iter().any(|voter| knows_address(process, voter)));
         informable
+            // A node that has started within the last five seconds may not have learned of its removal yet.
             .filter(|process| process.node.ticks() * self.plan.tuning.tick_interval().as_nanos() as u64 > 5 * SECOND)
             .map(|process| process.id)
             .collect()

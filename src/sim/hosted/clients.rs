@@ -32,6 +32,7 @@ impl HostedClient {
     pub fn begin_round(&self, running: &mut RunningClient) -> DefaultGuard {
         self.app_channel.inbox.take(&mut running.inbox);
         running.unapplied_bytes = self.app_channel.completions.unapplied_bytes();
+        // The home knows the current nodes, which may all have been replaced while this client was idle.
         if let Some(home) = &self.home {
             running.client.learn_addresses(|| home.status.lock());
         }
@@ -96,6 +97,7 @@ impl World {
         {
             let reason = "this client shares the thread of a node or client that has stopped";
             self.end_hosted_client(remote, Some(Fatal::new(reason.to_owned())));
+            // The client has dropped its connections, and this closes them at their nodes.
             self.send_to_hosts(remote);
         }
         app_channel.completions.push(&mut vec![Completion::Stopped { fatal }]);
@@ -109,6 +111,7 @@ impl World {
             if silently {
                 connections.iter().for_each(|connection| self.silence_wire(*connection));
             }
+            // Only a client that has identified its process lets a node on its machine watch for the exit.
             let is_marked = self.remove_client(remote).is_some_and(|it| it.options.dialling.sends_process_mark);
             for connection in connections.into_iter().filter(|_| !silently) {
                 let Some(wire) = self.callers.remotes.wires.remove(&connection) else { continue };

@@ -9,6 +9,8 @@ impl Host {
     /// A process is gone, with its node and its clients. Their application channels get nothing more.
     pub fn kill(&mut self, owner: Owner, loses_power: bool) {
         let world = &mut self.0;
+        // A work mark shows the machine's next node that work under the previous node's locks may go on. That work ends
+        // with its process.
         world.hosting().work_marks.retain(|(it, _)| *it != owner);
         world.kill_clients(owner, loses_power);
         let process = &mut world.machines[owner.machine].process;
@@ -25,7 +27,10 @@ impl Host {
         if !is_blocked {
             return world.deliver_stalled();
         }
+        // The ends of a connection between two nodes close it if it stays silent.
         world.network.between(from, to).into_iter().for_each(|id| world.schedule_silence_checks(id));
+        // A wire is a client's connection to a node. It needs both directions, so a one-way block silences it whichever
+        // machine has the client. The client closes it when its pings time out.
         world.wires_between(from, to).into_iter().for_each(|id| world.silence_wire(id));
     }
 
@@ -37,6 +42,7 @@ impl Host {
     /// Breaks all connections between two machines.
     pub fn break_connections(&mut self, one: usize, other: usize) {
         self.0.break_connections(one, other);
+        // `true` lets each client notice at once.
         self.0.wires_between(one, other).into_iter().for_each(|id| self.0.close_wire(id, true));
     }
 
@@ -45,6 +51,7 @@ impl Host {
         let world = &mut self.0;
         let paused_until = &mut world.machines[machine].faults.paused_until;
         *paused_until = until.max(*paused_until);
+        // Peers close their connections to this node if it stays silent for too long.
         for other in 0..world.machines.len() {
             world.network.between(machine, other).into_iter().for_each(|id| world.schedule_silence_checks(id));
         }

@@ -92,6 +92,8 @@ impl World {
         }
     }
 
+    /// Stores what a peer's frame reports. `epoch_ns` is the peer's wall-clock time at this machine's boottime 0, from
+    /// which the node can compute the peer's wall clock at any later time.
     pub(super) fn receive_keepalive(&mut self, pid: ProcessId, Keepalive { from, wall_ns, memory }: Keepalive) {
         let epoch_ns = Now { wall_ns, ..self.clock_reading(pid.machine).clock }.epoch_ns();
         self.with_process(pid, |_, process| {

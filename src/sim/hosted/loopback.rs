@@ -53,6 +53,7 @@ impl Host {
         self.0.machines[machine].clock = self.0.machines[0].clock.clone();
         let loopback = self.0.hosting().loopback.as_mut()?;
         loopback.machines.extend(options.data_dir.clone().map(|dir| (dir, machine)));
+        // The address may have belonged to an earlier node, with another data directory.
         loopback.addresses.retain(|_, it| *it != address);
         loopback.addresses.insert(machine, address);
         Some(machine)
@@ -82,6 +83,7 @@ impl World {
             return;
         };
         filter.apply(&mut process.network.events, (*origin + Duration::from_nanos(self.now)).into());
+        // The filter keeps the delayed events, so the process needs a round when the first of them is due.
         if let Some(due) = filter.next_due() {
             self.wake(process.pid.machine, (due.into_std() - *origin).as_nanos() as Time);
         }

@@ -90,6 +90,7 @@ impl World {
         if self.machines[machine].process.is_some() {
             return Err("a node runs on this simulated machine already: use Node.from_env, or aioraft.connect".into());
         }
+        // Peers can reach a node only at its machine's simulated address.
         if options.members.len() > 1 && options.advertise != Some(self.address(machine)) {
             return Err(format!(
                 "this simulated machine is {}: use Node(**process.settings), or Node.from_env",
@@ -190,6 +191,7 @@ impl World {
                 app_channels.deliver(name.group, Completion::Restore { file, source: process.node.source_of(&name) });
             }
             Output::CloseGroup { group, reason } => app_channels.close(group, reason),
+            // The application's status lists the members, so it must be built again.
             Output::MembersChanged => app_channels.outdate_status(),
             Output::AnswerTool(caller, answer) => self.answer_request(machine, caller.number, answer),
             Output::RefuseClient { connection, .. } => self.close_wire(connection, true),
@@ -203,6 +205,7 @@ impl World {
         None
     }
 
+    /// Counts and records the entries that a real application gets, so that the trace's hash covers their payloads.
     fn trace_entries(&mut self, machine: MachineId, group: GroupId, completion: &Completion) {
         let Completion::Apply { entries, .. } = completion else { return };
         self.figures.applied += entries.len() as u64;
@@ -225,6 +228,7 @@ impl World {
             StopReason::Superseded(_) => Some(excluded(Exclusion::Superseded)),
             other => Some(Fatal::new(format!("this node cannot continue: {other:?}"))),
         };
+        // A node that has closed or was excluded says goodbye, so its peers see a clean end of the connection.
         let is_clean = fatal.as_ref().is_none_or(|fatal| fatal.exclusion.is_some());
         for other in self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
             if let Some(peer) = other.network.peers.get_mut(&process.id).filter(|peer| peer.route().is_some()) {

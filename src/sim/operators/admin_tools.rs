@@ -164,6 +164,7 @@ impl World {
         match (purpose, answer) {
             (ToolPurpose::ListLocks, Some(Answer::Locks(list))) => self.release_by_force(machine, list),
             (ToolPurpose::Release(_), Some(Answer::Released(()))) => self.figures.released += 1,
+            // In a refused release, `leader` names the holder's node, which the tool must ask instead.
             (ToolPurpose::Release(release), Some(Answer::Problem(problem))) if problem.leader != 0 => {
                 let holder = (0..self.plan.machines()).find(|machine| self.machines[*machine].node == problem.leader);
                 if let Some(machine) = holder {
@@ -190,6 +191,7 @@ impl World {
         let lost = self.callers.tools.pending.iter().filter(|(_, call)| call.machine == machine);
         for call in lost.map(|(call, _)| *call).collect::<Vec<_>>() {
             match self.callers.tools.pending.remove(&call) {
+                // The checkers know only the calls that have arrived, so no other is reported as lost.
                 Some(ToolCall { purpose: ToolPurpose::Change(_), has_arrived: false, .. }) => self.drop_change(call),
                 // `lose_changes` ends it.
                 Some(ToolCall { purpose: ToolPurpose::Change(_), .. }) => {}

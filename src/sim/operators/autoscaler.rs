@@ -183,6 +183,7 @@ impl World {
             it.node != 0 && members.contains_key(&it.node) == (may_be_gone(*machine) && !it.should_run)
         });
         let is_seed = |id: &NodeId| self.machines[..scaling.seeds].iter().any(|it| it.node == *id);
+        // In each zone, the votes belong to the members with the highest priority, and among equals to seeds.
         let rank = |id: &NodeId| settings(id).map(|(_, priority)| (priority.max(1), is_seed(id)));
         // An arbiter cannot take the place of a voter that has to lead.
         let mut learners = running.iter().filter(|id| !voters.contains(id) && settings(id).is_some_and(|it| it.1 > 0));

@@ -225,6 +225,7 @@ impl World {
     pub(crate) fn end_change(&mut self, token: Token, how: &ChangeOutcome) {
         let Some(OperatorCall { machine: called_machine, retry, joins }) = self.callers.operator.pending.remove(&token)
         else {
+            // The autoscaler's hand-overs end like membership changes, but are not calls of the operator.
             return self.close_after_hand_over(token);
         };
         self.trace.note(self.now, &[24, token], || format!("call {token} ends: {how:?}"));
@@ -457,7 +458,8 @@ impl World {
         self.start_at(machine, begins);
     }
 
-    /// Whether a quorum of the voters is healthy after these changes, according to the newest members.
+    /// Whether a quorum of the voters is healthy after these changes, according to the newest members. If not, the
+    /// operator does not ask for them, because they would stop the cluster.
     fn keeps_quorum_after(&self, changes: &[Change]) -> bool {
         let mut newest = self.newest_members();
         for change in changes {

@@ -63,6 +63,7 @@ impl PointInTimeBackups {
         let mut source = NodeAtOnce(node);
         let mut log = GroupLog::open(&mut source, MAIN_LOG).ok()??;
         let index = self.rng.u64(base.name().index..=log.range.end.max(base.name().index));
+        // About half of the targets are given as a wall time: the moment just before the next entry after `index`.
         let point_in_time = match log.first_time((log.range.start.max(index) + 1)..=log.range.end) {
             Ok(Some(wall_ns)) if self.rng.bool() => PointInTime::Time(wall_ns - 1),
             _ => PointInTime::Index(index),
@@ -107,6 +108,7 @@ impl World {
             return;
         };
         if point_in_time_backups.bases.is_empty() || point_in_time_backups.rng.u32(0..8) == 0 {
+            // With the index 0, any snapshot that has the application's state will do.
             let name = process.node.main_log().engine.backup_file(0);
             name.and_then(|name| machine.storage.snapshots.open(&name).ok())
                 .into_iter()
@@ -118,6 +120,7 @@ impl World {
             point_in_time_backups.keep(Arc::clone(&file));
         }
         let mut state = ReplicatedState::decode(&file.head().meta).expect("it has just been encoded");
+        // The replicas compute their digests from sorted ids, and this digest is compared with theirs.
         let conf = &mut state.conf_state;
         for ids in [&mut conf.voters, &mut conf.learners, &mut conf.voters_outgoing, &mut conf.learners_next] {
             ids.sort_unstable();

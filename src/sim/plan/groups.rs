@@ -38,6 +38,7 @@ impl Plan {
         }
         (self.group_lock_ttl, self.group_pause) = (Some(7 * SECOND), PAUSE);
         (self.groups, self.replicas) = (5, if self.nodes > 3 { 3 } else { 2 });
+        // This is shorter than each isolation below, so the cluster moves the replicas of an isolated machine.
         self.tuning.absence_timeout = Duration::from_millis(500);
         (self.has_node_sessions, self.session_ttl) = (self.edition >= 33, self.session_ttl.max(SECOND));
         for at in (6 * SECOND..FAULTS_END_AT - 3 * SECOND).step_by(3 * SECOND as usize) {

@@ -174,6 +174,7 @@ impl World {
             let remotes = &mut self.callers.remotes;
             let wire = remotes.wires.get_mut(&connection).expect("it was just listed");
             let requests = std::mem::take(&mut wire.socket.borrow_mut().written);
+            // The socket's only other owner is the client's `RemoteConnection`.
             let is_dropped = Rc::strong_count(&wire.socket) == 1;
             for request in requests.iter() {
                 self.figures.hibernations += u64::from(request == ClientRequest::Hibernation);
@@ -284,6 +285,8 @@ impl World {
     pub(crate) fn drop_remote_connections(&mut self, host: ProcessId, silently: bool) {
         for connection in self.wires_where(|wire| wire.host == host) {
             match silently {
+                // After a power loss, a client notices only the silence. For a real application's client, the simulator
+                // ends the connection when its pings would time out.
                 true if self.hosting.is_some() => self.silence_wire(connection),
                 true => self.close_wire(connection, false),
                 false => self.schedule_at_client(connection, RemoteEvent::Closed(connection)),

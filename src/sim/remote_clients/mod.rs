@@ -127,6 +127,7 @@ impl Remotes {
     pub fn new(plan: &Plan) -> Self {
         let mut rng = Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_000f);
         let remote = |remote| Remote {
+            // Only the third client uses a group, so that the others still test the main log.
             uses_group: plan.groups > 0 && remote == 2,
             burst_at: (plan.edition >= 31 && rng.u32(0..8) == 0).then(|| rng.u64(5 * SECOND..20 * SECOND)),
             ..Default::default()
@@ -202,6 +203,7 @@ impl World {
         let Remotes { rng, all, .. } = &mut self.callers.remotes;
         (all[remote].group, all[remote].sent) = (group, BTreeSet::new());
         if rng.u32(0..4) == 0 {
+            // The host then reports each new applied index to this client, and not only those in its answers.
             all[remote].inbox().requests.push(Request::Follow);
         }
     }
@@ -364,6 +366,7 @@ impl World {
                 self.figures.answered += u64::from(matches!(how, CallOutcome::Answered { .. }));
                 self.report(machine, &MachineEvent::CallEnded { call, how });
             }
+            // The answer is lost, so the client has not got the lock at once.
             RemoteCall::Claim { .. } if matches!(how, CallOutcome::AppliedWithoutResult { .. }) => {
                 self.report_if_refused(remote);
             }
@@ -408,6 +411,7 @@ impl World {
             self.report(FIRST_REMOTE + remote, &MachineEvent::RequestsLock { name });
             return self.claim_remotely(remote);
         };
+        // `lease` is the part of the time to live for which a holder may rely on its lock.
         let is_lost = now >= lock.renewed_at + lease(ttl);
         if !lock.is_over && lock.held.is_some_and(|(_, until)| until <= now || is_lost) {
             lock.is_over = true;

@@ -25,6 +25,8 @@ impl World {
         let remote = all.iter().position(is_it).unwrap_or(all.len());
         if remote == all.len() {
             all.push(Remote::of_node(machine, group));
+            // While its own replica is moving away, the process tries its own node first: the new replicas may still
+            // lag.
             self.start_remote_client(remote, Some(group), (route == Route::HostHereFirst).then_some(machine));
         }
         // The checkers ignore a machine that a recovery has left out, but its session may reach the recovered cluster.

@@ -138,6 +138,7 @@ impl World {
             self.callers.remotes.all[remote].running = Some(running);
             return self.wake_remote(remote, paused_until);
         }
+        // For a real application, this also takes its new calls.
         let _logging = self.callers.remotes.all[remote].hosted.as_ref().map(|it| it.begin_round(&mut running));
         let mut machine = FIRST_REMOTE + remote;
         if let Some((id, event, host)) = running.next_link_event() {
@@ -154,6 +155,7 @@ impl World {
         }
         self.pass_remote_completions(remote, machine, &mut running);
         if running.client.is_over() {
+            // `finish` returns the connection to the host, which may still have the client's last requests to send.
             let finished = running.client.finish().map(|host| host.map(|mut connection| connection.flush()));
             self.pass_remote_completions(remote, machine, &mut running);
             drop(running);
@@ -186,6 +188,8 @@ impl World {
         let is_blocked = self.callers.remotes.all[remote].blocked_until > self.now;
         for completion in std::mem::take(running.client.completions()) {
             if let Completion::Apply { bytes, .. } = &completion {
+                // The results count as unprocessed while the application is blocked, so that the client applies
+                // backpressure.
                 running.unapplied_bytes += if is_blocked { *bytes } else { 0 };
             }
             self.handle_remote_completion(remote, machine, completion);

@@ -90,6 +90,7 @@ impl World {
         match completion {
             completion if self.end_table_call(&completion) => {}
             Completion::GroupAdded { group, kind, name, is_here, is_leaving } => {
+                // This returns whether the application must now open or close its replica of the group.
                 match process.groups.routes.record(group, &kind, &name, is_here, is_leaving) {
                     Some(ReplicaChange::Open) => self.open_group_application(machine, process, group, &name),
                     Some(ReplicaChange::Close) => {
@@ -116,6 +117,7 @@ impl World {
                 }
                 process.application.unapplied_bytes -= bytes;
                 process.application.applied = through;
+                // After a restart, the state must match the digest that the previous process has stored for this index.
                 process.application.verify_replay();
                 self.report(machine, &MachineEvent::AppliedThrough { through });
                 let digest = process.application.state.digest;
@@ -252,6 +254,7 @@ impl World {
         assert_eq!(applied.max(origin), index, "a snapshot was requested at the wrong index");
         assert!(group != MAIN_LOG || process.application.unchecked.is_none(), "a snapshot was taken before the check");
         let mut meta = [meta.encode(), results.encode_for_snapshot()].concat();
+        // A metadata snapshot has no state. The state machine syncs its own, and the snapshot names that position.
         if MetadataSnapshot::is_in(&meta) {
             let storage = &mut self.machines[machine].storage;
             storage.synced_state.clone_from(&storage.saved_state);
@@ -297,6 +300,7 @@ impl World {
         let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
         process.application.state = ApplicationState::from_bytes(&bytes).expect("an application wrote it");
         process.application.applied = index;
+        // A snapshot at or after the stored digest's index skips the replay that the digest would check.
         process.application.unchecked.take_if(|check| check.index <= index);
         process.queues.inbox.requests.push(Request::Replay(ReplayRequest::Restored(name)));
         self.figures.restored += 1;
@@ -341,6 +345,7 @@ impl World {
             }
         });
         if ran.is_some() {
+            // These two activities have no timers of their own, and share that of this read.
             if self.plan.checks_replays {
                 self.prepare_replay(pid);
             }

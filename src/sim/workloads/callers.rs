@@ -148,6 +148,7 @@ impl World {
         }
         let operation = self.callers.workload.clients[client].retry.take();
         let operation = operation.unwrap_or_else(|| self.callers.workload.draw_operation(self.now));
+        // Most timeouts are long. Some calls have none, and some have so little time that they end while in flight.
         let timeout = match self.callers.workload.rng.u32(0..10) {
             0 => None,
             1..=5 if self.plan.has_install_faults => None,
@@ -229,6 +230,7 @@ impl World {
         let mut payload = encode(token, operation, padding);
         payload.extend(guest_command.unwrap_or_default());
         let command = if keyed == Keyed::No { Command::new(&payload) } else { keyed_command(token, &payload) };
+        // In runs with locks, some commands may take effect only while a certain grant holds its lock.
         let command = self.maybe_fence(machine, token, command);
         let Some(process) = &mut self.machines[machine].process else { return };
         process.queues.inbox.proposals.push(Proposal { token, command: command.clone(), deadline_ns });

@@ -158,6 +158,8 @@ impl World {
         // Calls are rare during a lull, so that groups become idle and stop their ticks and heartbeats (rule G3).
         let is_lull = self.now / LULL % 2 == 1;
         let pause = self.plan.group_pause;
+        // One call in `one_in` removes a group. A plan's `edition` is the version of these rules under which its seed
+        // was recorded, and such a seed must replay as it ran.
         let one_in = if pause < PAUSE {
             10_000
         } else if self.plan.edition >= 29 {
@@ -324,6 +326,7 @@ impl World {
             Completion::Apply { entries, through, bytes } => {
                 application.unapplied_bytes -= bytes;
                 if application.unapplied_bytes == 0 && application.has_withheld {
+                    // An empty list of answers wakes the node, which then delivers the entries that it has held back.
                     process.groups.answers.entry(group).or_default();
                 }
                 // An entry without a payload only advances the time in the log, so that sessions expire.

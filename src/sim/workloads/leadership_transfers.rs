@@ -50,6 +50,7 @@ impl World {
     /// A call for a leadership transfer ends. Returns `false` if `token` belongs to another kind of call.
     pub(super) fn end_transfer(&mut self, token: Token, is_lost: bool) -> bool {
         let Some(machine) = self.callers.transfers.pending.remove(&token) else {
+            // A token in this range is that of a transfer, even if the call is no longer pending.
             return (FIRST_TOKEN..FIRST_CHANGE_TOKEN).contains(&token);
         };
         self.trace.note(self.now, &[20, token], || format!("the leader transfer on machine {machine} ends"));

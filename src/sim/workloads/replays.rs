@@ -30,6 +30,8 @@ impl World {
                     is_in_doubt: false,
                 },
             };
+            // A checkpoint is a snapshot that does not compact the log. The application requests neither that nor a new
+            // check until its replay has reached the stored check.
             if unchecked.is_none() && !world.plan.has_durable_state {
                 process.queues.inbox.requests.push(Request::Replay(request));
             }

@@ -96,6 +96,7 @@ impl World {
     /// An attempt to dial has failed, or a connection has ended: schedules the next attempt after a backoff.
     fn redial(&mut self, pid: ProcessId, peer: NodeId, attempt_duration: Time) {
         let jitter = self.rng.f64() / 2.0 + 0.5;
+        // Seeds that were recorded under an earlier `edition` of the plans replay with the fixed limit of that time.
         let most = if self.plan.edition >= 38 { self.plan.tuning.redial_max().as_nanos() as Time } else { REDIAL_MAX };
         let Some(process) = self.process(pid) else { return };
         let entry = process.network.peers.entry(peer).or_default();
@@ -110,6 +111,7 @@ impl World {
     /// start is not durably recorded yet.
     pub(super) fn handle_hello(&mut self, from: ProcessId, to: MachineId, hello: &Rc<Hello>) {
         let peer = hello.to;
+        // A proxy in front of either machine closes the new connection at once.
         if self.machines[to].faults.proxy_closes_until.max(self.machines[from.machine].faults.proxy_closes_until)
             > self.now
         {
@@ -228,6 +230,7 @@ impl World {
         let (peer, boot) = (hello.from, hello.boot);
         let peer_machine = connection.ends[1 - end].machine;
         let peer_address = self.address(peer_machine);
+        // The boot number of the peer's process at the far end of the connection `other`.
         let boot_of = |world: &Self, process: &Process, other: ConnectionId| {
             let connection = world.network.connections.get(&other)?;
             Some(connection.hellos[1 - connection.end_of(process.pid)].boot)
@@ -255,6 +258,7 @@ impl World {
             }
         }
         let entry = process.network.peers.entry(peer).or_default();
+        // `start` has the peer's boot number, and the machine at which this process has dialled that start, if it has.
         let before = entry.start.filter(|(known, _)| *known == boot).and_then(|(_, at)| at);
         let earlier = entry.start.replace((boot, if end == DIALLER { Some(peer_machine) } else { before }));
         if self.plan.detects_process_ends && earlier.is_some_and(|(earlier, _)| earlier < boot) {
@@ -357,6 +361,7 @@ impl World {
             };
             if let Packet::Raft(group, outgoing) = &packet {
                 let message = &outgoing.message;
+                // A checker counts how often a leader sends each entry to a follower.
                 if message.get_msg_type() == MessageType::MsgAppend {
                     self.report(process.pid.machine, &MachineEvent::SentAppend { group: *group, append: message });
                 }
@@ -404,6 +409,7 @@ impl World {
             self.report(from, &MachineEvent::LinkDisturbed { one: peer, other: recipient });
             return;
         }
+        // For the figures: a packet is late if one on a newer connection from the same machine has overtaken it.
         let newest = self.network.newest.entry((from, to.machine)).or_default();
         self.figures.late += u64::from(*newest > id);
         *newest = id.max(*newest);
@@ -510,6 +516,7 @@ fn check_hello(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, 
 /// message, if a connection was added.
 fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
     let Some(entry) = process.network.peers.get_mut(&peer) else { return };
+    // Whether a connection that was the route has ended, so that packets may be lost even if the route is the same.
     let lost = entry.update_used_routes();
     let occurred = match (entry.reported, entry.route()) {
         (reported, route) if reported == route && !lost => return,

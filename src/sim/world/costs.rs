@@ -110,6 +110,8 @@ impl Plan {
         (self.is_idle, self.groups, self.replicas) = (true, *pick(rng, &[2, 5]), *pick(rng, &[0, 0, 2, 3]));
         self.idle_periods = vec![IdlePeriod { from: IDLE.start, until: IDLE.end, keeps_locks: false }];
         self.faults.clear();
+        // A seed keeps the plan of the `edition` under which it was recorded. Before 32, only half of the runs had the
+        // crash, and the node soon returned.
         if rng.bool() || self.edition >= 32 {
             let (target, down) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(100..2000) * MS);
             let at = rng.u64(5 * SECOND..IDLE.start - down);
@@ -129,6 +131,7 @@ impl World {
     pub(crate) fn continue_load(&mut self, number: usize) {
         let planned = self.plan.faults[number];
         let Fault::Load { target, percent, lasts } = planned.fault else { return };
+        // The average pause gives `percent` of `CAPACITY_PER_S` calls in a second.
         let next = self.now + self.rng.u64(0..2 * SECOND * 100 / (percent * CAPACITY_PER_S));
         if next < planned.at + lasts {
             self.schedule(next, ScheduledEvent::Load(number));
@@ -153,6 +156,7 @@ impl World {
     pub(super) fn final_logs(&self, process: &Process) -> Vec<FinalLog> {
         let groups = process.groups.applications.keys().copied().chain([MAIN_LOG]);
         let tick = self.plan.tuning.tick_interval().as_millis() as Time * MS;
+        // The node's backoff doubles with each failure in a row. Three more seconds let the next attempt end.
         let is_retried = |(failures, at): &(u32, Time)| at + (40 << failures.min(&5)) * tick + 3 * SECOND < self.now;
         let groups = groups.filter(|group| process.application.failed_snapshots.get(group).is_none_or(is_retried));
         let logs = groups.filter_map(|group| process.node.group(group)).map(|replica| {

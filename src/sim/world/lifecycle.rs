@@ -117,6 +117,7 @@ impl World {
                 }
                 self.wake(machine, self.now);
             }
+            // The node is right to refuse such a list. Its next start has the correct one.
             Err(_) if is_wrong => {
                 self.report_process_end(machine, &StopReason::WrongMembers);
                 self.start_again(machine, SECOND);
@@ -142,6 +143,7 @@ impl World {
         let mut opened =
             self.machines[machine].storage.disk.open(self.plan.tuning.retention).map_err(|error| error.to_string())?;
         let launch = &mut self.machines[machine].launch;
+        // After all nodes have moved, the operator lists further members, but only for a node whose cluster is formed.
         let more_members = std::mem::take(&mut launch.listed_if_formed);
         let record = opened.node_records.get(node_record::KEY).and_then(|record| NodeRecord::read(record).ok());
         if record.is_some_and(|record| matches!(record.stage, BootstrapStage::Formed(_))) {
@@ -209,6 +211,7 @@ impl World {
         let mut node = Node::new(settings, replica, cursor.clone(), groups, members, self.clock_reading(machine));
         // The log's files count as empty, and the disk has either unlimited free space or none.
         node.handle_disk_usage(0, if self.plan.has_spare_disks { u64::MAX } else { 0 });
+        // A fault may deploy a build that never passes the checks of its start.
         if self.has_sound_build(machine) {
             node.handle_application_accepted();
         }
@@ -235,6 +238,7 @@ impl World {
             true => Err(StorageError::Failed { reason: "the schedule says so".into() }),
             false => persister.writer.write(gathered.batch),
         };
+        // The real persist thread updates the log's guard file and deletes old files between some of its writes.
         let maintains = self.rng.u32(0..4) == 0;
         let written = written.and_then(|()| if maintains { persister.writer.maintain().map(drop) } else { Ok(()) });
         let answer = &mut persister.answer;
@@ -255,6 +259,8 @@ impl World {
         if kind == Crash::PowerLoss {
             self.machines[machine].clock.reboot(&mut self.rng);
             self.machines[machine].faults.is_off = true;
+            // Such a state machine syncs only for a metadata snapshot, so it may lose what it has saved since the last
+            // one.
             if self.plan.takes_metadata_snapshots && self.rng.bool() {
                 let storage = &mut self.machines[machine].storage;
                 storage.saved_state.clone_from(&storage.synced_state);
@@ -263,6 +269,7 @@ impl World {
         self.remove_process(machine, process, kind == Crash::PowerLoss, &StopReason::Crashed);
     }
 
+    /// Leaves the disk as a crash would. The batch that was being written may be torn.
     fn crash_disk(&mut self, machine: MachineId, process: &mut Process, power_fails: bool) {
         let persister = &mut process.persister;
         let writing = persister.writing.take().map(|gathered| gathered.batch);
@@ -271,6 +278,7 @@ impl World {
 
     /// A node stops because its engine or its disk has failed.
     pub(super) fn stop(&mut self, machine: MachineId, mut process: Box<Process>, why: &StopReason) {
+        // `false` discards the outputs of the failed round. The application still gets its last completions.
         process.node.finish(false);
         self.carry_out_last(machine, &mut process);
         // A node is right to stop if it detects that its disk was wiped, rolled back or copied.
@@ -290,6 +298,8 @@ impl World {
     pub(super) fn close_gracefully(&mut self, machine: MachineId, mut process: Box<Process>) {
         let (node, routes) = process.node_and_routes();
         node.close(&routes);
+        // If a user's state machine has refused an entry, some calls never end. The checkers accept that only of a
+        // crash.
         let is_poisoned = process.application.is_poisoned;
         self.end_gracefully(machine, process, if is_poisoned { &StopReason::Crashed } else { &StopReason::Closed });
     }
@@ -309,6 +319,7 @@ impl World {
 
     /// Lets a node send its last messages and write all that it has queued, and then removes its process.
     fn end_gracefully(&mut self, machine: MachineId, mut process: Box<Process>, why: &StopReason) {
+        // `true` makes the node report to its peers what its disk holds. The final record stores what their disks hold.
         process.node.finish(true);
         process.node.write_final_record();
         self.carry_out_last(machine, &mut process);
@@ -334,6 +345,7 @@ impl World {
         if process.hosted.is_some() {
             return self.end_hosted(*process, why);
         }
+        // Only a kernel that still runs can report the exit of a process.
         if self.plan.sees_exits && !silently {
             self.report_exit(&process);
         }
@@ -347,6 +359,7 @@ impl World {
     /// The other nodes learn that a process has exited (rule L3): some at once, and some so late that the node may have
     /// restarted.
     fn report_exit(&mut self, process: &Process) {
+        // The hello is built only to read the boot number and the nonce, which identify the process that has exited.
         let Hello { boot, nonce, .. } = process.network.peer_admission.hello(0);
         let start = Origin { id: process.id, boot, nonce };
         let others = self.machines.iter().filter_map(|machine| machine.process.as_ref());

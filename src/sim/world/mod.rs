@@ -328,6 +328,7 @@ impl World {
         }
         self.now = END;
         let ending = self.settled_cluster_state();
+        // A group without a majority grants no locks, so the checkers must not blame its waiters.
         self.give_up_locks_in(&ending.lost_groups);
         self.checkers.on_end(self.now, &ending);
         let judged = self.checkers.history_counts();
@@ -386,6 +387,7 @@ impl World {
         }
     }
 
+    /// Handles an event, or postpones it while its process is suspended or its application is blocked.
     fn dispatch(&mut self, event: ScheduledEvent) {
         let delayed_until = self.delayed_until(&event);
         if delayed_until > self.now {
@@ -571,6 +573,7 @@ impl World {
         let has_healthy_quorum = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.bootstrap.may_never_form;
         let (removed_but_running, without_a_vote) =
             (self.removed_but_running(&newest), self.members_awaiting_vote(&newest));
+        // How many replicas each group should have. In the plan, 0 means one on every member.
         let replicas = match self.plan.replicas {
             0 => healthy.len(),
             replicas => {
@@ -580,12 +583,14 @@ impl World {
         };
         let lost_groups = self.lost_groups(&newest, &healthy);
         let in_lost_groups = self.members_with_replicas(&lost_groups, &newest);
+        // The checkers bound the sizes of logs only if the nodes compact them by size.
         let is_limited = self.plan.takes_snapshots && self.plan.tuning.snapshot_bytes < u64::MAX;
         let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
         let logs = processes.filter(|_| is_limited).flat_map(|process| self.final_logs(process)).collect();
         let shown =
             healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref()?.node.group_health());
         let shown_leaderless = shown.map(|health| health.leaderless).max().unwrap_or(0);
+        // A status is wrong if it shows a healthy member as impaired for any other reason than a missing connection.
         let mut shown_impaired = Vec::new();
         for &(machine, _) in &healthy {
             let shown = self.impairments_shown_on(machine).into_iter();
@@ -619,6 +624,7 @@ impl World {
         let is_dead_voter = |id: &NodeId| engine.has_vote(*id) && !self.is_healthy(*id);
         let voters = engine.conf_state().voters.len() as u64;
         let is_blocked = |placement: &Placement| {
+            // With more voters than replicas, the leader can choose another voter in place of the dead one.
             let has_spare_voter = voters > placement.replicas;
             !has_spare_voter && !placement.leaving.is_empty() && placement.hosts.iter().any(is_dead_voter)
         };

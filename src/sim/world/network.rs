@@ -225,6 +225,7 @@ pub fn event_of_packet(from: NodeId, packet: Packet) -> NetworkEvent {
         Packet::Reject(group, rejected) => NetworkEvent::Rejected { from, group, rejected },
         Packet::Bootstrap(body) => NetworkEvent::Bootstrap { from, body },
         Packet::Durable(group, index) => NetworkEvent::Durable { from, group, index },
+        // On the wire, a load is a `Durable` frame with a group id that no group has.
         Packet::Load(load) => NetworkEvent::Durable { from, group: LED_GROUPS, index: load },
         Packet::Groups(report) => NetworkEvent::Groups { from, report },
         Packet::Dropped(group, reason) => NetworkEvent::Dropped { from, group, reason },

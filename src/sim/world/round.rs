@@ -94,6 +94,8 @@ impl Environment for RunningProcess<'_> {
         self.process.step()
     }
 
+    /// Gives the node the writes and the snapshots that have finished since its last round. A failed write ends the
+    /// process.
     fn pass_disk_results(&mut self) -> Result<(), Halt> {
         let Self { world, machine, process } = self;
         let answer = std::mem::take(&mut process.persister.answer);
@@ -120,13 +122,17 @@ impl Environment for RunningProcess<'_> {
         Ok(())
     }
 
+    /// Gives the node what has arrived since its last round.
     fn pass_network_events(&mut self) {
         let Self { world, machine, process } = self;
+        // A test of a real application may inject faults that drop or delay some of these events.
         world.filter_events(process);
         for event in std::mem::take(&mut process.network.events) {
+            // A tool's timeout counts from when the node reads its request, so the checkers learn of the call only now.
             if let NetworkEvent::ToolRequest { request, .. } = &event {
                 world.report_tool_request(request.number);
             }
+            // After a possible loss a leader may send entries again, which the checkers would otherwise count as waste.
             if let Some(peer) = disturbed_peer(&process.node, &event) {
                 world.report(*machine, &MachineEvent::LinkDisturbed { one: process.id, other: peer });
             }
@@ -143,8 +149,11 @@ impl Environment for RunningProcess<'_> {
         }
     }
 
+    /// Gives the node the new calls and answers of its application. A real application passes them through its
+    /// channels, and a simulated one through the queues of `Process`.
     fn pass_calls(&mut self) -> Result<(), Halt> {
         let process = &mut *self.process;
+        // A test may pretend that a real application hangs.
         let is_hung = process.is_hung();
         if let Some(passed) = process.serve_app_channels(|mut service| service.pass_calls(is_hung)) {
             self.world.send_keepalives(process);
@@ -173,8 +182,10 @@ impl Environment for RunningProcess<'_> {
     /// Besides the node's own tick, this shows progress of an incoming snapshot, and sends the heartbeat of a simulated
     /// application that is not stalled.
     fn on_tick(&mut self) {
+        // A node whose disk was wiped counts as healthy again if the cluster has bootstrapped with its new disk.
         self.world.readmit(self.machine, self.process);
         self.process.network.snapshot_bytes += u64::from(self.world.now < self.process.network.receives_until);
+        // Seeds that were recorded under an earlier `edition` of the plans must replay as they ran: without heartbeats.
         if self.process.hosted.is_none()
             && self.world.plan.edition >= 38
             && self.world.machines[self.machine].stalled_until() <= self.world.now
@@ -202,6 +213,8 @@ impl Environment for RunningProcess<'_> {
         self.world.flush(self.process);
     }
 
+    /// The bytes of entries that the group's application has yet to apply. `None` makes the node deliver no more: the
+    /// group has no application here, or a test pretends that it hangs.
     fn unapplied_bytes(&self, group: GroupId) -> Option<usize> {
         if let Some(hosted) = &self.process.hosted {
             return hosted
@@ -223,6 +236,8 @@ impl Environment for RunningProcess<'_> {
         self.process.groups.applications.values().map(|application| application.unapplied_bytes).sum()
     }
 
+    /// Records whether the node holds further entries back. If so, the group's application must wake the node when it
+    /// has applied the delivered ones.
     fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool) {
         self.process.serve_app_channels(|service| service.update_group_channel(group, has_withheld));
         if let Some(application) = self.process.groups.applications.get_mut(&group) {
@@ -230,6 +245,8 @@ impl Environment for RunningProcess<'_> {
         }
     }
 
+    /// Ends the round for the application: it gets the status and its completions, unless a test pretends that it
+    /// hangs.
     fn send_completions(&mut self, has_ticked: bool) {
         self.process.serve_app_channels(|mut service| service.update_status(has_ticked));
         if self.process.is_hung() {
@@ -300,6 +317,7 @@ impl World {
     pub(super) fn carry_out(&mut self, machine: MachineId, process: &mut Process) -> Result<(), Halt> {
         while let Some(output) = process.node.next_output() {
             process.step()?;
+            // This takes the outputs that concern a real application, and returns all others.
             let Some(output) = self.carry_out_hosted(process, output) else { continue };
             match output {
                 Output::Send { to, packet } => {
@@ -399,6 +417,7 @@ impl World {
             self.inject_install_faults(machine, process);
         }
         if !persist.entries.is_empty() {
+            // In some runs, processes crash soon after they have appended a membership change.
             if persist.entries.iter().any(|entry| entry.entry_type == EntryType::EntryConfChangeV2 as i32) {
                 self.crash_in_change(process);
             }
@@ -515,6 +534,7 @@ impl World {
         process.reported.followers = followers;
         self.report_members(machine, process);
         // A client's burst can be over within a few rounds, and the checker of memory must see it.
+        // The first of these metrics is the number of the clients' pending calls.
         let is_in_burst = process.node.client_metrics().0 >= BURST_CALLS_MIN;
         if process.rounds % ROUNDS_PER_DIGEST != 0 && !is_in_burst {
             return;
@@ -543,6 +563,7 @@ fn disturbed_peer(node: &Node, event: &NetworkEvent) -> Option<NodeId> {
     match event {
         NetworkEvent::Up { peer, .. } | NetworkEvent::Rerouted { peer, .. } => Some(*peer),
         NetworkEvent::Raft { from, group, messages } => {
+            // A node drops the messages of a group of which it has no replica, and drops appends while its log is full.
             let Some(replica) = node.group(*group) else { return Some(*from) };
             if replica.engine.is_log_full() {
                 return Some(*from);

@@ -25,6 +25,7 @@ impl World {
         self.report(pid.machine, &MachineEvent::LinkDisturbed { one: process.id, other: peer });
         let duration_max = [20 * MS, 300 * MS, 3000 * MS][self.rng.usize(0..3)];
         let at = self.now + self.rng.u64(MS..duration_max) + self.plan.link_bandwidth.time_for(|| name.bytes as usize);
+        // Some plans make snapshots much slower, so that a catch-up or the move of a group takes seconds.
         let at = at + self.move_time(name.group);
         if let Some(receiver) = target.and_then(|pid| self.machines[pid.machine].process.as_mut()) {
             receiver.network.receives_until = receiver.network.receives_until.max(at);
@@ -44,6 +45,7 @@ impl World {
     /// (`transport::snapshots`). So a connection in either direction is enough.
     fn snapshot_receiver(&self, process: &Process, peer: u64) -> Option<ProcessId> {
         let peer = process.network.peers.get(&peer)?;
+        // A mutant is a deliberate bug, which the checkers must find.
         let route = if mutants::on(Mutant::NeverAskToDialBack) { peer.dialled } else { peer.route() };
         let connection = self.network.connections.get(&route?)?;
         Some(connection.ends[1 - connection.end_of(process.pid)])
@@ -62,6 +64,7 @@ impl World {
         let sender = self.machines[from.machine].process.as_ref().filter(|process| process.pid == from);
         let pid = sender.and_then(|process| self.snapshot_receiver(process, peer)).filter(|pid| pid.machine == to);
         let links_work = !self.network.is_blocked(from.machine, to) && !self.network.is_blocked(to, from.machine);
+        // One transfer in ten fails, until the faults end.
         let lost = self.draw_failure(10);
         let pid = pid.filter(|_| links_work && !lost && self.machines[to].faults.paused_until <= self.now);
         let arrived = pid.is_some_and(|pid| {
@@ -94,6 +97,7 @@ impl World {
 
     /// Passes a network event to a process, if the process still runs.
     pub(crate) fn deliver_event(&mut self, pid: ProcessId, occurred: NetworkEvent) {
+        // A client's requests are lost if their connection has broken while they were on their way.
         if !self.is_on_broken_connection(&occurred)
             && self.with_process(pid, |_, process| process.network.events.push(occurred)).is_some()
         {

@@ -95,6 +95,7 @@ pub fn read_backup(py: Python<'_>, file: PathBuf, group: Option<(String, String)
     let (snapshot, groups) = open_snapshot(py, &file, group)?;
     let timestamp_ns = Meta::decode(&snapshot.head().meta).map_err(unreadable)?.timestamp_ns;
     let state = tail::read_state(&snapshot).map_err(unreadable)?;
+    // There is no state if the backup has only entries, from the beginning of the log.
     let chunks = Chunks::new(state.map_or_else(|| Box::new(std::iter::empty()) as _, |state| state.chunks));
     Ok((chunks, TailEntries::of(&snapshot), timestamp_ns, groups))
 }

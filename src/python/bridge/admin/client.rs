@@ -407,6 +407,7 @@ impl AdminClient {
     ) -> PyResult<FutureOf<'py, (NodeId, BTreeMap<NodeId, String>)>> {
         let join = Join { name, identity: identity.to_be_bytes().to_vec(), address, metadata, known_version };
         let (call, cancelled) = (self.prepare_call(AdminOperation::Join(join), timeout)?, self.is_cancelled.clone());
+        // Under `aioraft.testing.World`, the request must travel on the simulated network.
         if simulated_hosts::is_simulated() {
             return simulated_hosts::request(py, call).map(FutureOf::from);
         }
@@ -438,6 +439,7 @@ impl AdminClient {
         force: bool,
     ) -> PyResult<(u64, Vec<NodeId>)> {
         let changes = membership_changes::from_rows(changes)?;
+        // Without `force`, the leader refuses the changes unless it reaches a majority of the new voters.
         let encoded = encode_changes(&changes, !force);
         match self.call(py, AdminOperation::Change(messages::MemberChanges { encoded }), timeout)? {
             Answer::Changed(Changed { index, ids }) => Ok((index, ids)),

@@ -70,6 +70,7 @@ pub fn machine_traces<'py>(py: Python<'py>, data_dir: PathBuf) -> PyResult<Optio
     }))))
 }
 
+/// The exception that a node's start would raise for this error.
 fn start_error(error: StartError) -> PyErr {
     if error.is_misconfiguration() {
         ConfigError::new_err(error.to_string())
@@ -79,6 +80,8 @@ fn start_error(error: StartError) -> PyErr {
 }
 
 /// Converts the report for `inspect`. `report.replicated` is the state that the committed log gives, if it can be read.
+/// "bookmark" is the index that a durable state machine must have reached, if the main log's snapshot has no state of
+/// its own. "sqlite" says that the node has created a database from a SQL schema.
 fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>> {
     let replicated = report.replicated.as_ref();
     let membership = replicated.map(|replicated| &replicated.membership);
@@ -130,6 +133,7 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
 /// the bootstrap, and "founders" are the initial members.
 fn node_to_dict<'py>(py: Python<'py>, node: &NodeRecord) -> PyResult<Bound<'py, PyDict>> {
     let initial_member = |(id, identity): (&NodeId, &Identity)| Ok(dict!(py, { id: id, identity: hex(*identity) }));
+    // The node records these facts about each peer to detect that the peer's disk was wiped or rolled back.
     let peer = |(id, record): (&NodeId, &PeerRecord)| {
         Ok(dict!(py, {
             id: id,
@@ -185,6 +189,7 @@ fn members_to_dict<'py>(py: Python<'py>, index: u64, conf: &ConfState) -> PyResu
     }))
 }
 
+/// Converts each member's record. An identity or an address that is not known becomes None.
 fn member_details_to_list<'py>(py: Python<'py>, membership: &Membership) -> PyResult<Vec<Bound<'py, PyDict>>> {
     let members = membership.members.iter().map(|(id, member)| {
         Ok(dict!(py, {
@@ -197,6 +202,7 @@ fn member_details_to_list<'py>(py: Python<'py>, membership: &Membership) -> PyRe
     members.collect()
 }
 
+/// Converts one snapshot file. "named" says that a record in the log refers to the file, so the node needs it.
 fn file_to_dict<'py>(py: Python<'py>, file: &FileView) -> PyResult<Bound<'py, PyDict>> {
     Ok(dict!(py, {
         file: &file.file,
@@ -214,6 +220,8 @@ fn file_to_dict<'py>(py: Python<'py>, file: &FileView) -> PyResult<Bound<'py, Py
     }))
 }
 
+/// Converts the guard file, which records the last batch (one atomic write) of the log that was synced. If
+/// "found_batch", the last one that can be read, is lower, the log has lost its end.
 fn guard_to_dict<'py>(
     py: Python<'py>,
     GuardReport { guard, found_batch: found }: &GuardReport,

@@ -21,6 +21,7 @@ pub fn rows(py: Python<'_>, mut page: LogPage) -> PyResult<Vec<EntryRow<'_>>> {
         std::mem::take(&mut page.entries).into_iter().filter_map(|entry| Some((entry.index, command_in(entry)?)));
     let row = |(index, command): (u64, Command)| {
         let header = command.header();
+        // Only the application's own commands show their data. That of all other kinds is internal.
         let has_payload = header.kind.is_for_objects() || header.kind.is_for_application();
         let payload = has_payload.then(|| to_bytes(py, command.payload())).transpose()?;
         let client = header.client_header.map(|it| it.client);

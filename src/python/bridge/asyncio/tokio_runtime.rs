@@ -52,6 +52,7 @@ impl RareCalls {
         Ok(started)
     }
 
+    /// Starts a runtime on a thread of its own, which runs until `_running` is dropped.
     fn start() -> std::io::Result<Arc<Self>> {
         let runtime = Builder::new_current_thread().build()?;
         let (running, ended) = oneshot::channel();
@@ -75,6 +76,7 @@ impl RareCalls {
         T: for<'a> IntoPyObject<'a> + Send + 'static,
     {
         let _call = PythonCall::begin();
+        // A program may have run the `atexit` handlers itself. This lets the runtime's thread take the GIL again then.
         exit::resume(py)?;
         CURRENT.set(Arc::downgrade(self));
         let event_loop = py.import("asyncio")?.call_method0("get_running_loop")?;
@@ -150,6 +152,7 @@ impl generic::Runtime for RareCalls {
         let spawned = CURRENT.with_borrow(Weak::upgrade).map(|runtime| {
             let handle = runtime.handle.clone();
             handle.spawn(async move {
+                // The task keeps the runtime alive until it has ended.
                 let _runtime = runtime;
                 task.await;
             })

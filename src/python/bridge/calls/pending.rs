@@ -118,6 +118,7 @@ impl PendingCalls {
     }
 
     /// Removes the waiter of `token`. The token may still have its flags, which are no part of its key in `waiters`.
+    /// `URGENT_TOKEN` marks a call whose answer is delivered before all other completions.
     pub fn take(&mut self, token: Token) -> Option<Waiter> {
         let waiter = self.waiters.remove(token & !(URGENT_TOKEN | ENCODE_TOKEN))?;
         if let Waiter::Call(_, Call::Proposal(sent)) | Waiter::Item { sent, .. } = &waiter {

@@ -115,6 +115,7 @@ impl CallStats {
         self.longest_drain_ns = self.longest_drain_ns.max(took_ns);
     }
 
+    /// Counts a proposal that began at `begun_ns`. Its latency counts only if this node has its result.
     fn record_proposal(&mut self, begun_ns: u64, outcome: CallOutcome, now_ns: u64) {
         let count = match outcome {
             CallOutcome::Done | CallOutcome::AppliedWithoutResult => &mut self.applied,

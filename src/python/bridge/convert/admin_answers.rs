@@ -36,6 +36,8 @@ pub fn to_exception(error: CallError) -> PyErr {
         CallError::Problem(problem) => {
             let kind = match problem.kind() {
                 ProblemKind::Unknown => "unknown",
+                // A request to join is refused for these two reasons if its id was removed, or if its build is older
+                // than the state machine's version.
                 ProblemKind::Refused if problem.is_retired => "retired",
                 ProblemKind::Refused if problem.is_older_build => "older-build",
                 ProblemKind::Refused => "refused",

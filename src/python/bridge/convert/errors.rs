@@ -78,6 +78,7 @@ pub fn of_proposal(failure: Failure) -> PyErr {
             LockLostError::new_err((reason, false))
         }
         Failure::Refused { reason } => NotCommittedError::new_err(reason),
+        // A client's host has not admitted the command, or its release is too old for the call. It has no effect.
         Failure::Declined => DeclinedError::new_err("the node has declined the call"),
         Failure::TooLong { reason } => ProposalTooLargeError::new_err(reason),
         Failure::AppliedWithoutResult { index } => AppliedWithoutResultError::new_err((
@@ -237,6 +238,7 @@ pub fn of_start(py: Python<'_>, fatal: &Fatal) -> PyErr {
 pub fn fatal_error(reason: &Fatal, committed: Option<bool>) -> PyErr {
     let arguments = (reason.message.clone(), committed);
     match reason.exclusion {
+        // Only this node's replica of a group has ended, because it has moved to another member.
         None if reason.has_replica_moved => CopyMovedError::new_err(arguments),
         None => FatalError::new_err((arguments.0, arguments.1, reason.is_disk_failure)),
         Some(Exclusion::Removed) => RemovedError::new_err(arguments),

@@ -13,7 +13,8 @@ pub type GroupLockRow = (String, u64, LockRow);
 /// A timer, as `Groups.timers` returns it.
 pub type TimerRow = (u64, String, u64, bool, u64, Option<String>, u64);
 
-/// One row for each timer.
+/// One row for each timer. A row has its group's id, its name, when its last tick was due, whether that tick's work is
+/// done, how long that tick is kept, its holder's note, and the cluster time of the listing.
 pub fn timer_rows(timers: Vec<(u64, ListedTimer)>) -> Vec<TimerRow> {
     let timers = timers.into_iter();
     timers.map(|(id, it)| (id, it.name, it.tick.at_ns, it.tick.is_done, it.keep_ns, it.holder, it.now_ns)).collect()

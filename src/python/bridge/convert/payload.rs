@@ -75,6 +75,7 @@ fn check_size(size: usize, max_entry_bytes: u64) -> PyResult<()> {
     Ok(())
 }
 
+/// The TypeError for a proposal that has no buffer of bytes. A memoryview gets here only if its items are not bytes.
 fn wrong_type_error(data: &Bound<'_, PyAny>) -> PyErr {
     let found = data.get_type().name().map_or_else(|_| "another type".to_owned(), |name| name.to_string());
     let remedy = match found.as_str() {

@@ -285,6 +285,7 @@ impl tracing::Subscriber for Subscriber {
         id.clone()
     }
 
+    /// Drops one handle of a span. The last one ends the span, which is then logged.
     fn try_close(&self, id: span::Id) -> bool {
         let ended = match self.open.lock().entry(id.into_u64()).and_modify(|span| span.handles -= 1) {
             Entry::Occupied(span) if span.get().handles == 0 => span.remove(),
@@ -314,6 +315,7 @@ struct FieldCollector {
 }
 
 impl FieldCollector {
+    /// Stores a field. A span may record a field again, and the newer value replaces the older.
     fn put(&mut self, field: &Field, value: Value) {
         if field.name() == "message" {
             self.message = value.to_string();

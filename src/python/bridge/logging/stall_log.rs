@@ -47,6 +47,7 @@ fn try_python_logging(record: LogRecord) -> bool {
     while spawned.is_ok() && !*guard && Instant::now() < deadline {
         guard = is_written.wait(guard, Some(deadline.saturating_duration_since(Instant::now())));
     }
+    // Setting the flag makes a thread that still waits for the GIL skip the record, which the caller now writes.
     std::mem::replace(&mut *guard, true)
 }
 

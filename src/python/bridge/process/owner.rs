@@ -58,6 +58,7 @@ pub fn notice_fork(_py: Python<'_>) {
 fn after_fork() {
     PROCESS_ID.store(std::process::id(), Ordering::Relaxed);
     FORKS.fetch_add(1, Ordering::Relaxed);
+    // The child's exit must not wait for calls of the parent's threads, which do not exist here.
     crate::exit::reset_after_fork();
     let files = DATA_DIRS.lock().iter().flat_map(|dir| inherited::files_in(dir)).collect::<Vec<_>>();
     // If the system gives no list of descriptors, they stay open until the child ends.

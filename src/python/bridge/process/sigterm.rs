@@ -46,6 +46,7 @@ mod system {
     /// Installs the handler, and starts a thread that ends the process `grace` after the signal. Returns as
     /// `defer_sigterm`.
     pub fn defer(grace: Duration) -> io::Result<Option<i32>> {
+        // The program's own handler must stay. Ours, if inherited through a fork, needs new threads.
         if is_deferred() || ![SIG_DFL, own_handler()].contains(&handler()) {
             return Ok(None);
         }
@@ -69,6 +70,8 @@ mod system {
         handler() == own_handler() && OWNER.load(SeqCst) == process::id()
     }
 
+    /// Ends the process by SIGTERM's default action. The signal is unblocked first, because it is blocked in its
+    /// handler.
     pub fn end() -> ! {
         // SAFETY: the set is initialised before its use, and the other calls take no pointers.
         unsafe {

@@ -305,6 +305,7 @@ impl PyStateMachine {
         } else {
             String::new()
         };
+        // aioraft itself raises such an error if this build does not fit the stored data. Its text has the remedy.
         let message = if refuses_build(py, &error) {
             error.value(py).to_string()
         } else {
@@ -390,6 +391,7 @@ impl PyStateMachine {
             Ok(query) => {
                 self.outcomes.bind(py).call_method1(intern!(py, "ask"), (&self.object, kind as u8, query, caller))
             }
+            // There is no memory for the query. That fails the client's call, and does not stop the node.
             Err(error) => self.outcomes.bind(py).call_method1(intern!(py, "of_error"), (error.value(py),)),
         };
         let answer = answer.and_then(|answer| (!answer.is_none()).then(|| self.limit_length(&answer)).transpose());
@@ -448,6 +450,7 @@ impl PyStateMachine {
             Some(fast_path) => {
                 let returned = unchecked::call_with_one(fast_path.apply.bind(py), entry);
                 if let Err(error) = &returned {
+                    // The wrapper records at which entries `apply` raises, and it was bypassed.
                     self.replay.on_raised(py, applied.index, Some(error))?;
                 }
                 returned
@@ -473,6 +476,7 @@ impl PyStateMachine {
         if !is_deterministic(py, error) {
             return false;
         }
+        // The state machine may count further exceptions as faults of this replica, such as those of its database.
         match &self.is_fault {
             Some(ask) if kind.is_for_application() || kind == CommandKind::Upgrade => {
                 matches!(is_fault(ask), Ok(false))
@@ -566,6 +570,8 @@ impl PyStateMachine {
         let (stopped, to_restart) = self.stop_phrases();
         let (message, cause) = match restored {
             (None, None) => {
+                // The state now has the snapshot's newest version. The 0 says that no upgrade waits for the cluster's
+                // confirmation.
                 self.versions.continue_with(&restoring.versions, restoring.versions.newest(), 0);
                 restoring.tail = Tail::of(&restoring.file);
                 return Ok(restoring.tail.is_none());
@@ -597,6 +603,7 @@ impl PyStateMachine {
             ApplyFailed { message, cause: None, stop: None }
         })?;
         let Some(first) = commands.first() else { return Ok(true) };
+        // A batch ends before an upgrade, because the entries after it belong to the next version.
         let before_upgrade = commands.iter().take(BATCH).take_while(|applied| !applied.is_upgrade()).count();
         let applied_count = if first.is_upgrade() {
             self.apply_upgrade_of_tail(py, first).map(|()| 1)

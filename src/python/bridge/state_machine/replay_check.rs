@@ -72,6 +72,7 @@ impl Replay {
             return most;
         }
         let first_suspect = entries[..most].iter().position(|applied| suspects.contains(&applied.index));
+        // The batch ends before the first suspect entry. If it begins with one, it has only that entry.
         first_suspect.map_or(most, |position| position.max(1))
     }
 

@@ -57,6 +57,7 @@ impl ResultEncoder {
         let wanted = self.wanted.bind(py);
         wanted.clear();
         for (applied, wants) in entries.iter().zip(wants) {
+            // Only the results of the user's state machine are encoded here, not those of replicated objects.
             if wants.bits() != 0 && applied.command.header().kind.is_for_application() {
                 wanted.set_item(epoch::qualify(applied.index, applied.term), wants.bits())?;
             }

@@ -105,6 +105,7 @@ impl Chunks {
         }
     }
 
+    /// Returns the next chunk; `None` at the end. A read error is kept for `close`, which reports it to the node.
     fn read(&self) -> PyResult<Option<Vec<u8>>> {
         let mut state = self.0.lock();
         match &mut *state {

@@ -115,6 +115,8 @@ impl PyStateMachine {
             UpgradeStep::Outcomes { history, delivered } => {
                 let (version, unconfirmed) = (history.at(delivered), self.versions.unconfirmed());
                 self.check_version(version)?;
+                // `delivered` is the index through which the application has got the log. An attempt stays unconfirmed
+                // until its entry is both decided and delivered.
                 let is_confirmed = unconfirmed <= delivered.min(history.decided_through());
                 self.versions.continue_with(&history, version, if is_confirmed { 0 } else { unconfirmed });
                 Ok(None)
@@ -164,6 +166,8 @@ impl PyStateMachine {
             return Ok(());
         }
         if self.versions.history.lock().has_succeeded_at(index) != Some(true) {
+            // The upgrade has failed in the cluster. The version stays, and the entry is recorded as one that has
+            // raised.
             return self.replay.on_raised(py, index, None);
         }
         let error = if self.versions.unconfirmed.swap(0, Relaxed) == index {
@@ -192,9 +196,12 @@ impl PyStateMachine {
         let history = self.versions.history.lock().clone();
         let next = self.versions.current() + 1;
         let is_next = versions::asked_by(&entry.command) == Some(next);
+        // A `SQLiteStateMachine` must not reach this version with other SQL than the original cluster has run.
         if is_next && history.has_other_sql(next, &self.versions.sql) {
             return Err(self.other_sql_error(entry.index, next));
         }
+        // The snapshot's history has no outcome for this entry. Unless all upgrades of the tail are known to have
+        // succeeded (`is_tail_decided`), this node's own attempt decides.
         if history.has_succeeded_at(entry.index).is_none() {
             if is_next && !history.is_tail_decided {
                 self.attempt_upgrade(py, entry, true)?;

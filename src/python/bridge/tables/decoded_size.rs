@@ -124,6 +124,7 @@ pub fn weigh_json(mut data: &[u8]) -> u64 {
             b'-' | b'0'..=b'9' => {
                 let digits = data.iter().take_while(|it| matches!(it, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-'));
                 let more = take(&mut data, digits.count() as u64).unwrap_or_default();
+                // CPython shares small numbers, which include all with one or two digits.
                 let is_shared = *byte != b'-' && matches!(more, [] | [_]);
                 NUMBER_BYTES * u64::from(!is_shared)
             }

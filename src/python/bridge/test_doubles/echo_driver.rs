@@ -120,6 +120,7 @@ struct History {
 }
 
 impl History {
+    /// Keeps these entries, and drops the oldest beyond `bytes_max`.
     fn add(&mut self, entries: &[AppliedCommand]) {
         for entry in entries.iter().filter(|_| self.bytes_max > 0) {
             self.bytes += entry.command.as_bytes().len();
@@ -170,6 +171,8 @@ struct EchoSnapshots {
 }
 
 impl Echo {
+    /// The body of the echo's thread. It reports its address, its newest snapshot and its leadership, as a real driver
+    /// does at its start, and then serves calls.
     fn run(mut self, listen: Listen, parker: &Parker) {
         let _ = parker.thread.set(thread::current());
         match bind(listen) {
@@ -220,6 +223,8 @@ impl Echo {
         }
     }
 
+    /// Takes the application's calls. Those that need a majority wait for their deadlines if there are several members,
+    /// and those for features that the echo lacks are refused or ignored.
     fn handle_inbox(&mut self, batch: &mut InboxBatch) {
         for proposal in batch.proposals.drain(..) {
             if proposal.command.header().kind == CommandKind::Coordination {
@@ -333,6 +338,7 @@ impl Echo {
         status.timestamp_ns = time_ns;
     }
 
+    /// Ends the calls that wait for a snapshot which has finished or failed. A finished one replaces the older files.
     fn handle_snapshot_outcomes(&mut self) {
         for outcome in self.snapshots.captures.take_outcomes() {
             self.snapshots.is_capturing = false;
@@ -373,6 +379,7 @@ impl Echo {
         Ok((entries, through))
     }
 
+    /// Fails the calls whose deadlines have passed. It reads the clock only if a call has a deadline.
     fn expire(&mut self) {
         let calls = self.without_majority.iter().chain(&self.snapshots.waiters);
         if calls.filter_map(|call| call.deadline_ns).next().is_none() {
@@ -397,6 +404,7 @@ impl Echo {
         self.waiting.is_empty() && self.without_majority.is_empty() && self.snapshots.waiters.is_empty()
     }
 
+    /// Fails all pending calls as never sent, and reports that the echo has stopped.
     fn end(&mut self) {
         let waiting = self.waiting.drain(..).map(|proposal| proposal.token);
         let without_majority = self.without_majority.drain(..).chain(self.snapshots.waiters.drain(..));

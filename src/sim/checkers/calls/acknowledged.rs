@@ -25,6 +25,8 @@ impl Checker for Acknowledged {
         Ok(())
     }
 
+    /// Whenever an application reports its applied index, checks that it has applied each answered call since its
+    /// previous report.
     fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         let machine = context.machine;
         match event {
@@ -59,6 +61,7 @@ impl Checker for Acknowledged {
         Ok(())
     }
 
+    /// Checks that at least one node has reached the last answered call.
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         let Some((index, call)) = self.answered.last_key_value().filter(|_| ending.has_healthy_quorum) else {
             return Ok(());

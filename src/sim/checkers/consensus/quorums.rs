@@ -82,6 +82,7 @@ impl Voters {
         if !was_leader {
             record.committed.clear();
         }
+        // `check_promotions` needs the commit index of an election timeout ago, and no older ones.
         record.committed.push_back((ticks, cursors.commit));
         while record.committed.get(1).is_some_and(|(at, _)| at + self.election_ticks + TICKS_SPARE < ticks) {
             record.committed.pop_front();

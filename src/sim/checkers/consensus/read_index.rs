@@ -48,6 +48,8 @@ impl Checker for Reads {
                 if self.first_indexes.get(&term).is_some_and(|first| index < *first) {
                     return Err(format!("the leader of term {term} gave the read index {index}, of an earlier term"));
                 }
+                // A peer confirms the read by answering a heartbeat after the round began. The node that has asked
+                // counts too. The next `Members` event has the voters with which they are compared.
                 let Some(began) = self.rounds.get(round) else { return Ok(()) };
                 let answers = self.heartbeats.get(&term).into_iter().flatten();
                 let peers = answers.filter(|(_, at)| *at >= began).map(|(peer, _)| *peer).chain([to]);

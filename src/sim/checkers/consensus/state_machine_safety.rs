@@ -60,6 +60,7 @@ impl Checker for Safety {
                     return Err(format!("it reached {through}, but skipped entry {:?}, which others applied", missing));
                 }
                 self.cursors.insert(context.machine, (*through, last));
+                // An index before the log's beginning has no entry to compare, which is no fault.
                 let Some(entry) = context.logs.at(context.machine, *through) else {
                     return if *through < context.logs.begin_index(context.machine).max(BOOTSTRAP.0 + 1) {
                         Ok(())

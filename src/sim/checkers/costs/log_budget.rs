@@ -25,6 +25,8 @@ impl Checker for LogBudget {
         Ok(())
     }
 
+    /// Sums the logs of each machine's groups. One whose snapshot is in progress is about to be compacted, and does not
+    /// count.
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         let (allowed, mut sums) = (self.allowed, BTreeMap::<_, u64>::new());
         for log in ending.logs.iter().filter(|log| ending.has_healthy_quorum && log.group != MAIN_LOG) {

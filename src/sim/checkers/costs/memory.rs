@@ -104,6 +104,7 @@ impl Checker for Bounds {
             let kept = sizes.kept_entries;
             return Err(format!("its log holds {kept} applied entries, but at most {allowed} are allowed"));
         }
+        // The largest item does not count, because a single one may be larger than the limit.
         let unapplied = sizes.buffered_bytes.saturating_sub(sizes.largest_buffered_bytes);
         if unapplied > self.unapplied_bytes_max || sizes.cached_bytes > self.cached_bytes_max {
             return Err(format!(

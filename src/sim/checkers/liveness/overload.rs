@@ -37,6 +37,7 @@ pub struct OverloadRecovery {
 }
 
 impl OverloadRecovery {
+    /// Derives from the plan's faults when calls may be slow, and when the cluster's throughput is measured.
     pub fn new(plan: &Plan) -> Self {
         let mut checker = Self { is_loaded: plan.is_loaded(), ..Self::default() };
         for planned in &plan.faults {

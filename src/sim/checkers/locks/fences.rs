@@ -36,6 +36,8 @@ impl Checker for Fences {
         Ok(())
     }
 
+    /// Checks that no later grant of its lock lies between a call's fencing token and the index at which it was
+    /// applied.
     fn on_end(&mut self, _: &FinalClusterState) -> Verdict {
         for (call, index) in &self.applied {
             let (name, token) = self.calls[call];

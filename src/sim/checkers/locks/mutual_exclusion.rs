@@ -103,6 +103,8 @@ impl Checker for LocksChecker {
                             || self.may_close_sessions && (holder >= FIRST_REMOTE || self.work_outlives_process)
                     };
                     let requested_at = lock.requested_at.get(&machine).copied().unwrap_or(0);
+                    // A holder may learn of its grant only after an operator has released it, and another machine has
+                    // got the lock.
                     if *token < lock.newest.0 && may_be_released((*token, machine), requested_at) {
                         return Ok(());
                     }
@@ -130,6 +132,7 @@ impl Checker for LocksChecker {
             }
             MachineEvent::ClaimedTick { group, name: key, at_ns, token } => {
                 let ticks = self.locks.entry(*key).or_default().ticks.entry(*group).or_default();
+                // Due times must grow strictly with the tokens. Otherwise a tick was claimed twice, or out of order.
                 let earlier = ticks.range(..*token).next_back().filter(|(_, at)| **at >= *at_ns);
                 let later = ticks.range(*token..).next().filter(|(_, at)| **at <= *at_ns);
                 if let Some((other, at)) = earlier.or(later) {

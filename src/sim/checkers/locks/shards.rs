@@ -34,6 +34,8 @@ impl Checker for Shards {
         Ok(())
     }
 
+    /// Checks that each machine saw all others, and that together they ran all shards, evenly spread. It checks nothing
+    /// if one of them is no longer healthy.
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         if !ending.has_healthy_quorum
             || !self.last.keys().all(|machine| ending.healthy.iter().any(|it| it.0 == *machine))

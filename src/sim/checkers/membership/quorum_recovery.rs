@@ -48,6 +48,8 @@ impl Checker for Incarnations {
                 // An empty log: this is a new disk, after the node has left the cluster or lost its disk.
                 let is_new = *begin <= BOOTSTRAP && log.is_empty();
                 self.survivor.take_if(|(machine, _)| is_new && *machine == context.machine && !context.is_outside);
+                // At each start, the survivor's log must still have what it had at the recovery, unless that is
+                // compacted.
                 let recovered = self.survivor.filter(|(machine, _)| *machine == context.machine && !context.is_outside);
                 let Some((_, (last, chain))) =
                     recovered.filter(|(_, (last, _))| *last >= context.logs.begin_index(context.machine))

@@ -100,6 +100,8 @@ impl Checker for GroupsChecker {
                 }
                 let groups = self.names.entry((*name).to_owned()).or_default();
                 groups.insert(*group);
+                // Each earlier group of this name must have been removed: by its id, or by one of the calls that give
+                // the name.
                 let older = groups.iter().rev().skip(1).filter(|older| !self.removed.contains(older));
                 if older.count() > self.removals.get(*name).copied().unwrap_or(0) {
                     return Err(format!("there are several groups called {name}: {groups:?}"));
@@ -133,6 +135,7 @@ impl Checker for GroupsChecker {
 
     /// A recovery after the loss of the majority may lose entries, and whole groups.
     fn on_recovery(&mut self, _: &RecoveredLog) -> Verdict {
+        // Outcomes are forgotten, because the recovered log may apply a command whose call has ended as not committed.
         let calls = std::mem::take(&mut self.calls).into_iter().map(|(number, (group, _))| (number, (group, None)));
         let (removed, removals) = (std::mem::take(&mut self.removed), std::mem::take(&mut self.removals));
         let ids = std::mem::take(&mut self.ids);

@@ -61,6 +61,8 @@ pub struct Pace {
 }
 
 impl Pace {
+    /// Sorts the plan's faults into those that do not affect the pace, those that make one machine absent, and those
+    /// under which lateness is not checked. All machines count as absent until they have started.
     pub fn new(plan: &Plan) -> Self {
         let (mut unchecked, mut absences) = (Vec::new(), vec![0..Time::MAX; plan.nodes]);
         let mut isolations = Vec::new();
@@ -124,6 +126,7 @@ impl Pace {
     /// leader has proposed counts. Runs that skip time have only the initial members, so a node's id is its machine's
     /// number plus 1.
     fn skipped(&self, context: &EventContext, entry: &Entry, timestamp_ns: u64) -> Time {
+        // A jump of the timestamps beyond the drift shows that much of the earlier skips.
         let earlier = self.previous(context, entry.index).map_or(0, |before| {
             let passed = context.now - before.at;
             let jump = timestamp_ns.saturating_sub(before.timestamp_ns + passed + passed / DRIFT_DIVISOR + MS);

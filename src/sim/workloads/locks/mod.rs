@@ -150,6 +150,8 @@ impl World {
     /// lock.
     fn maintain_locks_in(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
         let (now_ns, ttl) = (self.machines[machine].clock.now(self.now).boottime_ns, self.lock_ttl(group));
+        // Earlier replicas on this node have left these claims. They would never expire, because each renewal keeps all
+        // claims of the node alive.
         for claim in process.locks(group).numbers.take_left_over() {
             self.release_claim(process, group, claim);
         }
@@ -162,6 +164,7 @@ impl World {
         if self.plan.shards > 0 {
             return self.maintain_shards(machine, process, now_ns);
         }
+        // No new lock is requested in a replica that is moving away, because that would hold up the move.
         let may_begin = !process.node.is_closing()
             && self.now < FAULTS_END_AT + LAST_CLAIM_DELAY
             && self.plan.idle_period(self.now).is_none()
@@ -303,6 +306,7 @@ impl World {
                 self.handle_claim_answer(machine, process, group, claim, answer);
             }
             (LockCall::Watch { claim }, answer) => self.handle_claim_answer(machine, process, group, claim, answer),
+            // The holders of the shards or the members have changed, so the shards are planned again in the next turn.
             (LockCall::Holders(_), _) => process.locks(group).sharer.is_woken = true,
             (LockCall::Renew { sent_ns }, _) => self.handle_renewal(machine, process, group, sent_ns),
             (LockCall::Tick { name }, ClaimAnswer::Tick { tick, is_claimed: true, .. }) => {
@@ -399,6 +403,7 @@ impl World {
     /// The command that was sent at `sent_ns` is applied: it has renewed all claims that had not expired.
     fn handle_renewal(&mut self, machine: MachineId, process: &mut Process, group: GroupId, sent_ns: u64) {
         let now_ns = self.machines[machine].clock.now(self.now).boottime_ns;
+        // A lease that has already ended must not be revived by this renewal, so its lock is released first.
         self.release_finished_locks(machine, process, group, now_ns);
         let locks = process.locks(group);
         locks.renewed_ns = locks.renewed_ns.max(sent_ns);

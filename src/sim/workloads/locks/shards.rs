@@ -84,6 +84,7 @@ impl World {
         locks.sharer.members = owners.len();
         let plan = shards::plan(self.machines[machine].node, &owners, &holders, &own);
         let wants_more = plan.as_ref().is_some_and(|plan| plan.wants_more);
+        // The members are always watched, and the shards only while this application wants more of them.
         for (name, listed) in [(MEMBERS, &members), (SHARDS, &held)].into_iter().take(1 + usize::from(wants_more)) {
             if !locks.pending.values().any(|call| matches!(call, LockCall::Holders(it) if *it == name)) {
                 let (token, seen) = (self.next_lock_token(), listed.iter().map(|it| it.holder.token).collect());
@@ -97,6 +98,7 @@ impl World {
             self.report(machine, &MachineEvent::GivesUpShards { kept, members });
         }
         let given_up = locks.claims.values_mut().filter(|claim| plan.give_up.contains(&(claim.name as usize)));
+        // The work on a shard ends after a moment, and only then is its lock released.
         for held in given_up.filter_map(|claim| claim.held.as_mut()) {
             held.until = self.now + self.callers.locks.rng.u64(0..300) * MS;
         }

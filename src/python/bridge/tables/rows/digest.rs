@@ -83,6 +83,7 @@ fn shift_by(length: u64) -> Box<Shift> {
 pub fn row_numbers_from(first: i64) -> impl Iterator<Item = RowNumber> {
     static ENDINGS: OnceLock<[u32; 100]> = OnceLock::new();
     let hash = |key| with_digits(key, crc32fast::hash);
+    // What the last two digits add to the CRC of a key that ends in 00. It is the same for keys of any length.
     let endings = ENDINGS.get_or_init(|| std::array::from_fn(|ending| hash(100 + ending as i64) ^ hash(100)));
     let (mut hundreds, mut base) = (0, 0);
     (first..).map(move |key| {
@@ -98,6 +99,7 @@ pub fn row_numbers_from(first: i64) -> impl Iterator<Item = RowNumber> {
 
 /// Calls `read` with `number` as text.
 pub fn with_digits<T>(number: i64, read: impl FnOnce(&[u8]) -> T) -> T {
+    // The digits are written from the right, so the byte before them is already the sign of a negative number.
     let mut text = [b'-'; 20];
     let (mut start, mut rest) = (text.len(), number.unsigned_abs());
     while rest > 0 || start == text.len() {

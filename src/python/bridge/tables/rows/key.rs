@@ -26,6 +26,7 @@ impl Key {
         if let Ok(number) = object.cast_exact::<PyInt>() {
             return Self::of_int(number).map(Some);
         }
+        // An unhashable object raises TypeError, as it would in a dict.
         object.hash()?;
         match object.py().get_type::<PyInt>().call1((object,)) {
             Ok(number) if object.eq(&number)? => Self::of_int(number.cast()?).map(Some),
@@ -37,6 +38,7 @@ impl Key {
         if let Ok(text) = text.to_str() {
             return Ok(Self(text.as_bytes().into()));
         }
+        // The text has a lone surrogate, which strict UTF-8 cannot encode.
         let bytes = text.call_method1("encode", ("utf-8", "surrogatepass"))?;
         Ok(Self(bytes.cast::<PyBytes>()?.as_bytes().into()))
     }
@@ -45,6 +47,7 @@ impl Key {
         if let Ok(number) = number.extract() {
             return Ok(Self::of_i64(number));
         }
+        // The count of digits comes first, so that a longer number sorts after a shorter one.
         let digits = number.str()?;
         let digits = digits.to_str()?;
         let range = if digits.starts_with('-') { BELOW_I64 } else { ABOVE_I64 };

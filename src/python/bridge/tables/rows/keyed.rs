@@ -49,6 +49,7 @@ impl Keyed {
 
     /// Stores a value, and returns whether the key is new. An existing key keeps its place.
     pub fn set(&mut self, key: &Key, value: &Packed) -> bool {
+        // `add` returns the place of a key that exists already, and `None` if it has added the key.
         let Some(place) = self.places.add(key, self.next_place, key, &Packed::EMPTY) else {
             self.rows.add(&self.next_place, self.next_place, key, value);
             self.next_place += 1;
@@ -127,6 +128,7 @@ impl Keyed {
 impl Summary {
     /// Accounts for a change of the value of `key`. `None` means that the row is missing.
     fn change(&mut self, key: &Key, before: Option<&[u8]>, after: Option<&[u8]>) {
+        // This number is the CRC of the key. In the digest it also stands for the checksum of a missing row.
         let (number, key_bytes) = key.row_number();
         let checksum = |value: Option<&[u8]>| value.map_or(number, |value| checksum(number, value));
         self.digest.change(number, checksum(before), checksum(after));

@@ -55,6 +55,7 @@ impl Listed {
     /// Opens a slot at `position`, by moving the earlier items down or the later ones up. `None` if it would leave a
     /// gap.
     pub fn insert(&mut self, position: i64, value: &[u8], moves_earlier: bool) -> Option<()> {
+        // `next` is the present position of the item before which the new one goes.
         let next = POSITIONS.contains(&position).then(|| position + i64::from(moves_earlier))?;
         if self.positions.is_empty() {
             self.positions = next..next;
@@ -107,6 +108,7 @@ impl Listed {
         Some((block, (position - self.blocks.0[block].start) as usize))
     }
 
+    /// Halves the block at `index` if it has no space for another item.
     fn split_if_full(&mut self, index: usize) {
         const HALF: usize = BLOCK_ITEMS_MAX / 2;
         let block = &mut self.blocks.0[index];

@@ -74,6 +74,7 @@ impl Page {
         self.heads.insert(offset, head);
     }
 
+    /// Replaces the value of the row at `offset`. The old or the new one may be long, and so lie in `outside`.
     pub fn set_value(&mut self, offset: usize, value: &Packed) {
         let (value, long_value) = inside_or_outside(value, VALUE_BYTES_MAX);
         if long_value.is_some() || offset < self.outside.len() {
@@ -108,6 +109,7 @@ impl Page {
         later
     }
 
+    /// Adds the rows of `later` at the end. Together the two must fit into one page.
     pub fn append(&mut self, later: &Self) {
         for row in (0..later.len()).map(|offset| later.row(offset)) {
             self.insert(self.len(), row.number(), &row.to_key(), &row.to_value());

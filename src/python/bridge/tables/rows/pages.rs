@@ -156,6 +156,7 @@ impl<R: Rank> Pages<R> {
     /// Joins a page and a neighbour that has few rows too.
     fn merge(&mut self, bound: &R) {
         let has_few = |(_, page): &(&R, &Arc<Page>)| page.len() <= FEW_ROWS;
+        // Each candidate is the bound of the later page of a pair. That page is appended to the earlier one.
         let this = self.0.range(..bound).next_back().filter(has_few).map(|_| bound);
         let next = self.0.range(bound..).nth(1).filter(has_few).map(|(next, _)| next);
         let Some(second) = this.or(next).cloned() else { return };

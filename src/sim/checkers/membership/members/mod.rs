@@ -185,6 +185,8 @@ impl MembersChecker {
 }
 
 impl Checker for MembersChecker {
+    /// Checks that the survivor is the only voter, and that all other ids are retired. Then restarts the model from the
+    /// recovered members.
     fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         let (id, conf, membership) = (kept.recovered.id, kept.recovered.conf, kept.recovered.membership);
         let before = self.states.range(..=kept.through).next_back().map(|(_, state)| state.clone()).unwrap_or_default();

@@ -127,6 +127,7 @@ impl ModelMembers {
         !self.outgoing.is_empty()
     }
 
+    /// Ends a joint configuration at `index`, and returns the ids that this has removed.
     fn leave_joint(&mut self, index: u64) -> Vec<NodeId> {
         if !self.is_joint() {
             return Vec::new();
@@ -163,6 +164,7 @@ impl ModelMembers {
         if draft.single_changes != raft_changes {
             return (EntryOutcome::Refused, Vec::new());
         }
+        // Several changes at once enter a joint configuration.
         if raft_changes.len() > 1 {
             self.outgoing.clone_from(&self.voters);
         }
@@ -263,6 +265,7 @@ impl Draft {
                 self.voters.remove(id);
                 self.single_changes.push((*id, ConfChangeType::RemoveNode));
             }
+            // The member is about to be removed: it loses its vote now, and is never promoted again.
             Change::Leave(id) => {
                 let member = self.members.get_mut(id)?;
                 if member.leaving_since == 0 {
