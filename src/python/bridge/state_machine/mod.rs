@@ -630,8 +630,10 @@ impl PyStateMachine {
     /// awaited.
     fn refuse_awaitable(&self, method: &str, value: &Bound<'_, PyAny>) -> PyErr {
         let is_coroutine = value.is_instance(self.coroutine.bind(value.py())).unwrap_or(false);
-        if let (true, Err(error)) = (is_coroutine, value.call_method0("close")) {
-            error.write_unraisable(value.py(), Some(value));
+        if is_coroutine {
+            if let Err(error) = value.call_method0("close") {
+                error.write_unraisable(value.py(), Some(value));
+            }
         }
         let kind = value.get_type().name().map_or_else(|_| "an awaitable".to_owned(), |name| name.to_string());
         PyTypeError::new_err(format!(

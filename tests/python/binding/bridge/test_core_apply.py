@@ -347,6 +347,21 @@ async def test_an_awaitable_returned_by_apply_raises_apply_error(kind: str) -> N
 
 
 @on_every_loop
+async def test_an_awaitable_that_is_no_coroutine_is_not_closed() -> None:
+    class Connection(Waitable):
+        is_closed = False
+
+        def close(self) -> None:
+            self.is_closed = True
+
+    connection = Connection()
+    core = await started(Scripted(lambda _: connection))
+    assert isinstance(await outcome(core.propose(b"a", None)), aioraft.ApplyError)
+    assert not connection.is_closed
+    await core.close(0)
+
+
+@on_every_loop
 async def test_an_awaitable_in_place_of_a_batch_stops_the_node() -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")
