@@ -57,8 +57,8 @@ impl GroupLog {
     /// Removes the entries below an index, except those that are retained. All other groups have `other_bytes`.
     ///
     /// This log has no clock, so it measures the age of an entry from the newest one. Returns the wall time of the
-    /// newest entry that it has removed (0 if none has one, or without a retention), and the limit
-    /// that has removed one early.
+    /// newest entry that it has removed (0 if none has one, or without a retention), and the limit that has removed one
+    /// early.
     fn compact(&mut self, below: u64, retention: Option<Retention>, other_bytes: u64) -> (u64, Option<EarlyLoss>) {
         let (mut removed_ns, mut early_loss) = (0, None);
         let newest_ns = retention.and_then(|_| self.entries.iter().rev().find_map(command::wall_ns_of)).unwrap_or(0);

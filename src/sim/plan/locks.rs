@@ -42,14 +42,16 @@ impl Plan {
         }
     }
 
-    /// Draws idle periods that are longer than an unrenewed lease. At the end of each, the leader is partitioned. It
-    /// then has entries that the other nodes lack, with timestamps much later than those of all earlier entries. Soon
-    /// that node leads again.
+    /// Draws idle periods that are longer than an unrenewed lease. At the end of each, the leader is isolated, paused
+    /// or crashed while it takes a few calls. It then has entries that the other nodes lack, with timestamps much later
+    /// than those of all earlier entries. Soon that node leads again. The timestamps of its overwritten entries must
+    /// not advance cluster time then, or leases would expire early (rule L1).
     pub(super) fn draw_gaps(&mut self, rng: &mut Rng, ttl: Time) {
         let mut from = rng.u64(5..10) * SECOND;
         while from < FAULTS_END_AT - 16 * SECOND {
             let until = from + ttl + rng.u64(1500..5000) * MS;
             self.idle_periods.push(IdlePeriod { from, until, keeps_locks: rng.u32(0..3) == 0 });
+            // No other fault begins in the idle period. Those timed from a stage of the bootstrap have no known time.
             self.faults.retain(|it| it.since != Since::Beginning || !(from..until).contains(&it.at));
             let machine = rng.usize(0..self.nodes);
             let (target, lasts) = (Target::LeaderOr(machine), rng.u64(500..3000) * MS);

@@ -165,7 +165,8 @@ impl Node {
     pub(in crate::node) fn send_reports(&mut self, peer: NodeId) {
         let report = self.members.borrow().bootstrap.report().encode();
         self.send(peer, Packet::Bootstrap(report));
-        // The peer counts this node once the index has arrived, so anything against that must come first (rule H3).
+        // Once the durable index has arrived, the peer may count this node as a working voter (rule H3). The report of
+        // unhealthy replicas must arrive first, or the peer would overestimate how many failures the cluster tolerates.
         if let Some(report) = self.groups.status_reports.report() {
             self.send(peer, report);
         }
@@ -186,7 +187,8 @@ impl Node {
         self.records.durable_batch = batch;
     }
 
-    /// Writes the node record: at once if a peer's handshake waits for it, otherwise at intervals.
+    /// Writes the node record: at once if a peer's handshake waits for it, otherwise at intervals. After a tick, it
+    /// first updates what the record says about the followers, and reports this node's durable index for their records.
     pub(in crate::node) fn write_record_if_due(&mut self, has_ticked: bool) {
         if has_ticked {
             self.note_acknowledged();

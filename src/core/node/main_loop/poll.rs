@@ -117,7 +117,8 @@ impl Node {
         }
     }
 
-    /// A call that the node has made by itself has ended.
+    /// Notes the end of a call that the node has made by itself, such as an automatic change of the members. No caller
+    /// waits for it, but the node begins its next change only after this one has ended, and later if it has failed.
     fn finish_internal_call(&mut self, group: GroupId, effect: &Effect) {
         if mutants::on(Mutant::ChangeOnlyOnce) {
             return;

@@ -419,6 +419,7 @@ impl PyStateMachine {
         begun.map(drop).map_err(|cause| self.query_error(py, cause))
     }
 
+    /// The error that stops the replica when a query, an admission check or a wait raises what is no `Exception`.
     fn query_error(&self, py: Python<'_>, cause: PyErr) -> ApplyFailed {
         let (stopped, to_restart) = self.stop_phrases();
         let message =

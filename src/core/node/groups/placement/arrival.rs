@@ -52,13 +52,14 @@ impl Node {
         let grace = self.settings.tuning.election_timeout * DEAD_ELECTION_TIMEOUTS;
         let due_at = arrival.dead_since.map(|since| since + grace).filter(|at| now < *at);
         let oldest = missing.into_iter().find(|group| due_at.is_some() || !is_dead(group));
-        // A node that has joined by name (`auto_promote`) is about to get its vote, and replicas with it. With
-        // `voters=` (`wanted_voters`) it may stay a learner.
+        // A learner that is promoted automatically is about to get its vote, and replicas with it, so it is not ready
+        // yet. That does not hold if it is leaving, or if the number of voters is limited, since it may stay a learner.
         let own = main_log.membership().members.get(&self.id);
         let is_joining =
             own.is_none_or(|it| it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none());
         arrival.is_complete = oldest.is_none() && !is_joining;
-        // A group's id is the index of its creation, so groups that are created later do not hold a caller up.
+        // A group's id is the index of its creation in the main log, with the epoch in its upper bits. The node is
+        // ready up to the entry before the oldest missing group, so later groups do not delay a caller.
         arrival.index = if is_joining { 0 } else { oldest.map_or(main_log.applied(), |group| epoch::plain(group) - 1) };
         due_at
     }

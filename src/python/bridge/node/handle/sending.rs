@@ -97,11 +97,12 @@ impl DriverHandle {
     /// Sends the driver all that both outboxes have collected.
     pub(crate) fn flush(&self) {
         let proposals = self.state.lock().outbox.flush();
-        if let (false, Some(app_channel)) = (proposals.is_empty(), self.app_channel.get()) {
+        let reads = self.state.lock().read_outbox.flush();
+        let Some(app_channel) = self.app_channel.get() else { return };
+        if !proposals.is_empty() {
             app_channel.inbox.propose_many(proposals);
         }
-        let reads = self.state.lock().read_outbox.flush();
-        if let (false, Some(app_channel)) = (reads.is_empty(), self.app_channel.get()) {
+        if !reads.is_empty() {
             app_channel.inbox.request_many(reads);
         }
     }
