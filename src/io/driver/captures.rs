@@ -189,7 +189,7 @@ impl Capture for FileCapture {
         MetadataSnapshot::is_in(&self.0.head.meta)
     }
 
-    fn set_extra_meta(&self, extra_meta: Vec<u8>) {
+    fn append_extra_meta(&self, extra_meta: Vec<u8>) {
         self.0.state.lock().extra_meta.extend(extra_meta);
     }
 

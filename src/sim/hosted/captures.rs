@@ -58,7 +58,7 @@ impl Capture for MemoryCapture {
         self.is_metadata_snapshot
     }
 
-    fn set_extra_meta(&self, extra_meta: Vec<u8>) {
+    fn append_extra_meta(&self, extra_meta: Vec<u8>) {
         self.change(|it| it.head.meta.extend(extra_meta));
     }
 

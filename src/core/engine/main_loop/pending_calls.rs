@@ -188,8 +188,8 @@ impl Calls {
     }
 
     /// Whether the node's own application waits for a command, or for its result. Calls that the node makes itself or
-    /// for clients have `DRIVER_TOKEN` in their token, and do not count. A replica that moves to another node stays
-    /// until this is false, because only a member learns the outcomes.
+    /// for clients have `DRIVER_TOKEN` in their token, and count only while they are deferred. A replica that moves to
+    /// another node stays until this is false, because only a member learns the outcomes.
     pub fn has_application_calls(&self) -> bool {
         let is_of_application = |(waiter, _): &(Waiter, u64)| waiter.token & crate::ids::DRIVER_TOKEN == 0;
         self.proposals.application_count() > 0

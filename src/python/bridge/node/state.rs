@@ -106,7 +106,8 @@ impl State {
         Some(waiter)
     }
 
-    /// Removes and returns the futures of all pending calls except `close`, each with its known outcome.
+    /// Removes and returns the futures of the pending calls when the node stops, each with its known outcome. Those of
+    /// `close` and of snapshots that wait for buffer space stay, because the caller ends them in another way.
     pub fn take_futures(&mut self) -> Vec<(Future, PendingOutcome)> {
         let mut futures: Vec<(Future, PendingOutcome)> = Vec::new();
         for waiter in self.calls.waiters.take_all() {

@@ -118,6 +118,7 @@ pub fn step(raw: &mut RawNode<LogView>, mut message: Message) -> raft::Result<()
 /// Takes the next Ready.
 pub fn take_ready(raw: &mut RawNode<LogView>) -> ReadyBatch {
     let entries = take_unstable(raw);
+    // From here on, the store keeps the committed entries that raft-rs asks for, and gives it only a placeholder.
     raw.store().begin_sharing_committed();
     let ready = raw.ready();
     let committed = raw.store().take_committed();

@@ -23,10 +23,9 @@ impl Dispatcher<'_> {
         }
         // The next replay may begin at this snapshot, so the replay check must know of it.
         self.handle.state_machine.replay.on_capture(this.py(), capture.index())?;
-        // Each call appends to the snapshot's head: the results of clients' commands, and then the state machine's
-        // versions.
-        capture.set_extra_meta(self.app_channel.results.encode_for_snapshot());
-        capture.set_extra_meta(self.handle.state_machine.versions.encode_for_snapshot(capture.index()));
+        // The snapshot's head gets the results of clients' commands, and then the state machine's versions.
+        capture.append_extra_meta(self.app_channel.results.encode_for_snapshot());
+        capture.append_extra_meta(self.handle.state_machine.versions.encode_for_snapshot(capture.index()));
         let apply_guard = self.enter_apply(Work::Snapshot);
         let taken = self.handle.state_machine.capture(this.as_any(), capture);
         drop(apply_guard);

@@ -19,6 +19,9 @@ impl DriverHandle {
     }
 
     /// Report in `aioraft status` how many logs of this node wait for `aioraft switch`.
+    ///
+    /// Such a log keeps its ready-made objects in an older storage format, until an operator converts them with that
+    /// command.
     #[pyo3(signature = (logs: "int"))]
     fn set_unswitched(&self, py: Python<'_>, logs: u64) -> PyResult<()> {
         self.check_loop(py)?;
