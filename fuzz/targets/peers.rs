@@ -227,7 +227,8 @@ fuzz_target!(|steps: Vec<Step>| {
                 Ok(Some(ApplicationStep::Apply(batch))) => engine.handle_application_applied(batch.through),
                 Ok(Some(ApplicationStep::Capture(marker))) => capture = Some(marker),
                 Ok(Some(ApplicationStep::Restore(name))) => engine.handle_application_applied(name.index),
-                Ok(None) => {}
+                // This application has no versions, so it has nothing to prepare for an upgrade.
+                Ok(Some(ApplicationStep::Upgrade(_)) | None) => {}
                 Err(_) => return, // the engine stops with an error, which is allowed
             },
             Step::Route(peer) => engine.handle_connected(u64::from(peer % 4)),
