@@ -336,8 +336,8 @@ class DriverHandle:
     """
     A node or a client of a cluster. Private: use `aioraft.Node`.
 
-    It belongs to the event loop, thread and process that created it. Elsewhere every method raises `WrongLoopError`,
-    except `status`, `metrics`, `obstacle`, `leads` and `propose_for_thread`, which any thread of the process may call.
+    It belongs to the event loop, thread and process that created it. Elsewhere its calls raise `WrongLoopError`.
+    Any thread of the process may use `status`, `metrics`, `obstacle`, `leads` and `propose_for_thread`.
     A method that returns a future raises the errors that are known at the call; its future reports later ones.
     Cancelling a future stops the waiting, not the work. A `timeout` is in seconds; None waits for ever. Inside `apply`,
     calls that would wait for the node raise `ReentrantCallError`. A node that has stopped by itself raises
@@ -691,6 +691,9 @@ class DriverHandle:
     def set_unswitched(self, /, logs: "int") -> None:
         """
         Report in `aioraft status` how many logs of this node wait for `aioraft switch`.
+
+        Such a log keeps its ready-made objects in an older storage format, until an operator converts them with that
+        command.
         """
     def snapshot(self, /, timeout: "float | None") -> Future[int]:
         """
