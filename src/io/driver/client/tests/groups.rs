@@ -28,7 +28,7 @@ fn groups_share_a_connection() {
         one.wait_for_results(1).await;
         let is_counted = |host: &Host| host.network.borrow().client_connections() == 1;
         with_deadline("the connections", host.until(is_counted)).await;
-        assert!(host.requests.borrow().contains(&"Rest".to_owned()));
+        assert!(host.requests.borrow().contains(&"Hibernation".to_owned()));
         other.request(Request::Close { drain: Duration::ZERO });
         with_deadline("one has left", host.until(|host| host.clients() == 2)).await;
         assert!(host.requests.borrow().contains(&"Close".to_owned()));
