@@ -346,7 +346,7 @@ fn m9_members_notice_that_they_have_admitted_different_clones() {
     set_mutant(Some(Mutant::OverlookClones));
     let found = with_clones().take(1).find_map(|plan| run(&plan, false).violation);
     set_mutant(None);
-    assert_eq!(found.map(|violation| violation.checker), Some("twins are noticed"));
+    assert_eq!(found.map(|violation| violation.checker), Some("clones are detected"));
 }
 
 #[test]

@@ -194,7 +194,7 @@ impl Checkers {
             ("the cluster recovers", Box::new(liveness::recovery::Recovery::new(plan.nodes))),
             ("a working majority commits", Box::new(liveness::progress::Progress::new(plan))),
             ("a stalled leader hands over", Box::new(liveness::stalls::Stalls::new(plan))),
-            ("twins are noticed", Box::new(membership::clones::Clones::new(plan))),
+            ("clones are detected", Box::new(membership::clones::Clones::new(plan))),
             ("linearizability", Box::<calls::linearizability::Linearizability>::default()),
             ("one holder at a time", Box::new(locks::mutual_exclusion::LocksChecker::new(plan))),
             ("a recovery ends sessions", Box::<membership::sessions::Sessions>::default()),

@@ -387,7 +387,7 @@ fn g3_a_group_without_an_application_hibernates_after_the_node_has_renewed_its_l
         let command = Command::of(CommandKind::Coordination, &locks::CoordinationAction::Renew.encode());
         rig.driver.node.propose_unawaited(group, command);
         rig.until("applied", |rig| rig.driver.node.group(group).unwrap().engine.status().applied == 3).await;
-        rig.until("at rest", |rig| !rig.driver.node.is_group_awake(group)).await;
+        rig.until("hibernation", |rig| !rig.driver.node.is_group_awake(group)).await;
     });
 }
 
@@ -403,7 +403,7 @@ fn g3_a_group_hibernates_before_a_deadline_and_wakes_for_it() {
             let action = locks::CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns, note };
             let command = Command::of(CommandKind::Coordination, &action.encode());
             rig.driver.node.propose_unawaited(group, command);
-            rig.until("at rest", |rig| applied(rig) >= 2 + claim && !rig.driver.node.is_group_awake(group)).await;
+            rig.until("hibernation", |rig| applied(rig) >= 2 + claim && !rig.driver.node.is_group_awake(group)).await;
         }
         rig.until("expired", |rig| claims(rig) == 1 && !rig.driver.node.is_group_awake(group)).await;
         assert_eq!(applied(&rig), 5, "one time entry");
@@ -422,8 +422,10 @@ fn g3_the_status_of_a_hibernating_group_is_updated_with_each_event() {
             app_channel: app_channel.clone(),
             takes_snapshots: false,
         });
-        rig.until("at rest", |rig| !rig.driver.node.is_group_awake(group) && app_channel.status.lock().applied == 2)
-            .await;
+        rig.until("hibernation", |rig| {
+            !rig.driver.node.is_group_awake(group) && app_channel.status.lock().applied == 2
+        })
+        .await;
         rig.driver.node.tick_at(rig.driver.started_at.elapsed() + Duration::from_secs(60));
         app_channel.status.lock().applied = 0;
         let groups = [(group, DurableReadies::default())].into();

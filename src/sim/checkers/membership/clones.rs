@@ -27,8 +27,8 @@ impl Checker for Clones {
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         let Some(are_expected) = self.are_expected else { return Ok(()) };
         match ending.healthy.iter().find(|(machine, _)| ending.showing_clones.contains(machine) != are_expected) {
-            Some((machine, _)) if are_expected => Err(format!("machine {machine} has not noticed the twins")),
-            Some((machine, _)) => Err(format!("machine {machine} shows twins, although no disk was copied")),
+            Some((machine, _)) if are_expected => Err(format!("machine {machine} has not detected the clones")),
+            Some((machine, _)) => Err(format!("machine {machine} reports clones, although no disk was copied")),
             None => Ok(()),
         }
     }
