@@ -13,8 +13,8 @@ use crate::engine::{Engine, NodeId};
 /// The `Message::context` of an answer to a heartbeat, with which a follower reports that its application has failed.
 /// Older builds ignore it.
 pub(in crate::engine) const FAILED_CONTEXT: &[u8] = b"application: failed";
-/// The context with which it reports that it has an application again.
-pub(in crate::engine) const MENDED_CONTEXT: &[u8] = b"application: mended";
+/// The context with which it reports that it has an application again. Earlier releases match these bytes.
+pub(in crate::engine) const RECOVERED_CONTEXT: &[u8] = b"application: mended";
 
 /// Which applications of the group have failed.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl Engine {
         let Failures { has_failed, is_reported, .. } = self.failures;
         if has_failed != is_reported && peer == self.raw.raft.leader_id && self.peers.connected.contains(&peer) {
             self.failures.is_reported = has_failed;
-            let context = if has_failed { FAILED_CONTEXT } else { MENDED_CONTEXT };
+            let context = if has_failed { FAILED_CONTEXT } else { RECOVERED_CONTEXT };
             self.send_to(peer, MessageType::MsgHeartbeatResponse, context);
         }
     }

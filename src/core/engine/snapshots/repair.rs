@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
-use crate::engine::election::failed_replicas::{FAILED_CONTEXT, MENDED_CONTEXT};
+use crate::engine::election::failed_replicas::{FAILED_CONTEXT, RECOVERED_CONTEXT};
 use crate::engine::main_loop::pending_calls::Waiter;
 use crate::engine::main_loop::ready::send_effect;
 use crate::engine::{CallEnd, Effect, Engine, Failure, NodeId, ReplicatedState, MAIN_LOG};
@@ -45,7 +45,7 @@ const ORDER_ELECTION_TIMEOUTS: usize = 3;
 /// Whether a message that has the type of a heartbeat's answer belongs to a repair, or reports the need for one.
 pub(in crate::engine) fn is_of_repair(message: &Message) -> bool {
     let context = &message.context[..];
-    [STATE_CONTEXT, NO_STATE_CONTEXT, ORDER_CONTEXT, FAILED_CONTEXT, MENDED_CONTEXT].contains(&context)
+    [STATE_CONTEXT, NO_STATE_CONTEXT, ORDER_CONTEXT, FAILED_CONTEXT, RECOVERED_CONTEXT].contains(&context)
         || [DONE_CONTEXT, NOT_RECEIVED_CONTEXT, NOT_RESTORED_CONTEXT].contains(&context)
 }
 
@@ -228,7 +228,9 @@ impl Engine {
             DONE_CONTEXT | NOT_RECEIVED_CONTEXT | NOT_RESTORED_CONTEXT => self.handle_answer(from, message),
             NO_STATE_CONTEXT => self.handle_no_state(from),
             // A follower reports that its application has failed or works again, which decides whether it may lead.
-            context @ (FAILED_CONTEXT | MENDED_CONTEXT) => self.failures.handle_notice(from, context == FAILED_CONTEXT),
+            context @ (FAILED_CONTEXT | RECOVERED_CONTEXT) => {
+                self.failures.handle_notice(from, context == FAILED_CONTEXT)
+            }
             // What remains is a request for the state. A node that itself waits for a state refuses it. Otherwise two
             // opposite repairs would wait for each other, and neither node would apply entries.
             _ if !self.are_snapshots_possible() || self.repairs.is_receiving() => {
