@@ -20,7 +20,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 
 import aioraft
-from aioraft._binding._replica._checks import _replay
+from aioraft._binding._replica._checks import _replay_check
 from aioraft.objects import Dict
 from child import Child, Usage
 from contenders import reserved_addresses
@@ -81,7 +81,7 @@ async def slowest_s(call: Callable[[], Awaitable[object]], seconds: float) -> fl
 
 async def run_node(options: argparse.Namespace) -> None:
     # The snapshots of small states would go on for many minutes, and hide what resting groups cost.
-    vars(_replay)["_CHECKPOINT_PAUSE_S"] = 3600.0
+    vars(_replay_check)["_CHECKPOINT_PAUSE_S"] = 3600.0
     members, own = dict(enumerate(options.members, 1)), Dict[int]()
     async with aioraft.Node(id=options.node, members=members, data_dir=options.dir, objects={"own": own}) as node:
         groups = node.groups("kind", Dict[int])

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 # Before the package was split into layers, these were its folders and modules. Their files have kept their names.
 _OF_BINDING = ("_background", "_cluster", "_config", "_errors", "_memory", "_runtime", "_state_machine", "_system")
 _OF_OBJECTS = ("_transactions",)
-_OF_BOTH = ("_codec", "_former", "_log", "_replica", "_session", "_wire")
+_OF_BOTH = ("_codec", "_log", "_replica", "_session", "_wire")
 
 # Yet earlier names, each with the one that it had before that split.
 _EARLIER = {

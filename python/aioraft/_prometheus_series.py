@@ -9,7 +9,7 @@ import operator
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, TypeVar
 
-from ._binding._wire._contents import Contents, ListedObject, ListedTimer
+from ._binding._wire._inventory_rows import Contents, ListedObject, ListedTimer
 
 Named = TypeVar("Named", ListedObject, ListedTimer)
 

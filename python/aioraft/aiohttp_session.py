@@ -23,7 +23,7 @@ from ._binding._config import Duration, as_seconds
 from ._binding._errors import AppliedWithoutResultError, ApplyError, describe_type
 from ._binding._runtime import runtime
 from .objects import Dict
-from .objects._log._inside import outside_of_transactions
+from .objects._log._transaction_context import outside_of_transactions
 
 __all__ = ["Storage"]
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ._binding._errors import RaftError
-from ._web._refusals import refusal_for
+from ._web._error_responses import refusal_for
 
 __all__ = ["answer_errors"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ._binding._errors import RaftError
-from ._web._refusals import refusal_for
+from ._web._error_responses import refusal_for
 
 if TYPE_CHECKING:
     from flask import Flask

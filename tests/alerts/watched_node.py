@@ -18,7 +18,7 @@ import prometheus_client
 
 import aioraft
 from aioraft._binding._memory import _system
-from aioraft._binding._replica._checks import _comparison
+from aioraft._binding._replica._checks import _state_comparison
 from aioraft.objects import Queue
 from aioraft.prometheus import RaftCollector
 
@@ -71,7 +71,7 @@ async def main() -> None:
     volume, machine, mails = Volume(), Faulty(), Queue[float]()
     bills = Queue[str](attempts=1)
     shutil.disk_usage = lambda _: volume
-    _comparison.PERIOD_NS = 1_000_000_000
+    _state_comparison.PERIOD_NS = 1_000_000_000
     tls = aioraft.TLS(cert=f"{folder}/{number}.pem", key=f"{folder}/{number}.key", ca=f"{folder}/ca.pem")
     node = aioraft.Node(
         id=number,

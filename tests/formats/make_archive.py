@@ -322,7 +322,7 @@ async def fill_voters(data_dir: pathlib.Path) -> dict[str, object]:
 async def fill_keys(home: pathlib.Path) -> dict[str, Any]:
     """Copy the directory of a running node that has keys with fingerprints, and no limit on their number."""
     hits, results = Counter(), {}
-    with mock.patch("aioraft._replica._transactions._receipts._KEYS_MAX", 2):
+    with mock.patch("aioraft.objects._replica._transactions._idempotency_records._KEYS_MAX", 2):
         async with node_with(home / "running", hits=hits) as node:
             for key in "abcdef":
                 results[key] = await aioraft.using(hits, key=key, fingerprint="body").add()

@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft import _core
-from aioraft._binding._cluster._notice import Notice
+from aioraft._binding._cluster._endpoint_file import Notice
 from aioraft.objects import Dict, Queue
 from processes import DEADLINE_S, reserved_addresses
 from releases import FORMER, FORMER_FORMAT, THIS, environment_of

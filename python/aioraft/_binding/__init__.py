@@ -15,13 +15,13 @@ lists its modules.
 | `_log` | `Log`, through which all of these propose, read, wait and claim |
 | `_background`, `_memory` | loops that run handlers; the memory of the process and of the voters |
 | `_wire` | what passes between Python and the core, and between Python peers |
-| `_former`, `_codec` | the forms that former releases use; the encoding of results and exceptions for clients |
+| `_compat`, `_codec` | the forms that former releases use; the encoding of results and exceptions for clients |
 | `_runtime`, `_system` | clocks, randomness, threads and the event loop; what differs between systems |
 | `_config`, `_state_machine`, `_errors` | settings; the base class of an application's state; the public exceptions |
 | `_durations` | durations with a unit, in variables, files and options |
 | `_database` | what a node needs of an embedded database to keep its loop responsive |
 | `_shortages` | recognizes a passing lack of threads or file descriptors |
-| `_faults` | which exceptions of `apply` stop the node, as faults of its machine |
-| `_usage` | warnings at the line of the application |
+| `_local_faults` | which exceptions of `apply` stop the node, as faults of its machine |
+| `_usage_warnings` | warnings at the line of the application |
 | `_objects_layer` | loads the objects for a node or client that needs them |
 """

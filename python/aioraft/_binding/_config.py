@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeGuard, TypeVar, overload
 
 from ._errors import ConfigError, contains_pem, describe_type, safe_repr
-from ._usage import warn_of_usage
+from ._usage_warnings import warn_of_usage
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeAlias, TypeVar
 
 from .._core import Entry
-from . import _faults
+from . import _local_faults
 from ._database import EmbeddedDatabase
 from ._errors import ConfigError, FatalError, safe_repr
 from ._hooks import DefaultMethod, find_hook, is_async, is_deferred_work, is_overridden, takes_arguments
@@ -415,7 +415,7 @@ def _is_declared_or_known_fault(
     machine: StateMachine[Any], data_dir: str | os.PathLike[str] | None, error: BaseException
 ) -> bool:
     faults, refusals = declared_classes(type(machine), "__faults__"), declared_classes(type(machine), "__raises__")
-    return _faults.is_fault(error, faults, refusals, is_durable=is_durable(machine), data_dir=data_dir)
+    return _local_faults.is_fault(error, faults, refusals, is_durable=is_durable(machine), data_dir=data_dir)
 
 
 def restore_at_once(machine: StateMachine[Any], data: object) -> None:

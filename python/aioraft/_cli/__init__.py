@@ -1,15 +1,15 @@
 """The command line tool `aioraft`, which manages data directories and clusters.
 
-Each module lists its commands in `COMMANDS`, and is imported when one of them is called. `_index` says which module
+Each module lists its commands in `COMMANDS`, and is imported when one of them is called. `_command_index` says which module
 has which command.
 
 | module | what |
 |---|---|
-| `_cluster`, `_data`, `_disk`, `_holding`, `_server`, `_sqlite` | the commands, by their subjects |
+| `_cluster`, `_data`, `_disk`, `_lock_commands`, `_server`, `_sqlite` | the commands, by their subjects |
 | `_bench`, `_completion` | the commands of these names |
 | `_command`, `_parser`, `_output`, `_files` | what a command is and how it ends; arguments; tables and notices; files |
 | `_connect`, `_client` | how a command reaches a cluster as an operator; as a client |
-| `_nearby` | finds the node of the application in the current folder |
+| `_local_discovery` | finds the node of the application in the current folder |
 
 A command writes its result to standard output, as a table or, with `--json`, for scripts. If it fails, it raises a
 `CommandError`: one sentence for standard error, and an exit status that says what kind of error it is.
@@ -30,7 +30,7 @@ import aioraft
 from aioraft._binding._system import signals
 
 from ._command import CommandError, ExitStatus, Subcommand
-from ._index import MODULES, TASKS, commands
+from ._command_index import MODULES, TASKS, commands
 from ._output import write_notice
 from ._parser import Parser, did_you_mean, hide_dashes
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, TypeAlias
 
 from ._command import ExitStatus, Subcommand
-from ._index import commands
+from ._command_index import commands
 from ._output import write_lines
 
 _Commands: TypeAlias = Mapping[str, tuple[str, list[argparse.Action]]]

@@ -50,7 +50,7 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
     nodes = (os.environ.get("AIORAFT_NODE") or None) if needs_node else None
     cluster = "default"
     if needs_node and nodes is None and isinstance(parser, Parser) and not parser.is_given("--node"):
-        from ._nearby import nearby_node  # most calls name their node
+        from ._local_discovery import nearby_node  # most calls name their node
 
         if (nearby := nearby_node()) is not None:
             nodes, cluster = nearby.address if role == "admin" else f"unix:{nearby.socket}", nearby.cluster

@@ -16,8 +16,8 @@ from typing import Any, Final
 from .._binding._cluster._calls import Calls
 from .._binding._cluster._workers import Worker
 from .._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError, safe_repr
-from .._binding._runtime._other_loops import on_loop
-from .._binding._runtime._reaching import SyncCalls, post_to, unwrapped
+from .._binding._runtime._cross_loop_calls import on_loop
+from .._binding._runtime._sync_adapter import SyncCalls, post_to, unwrapped
 from ._commands import COMMANDS, answer_command, check_token, has_token
 from ._contents import answer_objects
 from ._dashboard_port import DashboardPort
@@ -28,7 +28,7 @@ from ._origins import is_allowed_origin, member_origins, origin
 from ._recorder import Recorder
 from ._relay import relay, serve_workers
 from ._report import report, why_not_ready
-from ._visitors import is_local, may_be_stranger
+from ._client_address import is_local, may_be_stranger
 
 _log: Final = logging.getLogger("aioraft.web")
 

@@ -24,7 +24,7 @@ from aiohttp import (
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from ._refusals import RETRY_AFTER_S
+from ._error_responses import RETRY_AFTER_S
 
 _FORWARDED_HEADER: Final = "Aioraft-Passed-On"
 """Marks a forwarded request. Otherwise two nodes that each regard the other as leader would forward it in a loop."""

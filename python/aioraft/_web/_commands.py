@@ -15,7 +15,7 @@ from .._binding._cluster._calls import Calls
 from .._binding._cluster._changes import AddLearner, Change, Demote, Promote, Remove, UpdateMember
 from .._binding._cluster._node import Node
 from .._binding._errors import ConfigError, MembershipError, RaftError, SnapshotError, TransferError, safe_repr
-from .._binding._usage import warn_of_usage
+from .._binding._usage_warnings import warn_of_usage
 from ._contents import read_rows, retry_job
 from ._messages import BODY_MAX, IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
 

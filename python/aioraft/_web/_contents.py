@@ -13,7 +13,7 @@ from .._binding._cluster._node import Node
 from .._binding._config import is_utf8
 from .._binding._errors import ConfigError, safe_repr
 from .._binding._log._route import Route
-from .._binding._wire._contents import ListedObject, ListedTimer
+from .._binding._wire._inventory_rows import ListedObject, ListedTimer
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 
 _SHOWN_MAX: Final = 100
@@ -56,7 +56,7 @@ async def read_rows(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any
     async def browse(route: Route) -> dict[str, Any]:
         route.required_backend()
         from ..objects._log._backend import backend_of
-        from ..objects._wire._questions import Browse
+        from ..objects._wire._queries import Browse
 
         return dict(await backend_of(route).browse(Browse(target, part, prefix, start, limit)))
 

@@ -20,13 +20,13 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from .._binding._cluster._calls import Calls
-from .._binding._cluster._notice import FOLDER
+from .._binding._cluster._endpoint_file import FOLDER
 from .._binding._cluster._workers import Worker
-from .._binding._cluster._workers._held_file import try_lock
+from .._binding._cluster._workers._lock_file import try_lock
 from .._binding._config import is_whole
 from .._binding._errors import ConfigError, safe_repr
 from .._binding._runtime import runtime
-from .._binding._runtime._reaching import SyncCalls, unwrapped
+from .._binding._runtime._sync_adapter import SyncCalls, unwrapped
 from ._http import answer_connection
 from ._messages import Answer, Request
 

@@ -13,7 +13,7 @@ from .._binding._errors import ConfigError, describe_type
 from .._binding._hooks import takes_arguments
 from .._binding._runtime import runtime
 from .._binding._runtime._process import call_on_thread
-from .._binding._runtime._reaching import SyncCalls, unwrapped
+from .._binding._runtime._sync_adapter import SyncCalls, unwrapped
 
 Task: TypeAlias = Callable[[], object]
 """Returns an awaitable. Beside a node of `aioraft.sync`, it may block instead."""

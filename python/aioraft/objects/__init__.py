@@ -18,11 +18,11 @@ its modules.
 | `_replica`, `_session` | the objects on a node, where their entries are applied; on a client |
 | `_transactions` | the caller's side of transactions |
 | `_evolution` | changing types: the registry, custom classes, rollouts. All may import `_describe` and `_convert` |
-| `_ready_made_bases`, `_site` | the ready-made class that a class extends; the objects' node context |
+| `_ready_made_bases`, `_replica_context` | the ready-made class that a class extends; the objects' node context |
 | `_queues`, `_topics`, `_collections` | the ready-made objects |
 | `_watching`, `_classes`, `_tables` | waiting for changes; what a class declares; rows on a replica |
 | `_log`, `_progress` | how calls reach a log of the binding; how far a replica has applied it |
-| `_wire`, `_former` | entries and read requests; their formats in previous releases |
+| `_wire`, `_compat` | entries and read requests; their formats in previous releases |
 | `_codec` | hooks, sizes and formatting of values |
 """
 

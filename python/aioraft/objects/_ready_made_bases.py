@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any, Final
 
-from .._binding._codec._hints import fill_in, parameters
+from .._binding._codec._type_hints import fill_in, parameters
 from ._classes._replicated import Replicated, Schema, members_of
 from ._collections._collection import Collection
 from ._collections._dict import Dict

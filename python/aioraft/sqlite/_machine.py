@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Final, TypeVar, final
 
 from .. import ConfigError, Entry, FatalError, StateMachine
 from .._binding._database import EmbeddedDatabase
-from ._former import UPGRADE_METHODS
+from ._compat import UPGRADE_METHODS
 from ._integrity import is_corruption
 from ._statements import sql_digest
 from ._store import Store, UnusedDatabase

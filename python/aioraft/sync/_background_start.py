@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable
 from typing import Final
 
-from .._binding._cluster._stop_log import LastFailure
+from .._binding._cluster._failure_log import LastFailure
 from .._binding._cluster._workers import Worker
 from .._binding._errors import FatalError, NodeClosedError, RaftError
 from .._binding._runtime import runtime

@@ -22,15 +22,15 @@ from .._binding._cluster import _calls, _client, _groups, _node, _workers
 from .._binding._cluster._calls import BatchOptions, ProposeOptions, QueryOptions
 from .._binding._cluster._changes import ChangesMembers
 from .._binding._cluster._node import _ById, _ByName, _JoinSettings
-from .._binding._cluster._start import founder_count
-from .._binding._codec._hints import fill_in
+from .._binding._cluster._startup import founder_count
+from .._binding._codec._type_hints import fill_in
 from .._binding._config import DEFAULT_TIMEOUT, Config, Duration, Timeout
 from .._binding._coordination import _lock, _presence, _timer
 from .._binding._errors import ConfigError, NodeClosedError, RaftError, safe_repr
 from .._binding._log import _commits, _leadership
 from .._binding._log._claims import DEFAULT_TTL, Claim
 from .._binding._log._fences import Holding, TermClaim
-from .._binding._runtime._reaching import SyncObject
+from .._binding._runtime._sync_adapter import SyncObject
 from .._binding._state_machine import MachineOrFactory, StateMachine
 from .._binding._wire._entries import Data
 from .._core import Entry
@@ -44,7 +44,7 @@ from ..objects._transactions._run import Keyed, new_run
 from ._background_start import explain_first_timeout, start_soon
 from ._handlers import run_loop
 from ._process import process_state
-from ._reached import ReachedProxy
+from ._async_proxy import ReachedProxy
 from ._servers import before_unsafe_fork, close_with_server, in_each_worker, is_master
 from ._sigterm import close_at_sigterm
 from ._transaction import Transaction, transact

@@ -31,16 +31,16 @@ from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protoc
 from .._binding._errors import NodeClosedError, ProposalTimeoutError, RaftError, ReentrantCallError
 from .._binding._log._log import Log
 from .._binding._runtime import runtime
-from .._binding._runtime._body import act_for
+from .._binding._runtime._cancel_scope import act_for
 from .._binding._runtime._futures import ignore_failure
-from .._binding._runtime._other_loops import post_soon
+from .._binding._runtime._cross_loop_calls import post_soon
 from .._binding._runtime._tasks import shielded, start_task
 from .._binding._runtime._tracing import tracing
-from .._binding._usage import WAITING_THREAD
+from .._binding._usage_warnings import WAITING_THREAD
 from .._core import CallQueue
 from ..coordination import Grant
-from ..objects._classes._appearance import as_plain_method
-from ..objects._log._inside import DIRECT_CALLS
+from ..objects._classes._introspection import as_plain_method
+from ..objects._log._transaction_context import DIRECT_CALLS
 from ..objects._tables._scan import Scan
 from ._process import (
     KeyedCache,

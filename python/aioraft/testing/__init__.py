@@ -4,10 +4,10 @@
 The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` create them: see `aioraft.testing.plugin`.
 
 Internally, `_cluster`, `_simulation` and `_world` define these classes. `_replicas` checks that simulated replicas
-agree, using `_texts`. `_clocks` and `_sets` let them differ as on several machines, and `_round_trips` checks their
+agree, using `_state_text`. `_clocks` and `_set_order` let them differ as on several machines, and `_snapshot_round_trip` checks their
 snapshots. `_durable_replicas` restart from their `_folders`. `_digests` compares the replicas of a `Cluster` when it
-closes. `_states` creates the state of each node. `_time` advances time, and waits for timers and consumers through
-`_followers`. `_builtins` redirects functions such as `time.time` and `datetime.now`.
+closes. `_state_factory` creates the state of each node. `_time` advances time, and waits for timers and consumers through
+`_time_listeners`. `_builtin_patches` redirects functions such as `time.time` and `datetime.now`.
 """
 
 TYPE_CHECKING = False  # type checkers treat it as True

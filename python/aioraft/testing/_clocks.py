@@ -12,8 +12,8 @@ from collections.abc import Callable, Generator, Iterable
 from types import BuiltinFunctionType
 from typing import Any, Final, Protocol, cast
 
-from .._binding._runtime._frozen import unfrozen
-from ._builtins import redirected, with_attributes
+from .._binding._runtime._freezegun import unfrozen
+from ._builtin_patches import redirected, with_attributes
 
 TICK_NS: Final = 1_000_003
 CLOCK_FUNCTIONS: Final = ("time", "monotonic", "perf_counter", "clock_gettime")

@@ -25,7 +25,7 @@ from .._core import Faults
 from ..coordination import Present
 from ._digests import wait_for_followers, warn_of_divergence
 from ._replicas import describe_difference
-from ._states import GivenGroups, GivenObjects, state_factory
+from ._state_factory import GivenGroups, GivenObjects, state_factory
 from ._time import ClusterTime
 
 __all__ = ["TEST_CONFIG", "Cluster"]

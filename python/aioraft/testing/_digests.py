@@ -13,7 +13,7 @@ from .._binding._errors import DivergenceWarning, RaftError
 from .._binding._replica._checks._digests import value_digest
 from .._binding._replica._replica import Replica
 from .._binding._state_machine import _overrides
-from .._binding._usage import warn_of_usage
+from .._binding._usage_warnings import warn_of_usage
 
 _CATCH_UP_S: Final = 1.0
 

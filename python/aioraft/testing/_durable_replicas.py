@@ -21,8 +21,8 @@ from ._replicas import (
     state_bytes,
     upgrade_to_known_version,
 )
-from ._round_trips import Replayer
-from ._texts import format_difference
+from ._snapshot_round_trip import Replayer
+from ._state_text import format_difference
 
 R = TypeVar("R")
 

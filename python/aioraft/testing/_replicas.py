@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 from .._binding._hooks import find_hook
 from .._binding._replica._applier import begin_test_checks
-from .._binding._replica._schedule import as_scheduled
+from .._binding._replica._scheduled_commands import as_scheduled
 from .._binding._replica._snapshots import _as_bytes, _as_iterator
 from .._binding._state_machine import StateMachine, _overrides, call_upgrade, has_batch
 from .._binding._wire._entries import APPLICATION, OBJECT, TIME, UPGRADE
@@ -22,8 +22,8 @@ from ..objects._replica._lost_changes import LostChange
 from ..objects._replica._objects import Objects
 from ..objects._wire._headers import ObjectCommand, split_header
 from ._clocks import Clock, Clocks
-from ._sets import reorder_sets
-from ._texts import format_difference, format_result
+from ._set_order import reorder_sets
+from ._state_text import format_difference, format_result
 
 R = TypeVar("R")
 

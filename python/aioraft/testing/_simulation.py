@@ -23,7 +23,7 @@ from .._binding._state_machine import (
     has_snapshot,
     is_durable,
 )
-from .._binding._usage import warn_of_usage
+from .._binding._usage_warnings import warn_of_usage
 from .._core import Entry, World
 from .._importing import publish_errors
 from ..objects._replica._objects import Objects
@@ -38,9 +38,9 @@ from ._replicas import (
     own_machine,
     upgrade_to_known_version,
 )
-from ._round_trips import check_snapshots
-from ._states import GivenObjects, state_factory
-from ._texts import digest
+from ._snapshot_round_trip import check_snapshots
+from ._state_factory import GivenObjects, state_factory
+from ._state_text import digest
 
 __all__ = ["Simulation", "SimulationError", "SimulationReport"]
 

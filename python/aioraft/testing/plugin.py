@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from .._core import Entry
     from ._cluster import Cluster
     from ._simulation import ClusterLog, Command, Simulation, SimulationError
-    from ._states import GivenGroups, GivenObjects
+    from ._state_factory import GivenGroups, GivenObjects
     from ._world import World
     from ._world._application import App
     from ._world._machines import Main

@@ -11,7 +11,7 @@ import pytest
 
 import aioraft
 import reference
-from aioraft._binding._cluster._settings import SECTIONS, parse_environment
+from aioraft._binding._cluster._env_settings import SECTIONS, parse_environment
 from aioraft._field_docs import explain_fields
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 import aioraft
 import banks
-from aioraft._binding._replica._checks import _replay
+from aioraft._binding._replica._checks import _replay_check
 from banks import POISON, Ledger, bank_class, checks_are_stored
 
 SETTINGS = json.loads(sys.argv[1])
@@ -107,6 +107,6 @@ async def main() -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.CRITICAL)  # the commands raise on purpose
-    vars(_replay)["_CHECKPOINT_PAUSE_S"] = 3600.0  # as for a large state: only a clean close takes a snapshot
+    vars(_replay_check)["_CHECKPOINT_PAUSE_S"] = 3600.0  # as for a large state: only a clean close takes a snapshot
     stop_together()
     asyncio.run(main())

@@ -4,7 +4,7 @@ from unittest import mock
 
 from aioraft.objects._evolution._rollout._node_registries import NodeRegistries, Permission
 from aioraft.objects._evolution._rollout._registrar import Registrar
-from aioraft.objects._site import ObjectSite
+from aioraft.objects._replica_context import ObjectSite
 
 
 def founded_before_the_registry(*, is_so=True):

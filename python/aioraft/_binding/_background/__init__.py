@@ -2,7 +2,7 @@
 
 | module | what |
 |---|---|
-| `_loops`, `_supervisor`, `_databases` | the loops; how they run a handler; Django's connections around it |
+| `_loops`, `_supervisor`, `_django_connections` | the loops; how they run a handler; Django's connections around it |
 | `_rejoining` | the task in which a removed node joins anew, for which its loops and logs wait |
 | `_skipped_time` | what `aioraft.testing.advance` needs of them |
 """

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from .._runtime import runtime
-from .._runtime._body import acted_for
+from .._runtime._cancel_scope import acted_for
 from .._runtime._tasks import start_task
 from .._runtime._timeouts import Timeouts
 from .._wire._metrics import TaskMetrics, TransactionCounts

@@ -22,11 +22,11 @@ from .._config import Duration, as_seconds
 from .._errors import ConfigError, describe_type, safe_repr
 from .._hooks import takes_arguments
 from .._runtime import runtime
-from .._runtime._body import Body, act_for
+from .._runtime._cancel_scope import Body, act_for
 from .._runtime._tasks import start_task
 from .._runtime._timeouts import Timeouts
 from .._runtime._tracing import Delivery, tracing
-from ._databases import has_databases, own_connections
+from ._django_connections import has_databases, own_connections
 
 _GRACE_S: Final = 1.0
 """From the first cancellation of lost work to the second. It may run beside its successor meanwhile."""

@@ -33,15 +33,15 @@ from .._log._claims import Claims
 from .._log._commits import Commits
 from .._log._fences import Holding
 from .._log._leadership import Leadership, LeadershipChanges, Leading, Term, lead, wait_until_leader_known
-from .._log._room import as_items
+from .._log._backpressure import as_items
 from .._log._route import Route, before_sending
 from .._log._typed_results import read_or_error, result_reader
-from .._log._watch import AnswerWatch
+from .._log._query_watch import AnswerWatch
 from .._replica._replica import Replica
 from .._runtime import runtime
-from .._runtime._other_loops import on_loop
-from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
-from .._runtime._reaching import HasReadinessChecks
+from .._runtime._cross_loop_calls import on_loop
+from .._runtime._failure_backoff import paced_calls, paced_iterator, paces_itself, pause_after_failures
+from .._runtime._sync_adapter import HasReadinessChecks
 from .._runtime._tracing import tracing
 from .._state_machine import StateMachine, check_version
 from .._wire._entries import Data

@@ -11,7 +11,7 @@ from ..._core import DriverHandle
 from .._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_reachable, is_utf8, resolve_timeout
 from .._errors import ConfigError, MembershipError, MembershipTimeoutError, ReadTimeoutError, safe_repr
 from .._runtime._deadline import Deadline
-from .._runtime._pacing import paced_calls
+from .._runtime._failure_backoff import paced_calls
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status
 

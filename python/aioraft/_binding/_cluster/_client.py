@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from ... import _core
 from .. import _objects_layer
-from .._codec._hints import msgspec
+from .._codec._type_hints import msgspec
 from .._config import Config, Duration, check_cluster, check_socket_path, check_timeout, parse_address
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from .._log._claims import check_seconds
 from .._log._route import Route
 from .._runtime._futures import ignore_failure
-from .._runtime._pacing import paced_calls
+from .._runtime._failure_backoff import paced_calls
 from .._session._session import Session
 from .._wire._metrics import Metrics
 from ._calls import Calls

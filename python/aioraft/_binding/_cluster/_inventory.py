@@ -15,9 +15,9 @@ from .._coordination._last_ticks import last_and_next
 from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._futures import ignore_failure
-from .._runtime._other_loops import post_soon
+from .._runtime._cross_loop_calls import post_soon
 from .._runtime._tasks import shielded, start_task
-from .._wire._contents import Contents, InGroup, ListedBuild, ListedMember
+from .._wire._inventory_rows import Contents, InGroup, ListedBuild, ListedMember
 from ._groups import NodeGroups
 
 _NEW_S: Final = 1.0

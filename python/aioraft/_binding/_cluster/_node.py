@@ -31,14 +31,14 @@ from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, Remov
 from .._log._route import Route
 from .._memory import Budget, catch_up_entries, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
-from .._replica._checks._replay import CheckSchedule
-from .._replica._machine_guard import MachineGuard, MachinePresence
+from .._replica._checks._replay_check import CheckSchedule
+from .._replica._missing_machine_guard import MachineGuard, MachinePresence
 from .._replica._machine_health import MachineHealth
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._deadline import Deadline
 from .._runtime._futures import wait_uninterrupted
-from .._runtime._pacing import paced_calls
+from .._runtime._failure_backoff import paced_calls
 from .._runtime._tasks import start_task
 from .._state_machine import (
     MachineOrFactory,
@@ -53,7 +53,7 @@ from .._state_machine import (
 )
 from .._wire._entries import plain_index
 from .._wire._metrics import Metrics
-from .._wire._questions import (
+from .._wire._queries import (
     HasCode,
     HasCopies,
     HasGroup,
@@ -65,18 +65,18 @@ from .._wire._questions import (
     WhyStopped,
 )
 from .._wire._status import GroupInfo, GroupOrder
-from ._acceptance import report_when_accepted
+from ._build_acceptance import report_when_accepted
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_copies
 from ._inventory import Inventory
-from ._location import check_if_copied, record_location
-from ._machine_check import MachineCheck
-from ._one_cluster import OneCluster
-from ._policy import PolicySettings, Standing, check_policy
-from ._restored import has_yet_to_serve, note_serving, refuse_other_cluster
-from ._start import (
+from ._moved_directory import check_if_copied, record_location
+from ._state_machine_check import MachineCheck
+from ._split_brain_guard import OneCluster
+from ._voter_policy import PolicySettings, Standing, check_policy
+from ._restored_directory import has_yet_to_serve, note_serving, refuse_other_cluster
+from ._startup import (
     Place,
     Seeds,
     bind,

@@ -8,9 +8,9 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final, Literal, NamedTuple
 
-from .._runtime._frozen import thawed, unfrozen
-from ._hints import msgspec
-from ._offsets import keep_offset
+from .._runtime._freezegun import thawed, unfrozen
+from ._type_hints import msgspec
+from ._utc_offsets import keep_offset
 
 
 class Scalar(NamedTuple):

@@ -12,11 +12,11 @@ import inspect
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
-from ._composite import Reading, at_step, placed
-from ._hints import field_names, hook_of, style_of
+from ._composite_decoding import Reading, at_step, placed
+from ._type_hints import field_names, hook_of, style_of
 from ._lowering import Lower, Lowering, classes_of, encoder, unchanged
 from ._records import bare_maker
-from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -1,5 +1,5 @@
 """Encodes values as MessagePack by their declared types, and decodes them. msgspec does the work, with help from
-`_lowering` and `_mirrors`.
+`_lowering` and `_model_decoding`.
 
 `writer` also limits how deeply values are nested. msgspec recurses until the stack is full, and `apply` has less stack
 left than the code that proposes a command. So that code could encode a value that `apply` cannot. Such a value would
@@ -17,11 +17,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Union, cast, get_args, get_origin
 
 from .._errors import ConfigError
-from ._composite import Reading, native_decoder
-from ._hints import hints_of, is_model, msgspec
+from ._composite_decoding import Reading, native_decoder
+from ._type_hints import hints_of, is_model, msgspec
 from ._lowering import Lower, LoweredKey, Lowering, encoder, lower_untyped, unchanged
-from ._mirrors import mirrored_decoder
-from ._shapes import Shape, shape_of
+from ._model_decoding import mirrored_decoder
+from ._schemas import Shape, shape_of
 from ._validation import Role, Validation
 
 __all__ = [

@@ -11,7 +11,7 @@ from .._config import Duration, is_whole
 from .._errors import ConfigError, safe_repr
 from .._log._claims import DEFAULT_TTL, LISTED_MAX, LockHolder, check_name, check_seconds, check_ttl
 from .._log._log import Log
-from .._runtime._pacing import paced_calls, paced_iterator
+from .._runtime._failure_backoff import paced_calls, paced_iterator
 from ._lock import Election, Lock
 from ._presence import Attendance, Presence
 from ._schedules import Cron, Interval, Schedule

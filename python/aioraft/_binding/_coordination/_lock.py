@@ -14,8 +14,8 @@ from .._config import Duration, check_timeout
 from .._errors import LockLostError, NodeClosedError
 from .._log._claims import Claim, check_name, check_note, check_permits, check_ttl
 from .._log._log import Log
-from .._runtime._body import Body
-from .._runtime._pacing import paced_calls, paced_iterator
+from .._runtime._cancel_scope import Body
+from .._runtime._failure_backoff import paced_calls, paced_iterator
 from .._runtime._tracing import tracing
 
 

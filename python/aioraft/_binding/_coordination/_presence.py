@@ -15,7 +15,7 @@ from .._config import Duration, check_timeout
 from .._errors import ConfigError, FatalError, NodeClosedError, ProposalError, ReentrantCallError, describe_type
 from .._log._claims import Claim, LockHolder, check_name, check_ttl, default_note
 from .._log._log import Log
-from .._runtime._pacing import paced_calls, paced_iterator
+from .._runtime._failure_backoff import paced_calls, paced_iterator
 from .._runtime._tasks import start_task
 
 _log = logging.getLogger("aioraft.locks")

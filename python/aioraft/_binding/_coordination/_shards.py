@@ -23,7 +23,7 @@ from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._futures import failure_of
 from .._runtime._tasks import start_task
-from ._joining import joining
+from ._share_joining import joining
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
 

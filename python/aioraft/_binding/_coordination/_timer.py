@@ -26,8 +26,8 @@ from .._errors import (
 from .._log._claims import CLAIM_ENDED, Claim, default_note
 from .._log._log import Log
 from .._runtime import runtime
-from .._runtime._body import Body
-from .._runtime._pacing import paced_calls
+from .._runtime._cancel_scope import Body
+from .._runtime._failure_backoff import paced_calls
 from ._last_ticks import interval_ns, keep_ns, mark_of
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
 

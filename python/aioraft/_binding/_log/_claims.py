@@ -57,7 +57,7 @@ from .._errors import (
     safe_repr,
 )
 from .._runtime import runtime
-from .._runtime._body import Body
+from .._runtime._cancel_scope import Body
 from .._runtime._job_queue import JobQueue
 from .._runtime._timeouts import Timeouts
 from .._wire._metrics import LockMetrics

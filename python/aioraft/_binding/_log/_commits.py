@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 from ..._core import DriverHandle, Entry
 from .._errors import Compacted, NodeClosedError, ReentrantCallError
 from .._runtime._futures import failure_of, has_succeeded, ignore_failure
-from .._runtime._pacing import paced_call
+from .._runtime._failure_backoff import paced_call
 from .._runtime._tasks import start_task, until_done
 from .._wire._entries import epoch_of
 from ._leadership import wait_until_leader_known
 from ._log import Log
 from ._route import Route
-from ._starts import Start
+from ._subscription_start import Start
 
 _READ_BYTES = 256 * 1024
 

@@ -16,8 +16,8 @@ from ..._core import DriverHandle
 from .._background._loops import LoopTask
 from .._background._supervisor import Handler
 from .._errors import NodeClosedError, RaftError
-from .._runtime._body import Body
-from .._runtime._pacing import paced_calls
+from .._runtime._cancel_scope import Body
+from .._runtime._failure_backoff import paced_calls
 from ._fences import LogId, TermClaim
 from ._log import Log
 

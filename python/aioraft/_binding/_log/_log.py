@@ -18,18 +18,18 @@ from .._errors import (
     UnreadableValueError,
 )
 from .._runtime._deadline import Deadline
-from .._runtime._pacing import pause_after_failures
+from .._runtime._failure_backoff import pause_after_failures
 from .._state_machine import check_version
 from .._wire._entries import APPLICATION, OBJECT, Data, digest_in
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
 from ._backend import Backend
 from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
-from ._detour import Detour
+from ._slow_path import Detour
 from ._fences import Holding, fence_of, is_term
-from ._room import propose_slices
+from ._backpressure import propose_slices
 from ._route import Plain, Route
-from ._starts import STARTING, HeldWrites, Start
+from ._subscription_start import STARTING, HeldWrites, Start
 
 T = TypeVar("T")
 

@@ -21,9 +21,9 @@ from .._config import Config
 from .._errors import ConfigError, FatalError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
 from .._memory import Budget
 from .._runtime._deadline import Deadline
-from .._wire._answers import Answer
+from .._wire._query_result import Answer
 from .._wire._entries import Data
-from .._wire._first_calls import FirstCall
+from .._wire._idempotency_cache import FirstCall
 from .._wire._moved import CopyMovedError
 from .._wire._versions import VersionReport
 from ._backend import Backend, Outgoing

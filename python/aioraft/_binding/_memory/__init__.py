@@ -5,7 +5,7 @@
 | `_system` | the limits that the operating system sets, and what counts against them |
 | `_process` | how much of the tightest limit is left: for the state, for a moment, and for reads |
 | `_budget` | a node's `Budget`: exchanges these figures with its peers, and admits commands |
-| `_failed_jobs` | a count for the status, which goes along with the reports of the `Budget` |
+| `_dead_letter_counts` | a count for the status, which goes along with the reports of the `Budget` |
 
 Every node reports its memory. Only the objects layer has commands that ask the `Budget` for some.
 """

@@ -21,10 +21,10 @@ from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from .._errors import MemoryLimitError, RaftError, format_bytes
-from .._former.errors import NEVER_FITS
+from .._compat.errors import NEVER_FITS
 from .._wire._entries import UNREACHABLE_INDEX
 from .._wire._status import MemoryStatus
-from ._failed_jobs import FailedJobs, HasQueues
+from ._dead_letter_counts import FailedJobs, HasQueues
 from ._process import UNCHECKED_BYTES, Gauge
 
 if TYPE_CHECKING:

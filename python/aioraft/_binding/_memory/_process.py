@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from .._config import DEFAULT_SNAPSHOT_TRAIL, Config
 from .._errors import MemoryLimitError, format_bytes
-from .._former.errors import IN_PAGES
+from .._compat.errors import IN_PAGES
 from .._runtime import runtime
 from .._wire._status import reserve_bytes
 from . import _system

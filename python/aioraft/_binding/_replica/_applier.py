@@ -13,13 +13,13 @@ from .._log._backend import Backend
 from .._log._route import Route
 from .._shortages import DescriptorShortage
 from .._state_machine import StateMachine
-from .._wire._contents import Contents, InGroup
+from .._wire._inventory_rows import Contents, InGroup
 from .._wire._outcomes import NO_OBJECTS
-from ._checks._comparison import StateComparison
+from ._checks._state_comparison import StateComparison
 from ._checks._digests import Digests
-from ._checks._raised import RaisedEntries
-from ._checks._replay import ReplayCheck
-from ._site import CopySite
+from ._checks._apply_failures import RaisedEntries
+from ._checks._replay_check import ReplayCheck
+from ._replica_context import CopySite
 
 
 class Applier(abc.ABC):

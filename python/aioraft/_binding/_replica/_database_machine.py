@@ -16,11 +16,11 @@ from .._runtime import runtime
 from .._runtime._fork_gate import fork_gate
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage, is_out_of_descriptors
 from .._wire._entries import APPLICATION
-from ._checks._raised import RaisedEntries
-from ._checks._replay import ReplayCheck
+from ._checks._apply_failures import RaisedEntries
+from ._checks._replay_check import ReplayCheck
 from ._checks._row_checks import RowChecks
 from ._compared_machine import ComparedMachine, _entry_kind
-from ._site import CopySite
+from ._replica_context import CopySite
 from ._writer_thread import WriterThread
 
 _FIRST_WAIT_S: Final = 0.01

@@ -28,7 +28,7 @@ from .._shortages import (
 )
 from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error, of_result
 from ._database_machine import DatabaseMachine
-from ._refresh_rounds import Progress
+from ._watch_refresh import Progress
 
 WAITING_MAX: Final = 256
 """How many calls may wait for a thread. Watches do not count: each question has one run at most."""

@@ -29,29 +29,29 @@ from .._state_machine import (
     is_durable,
     is_refusal,
 )
-from .._wire._answers import Answer
+from .._wire._query_result import Answer
 from .._wire._entries import plain_index
-from .._wire._first_calls import FirstCall, keep
+from .._wire._idempotency_cache import FirstCall, keep
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error
-from .._wire._questions import ABOUT_NODE, FindFirstCall, NodeQuestion, ReportVersion, decode_node_question, decode_wait
+from .._wire._queries import ABOUT_NODE, FindFirstCall, NodeQuestion, ReportVersion, decode_node_question, decode_wait
 from .._wire._versions import VersionReport
 from ._applier import Applier
-from ._checks._comparison import StateComparison
-from ._checks._raised import RaisedEntries
+from ._checks._state_comparison import StateComparison
+from ._checks._apply_failures import RaisedEntries
 from ._checks._readiness import Readiness
-from ._checks._replay import CheckSchedule, ReplayCheck
+from ._checks._replay_check import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
 from ._client_waits import ClientWaits
 from ._compared_machine import ComparedMachine
 from ._database_machine import DatabaseMachine
 from ._database_queries import DatabaseQueries
-from ._machine_guard import MachineGuard
+from ._missing_machine_guard import MachineGuard
 from ._machine_health import MachineHealth
-from ._schedule import Schedule
-from ._site import CopySite
+from ._scheduled_commands import Schedule
+from ._replica_context import CopySite
 from ._upgrades import Upgrades
-from ._watched_questions import WatchedQuestions
+from ._watched_queries import WatchedQuestions
 
 
 class NodeParts(NamedTuple):

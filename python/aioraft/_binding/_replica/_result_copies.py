@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .._wire._first_calls import keep
+from .._wire._idempotency_cache import keep
 from .._wire._outcomes import copy_result, of_result
 
 # Who wants a result, as bits. The core has the same ones.

@@ -18,8 +18,8 @@ from typing import Any, Final, TypeVar
 from .._shortages import RETRY_S, ShortageWarning, ThreadShortage
 from .._system import files, serving, signals
 from . import _clock
-from ._forks import abandon_imports, finish_imports
-from ._frozen import running_loop, unfrozen
+from ._fork_imports import abandon_imports, finish_imports
+from ._freezegun import running_loop, unfrozen
 
 T = TypeVar("T")
 

@@ -6,12 +6,12 @@ import asyncio
 from typing import Final
 
 from ..._core import DriverHandle
-from .._codec._hints import msgspec
+from .._codec._type_hints import msgspec
 from .._log._route import before_sending
 from .._runtime._deadline import Deadline
 from .._wire._entries import OBJECT
 from .._wire._outcomes import await_query
-from .._wire._questions import LifetimeOfKeys, encode_question
+from .._wire._queries import LifetimeOfKeys, encode_question
 
 _VALID_S: Final = 10.0
 """For how long an answer counts. The nodes may restart with another setting."""

@@ -1,1 +1,1 @@
-"""The commands that show and change a running cluster. `_others` calls all members, and `_keyboard` serves `top`."""
+"""The commands that show and change a running cluster. `_peer_status` calls all members, and `_keyboard` serves `top`."""

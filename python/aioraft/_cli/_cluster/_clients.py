@@ -16,7 +16,7 @@ from .._connect import add_node_arguments, call_cluster
 from .._output import columns, printable, write_result
 from ._locks import HOLDERS_MAX, HeldIn, fetch_group_holders
 from ._members import status_and_members
-from ._others import ask_others
+from ._peer_status import ask_others
 
 _FAILURE = "did not report its clients"
 

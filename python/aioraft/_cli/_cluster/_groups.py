@@ -15,7 +15,7 @@ from .._connect import add_node_arguments, call_cluster, parse_group
 from .._output import columns, printable, write_result
 from .._parser import count
 from ._members import Members, NodeStatus, status_and_members
-from ._others import ask_others
+from ._peer_status import ask_others
 
 
 def _groups_arguments(parser: argparse.ArgumentParser) -> None:

@@ -15,7 +15,7 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._output import columns, printable, write_result
 from ._members import Members, NodeStatus
-from ._others import ask_others
+from ._peer_status import ask_others
 
 HOLDERS_MAX = 5000
 """How many holders to ask a node for. This is more than one answer can hold, so the node sends as many as fit."""

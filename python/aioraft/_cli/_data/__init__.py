@@ -2,7 +2,7 @@
 
 | module | what |
 |---|---|
-| `_content`, `_kinds` | values as JSON; the ready-made classes |
+| `_json_lines`, `_kinds` | values as JSON; the ready-made classes |
 | `_retry_all` | `aioraft failed --retry-all` |
 | `_backup_objects`, `_offline` | the objects in a backup; applies its tail without a node |
 | `_logged_commands` | the commands and keys in an entry |

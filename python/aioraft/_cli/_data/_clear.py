@@ -10,7 +10,7 @@ from typing import Any
 from aioraft import objects
 from aioraft._binding._cluster._calls import Calls
 from aioraft._binding._errors import format_bytes
-from aioraft._binding._wire._contents import ListedObject
+from aioraft._binding._wire._inventory_rows import ListedObject
 
 from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand

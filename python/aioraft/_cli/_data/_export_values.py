@@ -9,11 +9,11 @@ from types import GenericAlias
 from typing import Any
 
 from aioraft._binding._codec._values import builtin, decoder_of, encoder, raw
-from aioraft.objects._evolution._convert._prefix import Writers, split_prefix
+from aioraft.objects._evolution._convert._schema_prefix import Writers, split_prefix
 from aioraft.objects._evolution._describe._encoding import dump, load
 from aioraft.objects._evolution._registry._registered_object import RegisteredObject
 
-from ._content import Record
+from ._json_lines import Record
 
 
 class ExportedValues:

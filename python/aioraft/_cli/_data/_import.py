@@ -19,7 +19,7 @@ from typing import Any, Final, cast
 
 from aioraft._binding._cluster._client import Client, connect
 from aioraft._binding._cluster._groups import ClientGroups, Group
-from aioraft._binding._cluster._groups._states import STATE
+from aioraft._binding._cluster._groups._state_factory import STATE
 from aioraft._binding._codec._values import encoder
 from aioraft._binding._config import is_whole
 from aioraft._binding._errors import (
@@ -34,14 +34,14 @@ from aioraft._binding._errors import (
 from aioraft._binding._system.text import LineError
 from aioraft.objects import Objects
 from aioraft.objects._codec._json import from_json, to_hashable
-from aioraft.objects._evolution._registry._declaring import replica_class
+from aioraft.objects._evolution._registry._declarations import replica_class
 
 from .._client import client_addresses, client_config, exit_status_of, has_group
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_cluster_arguments, add_group_argument, add_timeout_argument
 from .._files import PIPE, display_name, progress
 from .._output import plural, printable, write_notice
-from ._content import Record, records
+from ._json_lines import Record, records
 from ._import_types import Choices, TypedLine, check_types, complete_types, convert_lines
 from ._kinds import KINDS, Call
 

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from aioraft._binding._cluster._calls import Calls
-from aioraft._binding._cluster._groups._states import STATE
+from aioraft._binding._cluster._groups._state_factory import STATE
 from aioraft._binding._errors import ApplyError
 from aioraft._binding._system.text import LineError, decode_text
 from aioraft.objects import Dict, Update

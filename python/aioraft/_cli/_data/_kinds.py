@@ -15,7 +15,7 @@ from aioraft.objects import Replicated
 from aioraft.objects._queues._state import JobRecord
 from aioraft.objects._topics._messages import check_context, check_subject
 
-from ._content import Record
+from ._json_lines import Record
 
 Call: TypeAlias = tuple[str, dict[str, Any]]
 """The name of a command, and its arguments."""

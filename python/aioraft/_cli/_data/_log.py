@@ -12,7 +12,7 @@ from typing import Literal, TypedDict, cast
 
 from aioraft import _core
 from aioraft._binding._wire._admin import AdminError
-from aioraft._binding._wire._contents import ListedObject
+from aioraft._binding._wire._inventory_rows import ListedObject
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, admin_client_factory, call_cluster, exit_status_of_admin

@@ -9,7 +9,7 @@ from types import GenericAlias
 from typing import Any, Final, TypedDict
 
 from aioraft._binding._codec._values import builtin, decoder_of, raw
-from aioraft._binding._wire._contents import ListedObject
+from aioraft._binding._wire._inventory_rows import ListedObject
 from aioraft.objects._classes._replicated import schema_of
 from aioraft.objects._codec._json import to_json
 from aioraft.objects._ready_made_bases import READY_MADE_CLASSES

@@ -8,7 +8,7 @@ from typing import Any, TypedDict
 
 from aioraft._binding._cluster._client import Client
 from aioraft._binding._errors import RaftError
-from aioraft._binding._wire._contents import ListedObject
+from aioraft._binding._wire._inventory_rows import ListedObject
 from aioraft.objects import Objects, Queue
 
 from .._client import client_config, connect_client, exit_status_of, open_log

@@ -14,7 +14,7 @@ import sys
 from typing import Final, TypedDict, cast
 
 from aioraft import _core
-from aioraft._binding._cluster._restored import marked_early
+from aioraft._binding._cluster._restored_directory import marked_early
 from aioraft._binding._errors import ConfigError, RaftError, format_bytes
 from aioraft._binding._wire._admin import AdminError
 from aioraft._binding._wire._status import is_only_doubt
@@ -25,8 +25,8 @@ from .._files import PIPE, as_regular_file, display_name, is_pipe, progress, siz
 from .._output import exact_time, plural, printable, write_notice
 from .._parser import node_id
 from ._data_dir import _format_groups
-from ._moment import add_moment_arguments, check_moment_arguments, write_moment
-from ._owner import keeping_owner
+from ._point_in_time import add_moment_arguments, check_moment_arguments, write_moment
+from ._file_ownership import keeping_owner
 
 _USE_THAT_BUILD: Final = (
     "a restored node replays the entries since the base backup, and the results of your own code are not verified: "

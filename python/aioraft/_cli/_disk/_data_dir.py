@@ -21,7 +21,7 @@ from .._connect import add_group_argument
 from .._logged_sql import LoggedSQL, describe_sql, has_sqlite, sql_in
 from .._output import columns, is_confirmed, plural, sections, write_result
 from .._parser import did_you_mean
-from ._owner import keeping_owner
+from ._file_ownership import keeping_owner
 
 
 def _inspect_arguments(parser: argparse.ArgumentParser) -> None:

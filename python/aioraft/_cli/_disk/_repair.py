@@ -13,13 +13,13 @@ from aioraft import _core
 from aioraft._binding._errors import RaftError
 
 from .._cluster._members import StatusAnswer, fetch_members, fetch_status, resolve_member_ids
-from .._cluster._others import ask_others
+from .._cluster._peer_status import ask_others
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._output import plural, printable, write_lines, write_notice, write_result
 from .._parser import count, member, node_id
 from ._data_dir import FINDING_THE_ENTRY, Replay, Report, Stop, database_has_applied, describe_log, read_report
-from ._owner import keeping_owner
+from ._file_ownership import keeping_owner
 
 _REPAIRS_AT_ONCE: Final = 16
 

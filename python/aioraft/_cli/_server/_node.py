@@ -17,8 +17,8 @@ from typing import Any, Never
 from aiohttp import web
 
 import aioraft
-from aioraft._binding._cluster._settings import LONG_NAMES
-from aioraft._binding._cluster._start import bind
+from aioraft._binding._cluster._env_settings import LONG_NAMES
+from aioraft._binding._cluster._startup import bind
 from aioraft._binding._system import signals
 from aioraft._binding._system.text import decode_text
 from aioraft.aiohttp import hand_over
@@ -26,7 +26,7 @@ from aioraft.aiohttp import hand_over
 from .._command import CommandError, ExitStatus
 from .._output import printable
 from ._app import make_app
-from ._imported import import_objects
+from ._object_import import import_objects
 from ._objects import make_objects
 from ._settings import (
     VARIABLE_PREFIX,

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, Literal, cast
 
 import aioraft
-from aioraft._binding._cluster._settings import (
+from aioraft._binding._cluster._env_settings import (
     ALL_SECTIONS,
     LONG_NAMES,
     SECTIONS,

@@ -10,7 +10,7 @@ import tempfile
 from typing import TypedDict
 
 from aioraft import _core
-from aioraft._binding._cluster._restored import marked_early
+from aioraft._binding._cluster._restored_directory import marked_early
 from aioraft._binding._errors import ConfigError, RaftError, format_bytes
 from aioraft._binding._system import files
 from aioraft.sqlite._database._export import Export, export_backup
@@ -18,7 +18,7 @@ from aioraft.sqlite._database._import import prepare_state
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._disk._backup import NEXT_STEPS, add_founder_arguments
-from .._disk._owner import keeping_owner
+from .._disk._file_ownership import keeping_owner
 from .._files import as_regular_file, display_name, is_pipe, progress, signals_as_exceptions, size_of, temporary_path
 from .._output import plural, printable, write_notice, write_result
 

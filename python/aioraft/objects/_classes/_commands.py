@@ -6,12 +6,12 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from ..._binding._codec._hints import signature_of
+from ..._binding._codec._type_hints import signature_of
 from ..._binding._config import Timeout
 from ..._binding._errors import ConfigError, safe_repr
 from ..._binding._log._fences import Holding
 from ..._binding._state_machine import Raises
-from ._appearance import HOLDING, STALE, TIMEOUT, as_coroutine_method
+from ._introspection import HOLDING, STALE, TIMEOUT, as_coroutine_method
 from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
 from ._replicated import Declared, Replicated, command_caller, query_caller
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from ..._binding._codec._shapes import Shape, shape_of
+from ..._binding._codec._schemas import Shape, shape_of
 from ..._binding._errors import ConfigError
-from ..._binding._usage import warn_of_usage
+from ..._binding._usage_warnings import warn_of_usage
 
 _REPR_OF_STR_OR_INT: Final = re.compile(r"""['"].*|-?\d+""")
 """The shape of a `Literal` has only the `repr` of each value."""

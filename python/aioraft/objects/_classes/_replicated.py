@@ -23,30 +23,30 @@ from typing import (
     overload,
 )
 
-from ..._binding._codec._hints import fill_in, hints_of, parameters, signature_of
+from ..._binding._codec._type_hints import fill_in, hints_of, parameters, signature_of
 from ..._binding._codec._values import check_encodable, decoder, plain_types, raw, writer
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout
 from ..._binding._coordination._calls import CoordinationCalls
 from ..._binding._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
 from ..._binding._log._route import Route
-from ..._binding._runtime._pacing import raise_paced
-from ..._binding._runtime._reaching import SyncCalls
+from ..._binding._runtime._failure_backoff import raise_paced
+from ..._binding._runtime._sync_adapter import SyncCalls
 from ..._binding._runtime._tracing import traced_call, tracing
 from ..._binding._state_machine import Raises, check_raises
 from ..._core import Entry
-from .._evolution._convert._originals import Originals
+from .._evolution._convert._unknown_fields import Originals
 from .._log._backend import Backend, Call, backend_of
-from .._log._inside import DIRECT_CALLS
+from .._log._transaction_context import DIRECT_CALLS
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
 from .._progress import Progress
 from .._tables._table import Table, frozen_state_error
 from .._wire._headers import ObjectCommand, command_header
-from ._first_puts import FirstPuts
-from ._guarded import Guards, call_guarded, call_in_steps
+from ._round_trip_warnings import FirstPuts
+from ._guarded_commands import Guards, call_guarded, call_in_steps
 from ._key_types import warn_of_set_elements, warn_of_table_keys
 from ._signature import Signature
-from ._traced import send_traced
+from ._traced_commands import send_traced
 
 
 class Home(Protocol):

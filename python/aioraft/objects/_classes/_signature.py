@@ -9,9 +9,9 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
-from ..._binding._codec._hints import fill_in, hints_of, signature_of
-from ..._binding._codec._offsets import ZONED
-from ..._binding._codec._shapes import shape_of
+from ..._binding._codec._type_hints import fill_in, hints_of, signature_of
+from ..._binding._codec._utc_offsets import ZONED
+from ..._binding._codec._schemas import shape_of
 from ..._binding._codec._validation import roles_of
 from ..._binding._codec._values import (
     ARGUMENT_LEVELS_MAX,
@@ -30,10 +30,10 @@ from ..._binding._errors import ConfigError, MemoryLimitError, describe_type
 from ..._binding._memory import check_read
 from ..._binding._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._core import weigh_msgpack
-from .._codec._weights import Surplus, surplus_of
+from .._codec._memory_overhead import Surplus, surplus_of
 from .._evolution._convert._results import PackedShape, is_typed, packed_shape_of, result_decoder
 from .._wire._expiry import ttl_on_wire
-from ._growth import SMALL_BYTES, check_decodable
+from ._memory_estimate import SMALL_BYTES, check_decodable
 
 
 @dataclasses.dataclass(frozen=True)

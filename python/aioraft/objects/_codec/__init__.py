@@ -2,9 +2,9 @@
 
 | module | what |
 |---|---|
-| `_derived`, `_determinism` | updates the fields that a hook computes; whether it gives the same result everywhere |
+| `_derived_fields`, `_determinism` | updates the fields that a hook computes; whether it gives the same result everywhere |
 | `_round_trip` | says how a value would come back changed |
 | `_immutable` | whether readers may share a value |
-| `_weights` | the memory that models take |
+| `_memory_overhead` | the memory that models take |
 | `_json`, `_masking` | show values to operators, without their secrets |
 """

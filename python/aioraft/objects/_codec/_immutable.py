@@ -10,7 +10,7 @@ import uuid
 from collections.abc import Collection
 from typing import Any, Final, cast
 
-from ..._binding._codec._hints import is_model
+from ..._binding._codec._type_hints import is_model
 from ..._binding._codec._values import PLAIN
 
 _SCALARS: Final = PLAIN | {

@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import Any, Final, cast
 
 from ..._binding._codec._lowering import as_key
-from ..._binding._codec._offsets import Zoned
+from ..._binding._codec._utc_offsets import Zoned
 
 _TAG_PREFIX: Final = "$"
 

@@ -11,7 +11,7 @@ import urllib.parse
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, cast
 
-from ..._binding._codec._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ..._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 
 _HIDDEN: Final = "**********"
 _START_CHARS: Final = 16

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from ..._binding._codec._shapes import Shape
+from ..._binding._codec._schemas import Shape
 from ..._binding._errors import ConfigError, UnreadableValueError
 from .._classes._signature import Caller, Exactly, Steps
 from .._evolution._convert._stored_values import TOKEN

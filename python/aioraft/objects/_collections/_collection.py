@@ -9,13 +9,13 @@ from typing import Any, ClassVar, Final, Generic
 from ..._binding._codec._validation import looks_up
 from ..._binding._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
 from ..._binding._runtime._deadline import Deadline
-from .._classes._growth import grows
+from .._classes._memory_estimate import grows
 from .._classes._options import command, query
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._evolution._convert._stored_values import token_of, value_in, with_value
 from .._tables._table import Table
-from .._wire._questions import OTHER_TYPES
+from .._wire._queries import OTHER_TYPES
 from .._wire._type_ids import ByFingerprint, ByMigrations
 from ._value_signature import V, ValueSignature
 

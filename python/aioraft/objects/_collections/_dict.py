@@ -12,22 +12,22 @@ from ..._binding._config import Duration
 from ..._binding._errors import ConfigError, safe_repr
 from ..._binding._memory import ROW_BYTES
 from ..._binding._runtime import runtime
-from .._classes._growth import grows, is_no_longer
+from .._classes._memory_estimate import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local
-from .._former.classes import first_had
+from .._compat.classes import first_had
 from .._tables._listing import Selection
 from .._tables._scan import PAGE_ROWS, Scan, page_of
 from .._tables._table import Table
 from .._watching._waiting import DELETED, Changes, Cursor, Update
 from .._watching._watch import Watch
 from .._wire._expiry import Date, ttl_from_wire
-from .._wire._levels import since_level
+from .._wire._feature_levels import since_level
 from .._wire._registry import NEEDS_REGISTRY, NO_LIMITS, Limits
 from ._caller_steps import compares, computes, removes
 from ._collection import Collection
 from ._deadlines import Deadlines
-from ._numbers import Numbers
+from ._increment import Numbers
 from ._value_signature import V
 
 if TYPE_CHECKING:

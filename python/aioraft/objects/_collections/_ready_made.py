@@ -9,12 +9,12 @@ import functools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, TypeVar, Unpack, cast
 
-from ..._binding._codec._hints import fill_in
-from ..._binding._codec._offsets import in_utc
-from ..._binding._codec._shapes import shape_of
+from ..._binding._codec._type_hints import fill_in
+from ..._binding._codec._utc_offsets import in_utc
+from ..._binding._codec._schemas import shape_of
 from ..._binding._codec._validation import looks_up
 from ..._binding._codec._values import writer
-from .._classes._growth import grows, is_no_longer
+from .._classes._memory_estimate import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
@@ -22,7 +22,7 @@ from .._evolution._describe._keys import has_members
 from .._tables._listing import Selection
 from .._tables._scan import Scan, page_of
 from .._tables._table import Table
-from .._wire._levels import gated
+from .._wire._feature_levels import gated
 from ._caller_steps import compares, removes
 from ._collection import Collection
 from ._unknown_keys import MembersSignature

@@ -8,7 +8,7 @@ docs/contributing/changing-types.md explains the words, the states of an object,
 | `_handover` | moves an object between the registry and a class of the application |
 | `_announcements` | what the members have announced about their builds |
 | `_registry` | the ready-made objects, whose values every replica stores as bytes, each with its writer's shape |
-| `_own_classes` | the application's own classes, whose state every replica decodes |
+| `_custom_classes` | the application's own classes, whose state every replica decodes |
 | `_convert` | reads and merges single values that were written with another shape |
 | `_describe` | the shape of a type as data, and which fields of two shapes are the same |
 

@@ -12,11 +12,11 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any
 
 from ..._binding._codec._values import encoder
-from ..._binding._wire._reports import decode_report
+from ..._binding._wire._digest_reports import decode_report
 from .._classes._methods import Method
 from .._wire._announcements import Announcement, Versions, decode_announcement, encode_announcement
-from ._own_classes._initial_fields import InitialFields
-from ._own_classes._member_types import MemberTypes
+from ._custom_classes._initial_fields import InitialFields
+from ._custom_classes._member_types import MemberTypes
 from ._registry._accepted_defaults import digest_of_defaults
 from ._registry._registry import Registry
 

@@ -17,7 +17,7 @@ from ..._binding._log._log import Log
 from ..._binding._log._route import Route, not_sent_error
 from ..._binding._runtime._deadline import Deadline
 from .._wire._pages import Page
-from .._wire._questions import Browse
+from .._wire._queries import Browse
 from .._wire._transactions import Commit, Guarded, Reading, ReadRequest
 from .._wire._type_ids import TypeId
 

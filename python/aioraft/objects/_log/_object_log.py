@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeVar, cast
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from ..._binding._log._log import Log
 from ..._binding._runtime import runtime
-from ..._binding._runtime._pacing import pause_after_failures
+from ..._binding._runtime._failure_backoff import pause_after_failures
 from ._backend import Backend, Call, backend_of
 from ._wait_queues import WaitQueues
 

@@ -11,12 +11,12 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 
 from ..._binding._codec._values import encoder
-from ..._binding._runtime._other_loops import post_soon
-from ..._binding._runtime._pacing import paced_call
+from ..._binding._runtime._cross_loop_calls import post_soon
+from ..._binding._runtime._failure_backoff import paced_call
 from ..._binding._runtime._tasks import shielded
 from ..._binding._wire._outcomes import await_query
 from ..._core import DriverHandle
-from .._wire._questions import Wait
+from .._wire._queries import Wait
 
 Send: TypeAlias = Callable[[bytes], Awaitable[tuple[int, bytes]]]
 

@@ -20,7 +20,7 @@ from ..._binding._runtime._tasks import start_task
 from ..._binding._runtime._tracing import Delivery, tracing
 from .._watching._query_watch import watch_query
 from ._calls import QueueCalls
-from ._intake import Intake
+from ._job_fetcher import Intake
 from ._running_job import HELD_JOB, HeldJob, log_of
 
 _CONCURRENCY_MAX: Final = 10_000

@@ -28,10 +28,10 @@ from .._classes._replicated import Local
 from .._collections._collection import Collection
 from .._collections._deadlines import Deadlines
 from .._collections._value_signature import V
-from .._former.queue_errors import QUEUE_FULL
+from .._compat.queue_errors import QUEUE_FULL
 from .._tables._table import Table
 from ._jobs import Job, JobState, JobStatus, Terms
-from ._turns import Turns
+from ._wakeups import Turns
 
 UNNAMED: Final = "put:"
 """The id of a job from `put` is this, its number, and its salt."""

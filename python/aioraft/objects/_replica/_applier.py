@@ -11,15 +11,15 @@ from ..._binding._errors import FatalError
 from ..._binding._log._route import Route
 from ..._binding._replica._applier import Applier, Collector, begin_test_checks
 from ..._binding._replica._checks._digests import Digests
-from ..._binding._replica._checks._raised import RaisedEntries
-from ..._binding._replica._checks._replay import ReplayCheck
+from ..._binding._replica._checks._apply_failures import RaisedEntries
+from ..._binding._replica._checks._replay_check import ReplayCheck
 from ..._binding._replica._replica import Replica, make_applier
-from ..._binding._replica._site import CopySite
-from ..._binding._wire._contents import InGroup
-from .._classes._hidden import hide_state
-from .._evolution._own_classes._types import local_types_of
-from .._evolution._registry._declaring import declaration_of
-from .._evolution._rollout._judge import Judge
+from ..._binding._replica._replica_context import CopySite
+from ..._binding._wire._inventory_rows import InGroup
+from .._classes._stale_read_guard import hide_state
+from .._evolution._custom_classes._types import local_types_of
+from .._evolution._registry._declarations import declaration_of
+from .._evolution._rollout._compatibility import Judge
 from .._tables._listing import Listing
 from ._local_backend import LocalBackend
 from ._lost_changes import find_lost_changes

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias
 
 from ..._binding._codec._values import decoder_of
 from ..._binding._errors import BuildRefusal, ConfigError
-from ..._binding._replica._checks._comparison import StateComparison
+from ..._binding._replica._checks._state_comparison import StateComparison
 from ..._importing import publish_errors
 from .._classes._methods import Method
 from .._classes._replicated import Replicated

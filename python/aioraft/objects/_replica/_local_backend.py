@@ -18,14 +18,14 @@ from .._log._backend import Backend, Call, Compound, Request, pause_for_admissio
 from .._log._object_log import ObjectLog
 from .._tables._listing import Listing
 from .._wire._pages import Page
-from .._wire._questions import Browse, RunQuery
+from .._wire._queries import Browse, RunQuery
 from .._wire._transactions import Reading, ReadRequest, entry_of
 from .._wire._type_ids import TypeId
 from ._objects import Objects
-from ._running_copy import RunningCopy
-from ._serving._answers import Answers
+from ._running_replica import RunningCopy
+from ._serving._client_queries import Answers
 from ._serving._browsing import browse
-from ._serving._results import OWN
+from ._serving._watched_queries import OWN
 
 T = TypeVar("T")
 

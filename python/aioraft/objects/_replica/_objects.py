@@ -13,13 +13,13 @@ from typing import Any, Final, cast
 
 from ..._binding._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from ..._binding._log._route import Route
-from ..._binding._replica._checks._comparison import StateComparison
+from ..._binding._replica._checks._state_comparison import StateComparison
 from ..._binding._replica._checks._digests import Digests
-from ..._binding._replica._checks._raised import RaisedEntries
-from ..._binding._replica._checks._replay import ReplayCheck
-from ..._binding._replica._machine_guard import MachineGuard
+from ..._binding._replica._checks._apply_failures import RaisedEntries
+from ..._binding._replica._checks._replay_check import ReplayCheck
+from ..._binding._replica._missing_machine_guard import MachineGuard
 from ..._binding._replica._result_copies import ResultCopies
-from ..._binding._replica._site import CopySite
+from ..._binding._replica._replica_context import CopySite
 from ..._binding._runtime import runtime
 from ..._binding._state_machine import (
     LOCAL_ERRORS,
@@ -41,10 +41,10 @@ from .._evolution._announcements import Announcements
 from .._evolution._command_gate import CommandGate
 from .._evolution._describe._migrations import TypeChanged
 from .._evolution._handover._switch import OperatorChanges
-from .._evolution._handover._to_own_class import release
-from .._evolution._own_classes._initial_fields import InitialFields, read_fields, write_fields
-from .._evolution._own_classes._member_types import MemberTypes
-from .._evolution._own_classes._methods import Methods
+from .._evolution._handover._to_custom_class import release
+from .._evolution._custom_classes._initial_fields import InitialFields, read_fields, write_fields
+from .._evolution._custom_classes._member_types import MemberTypes
+from .._evolution._custom_classes._methods import Methods
 from .._evolution._registry._lookup import Lookup
 from .._evolution._registry._registry import Registry
 from .._evolution._registry._states import has_rows
@@ -54,26 +54,26 @@ from .._log._backend import Backend
 from .._log._object_log import ObjectLog
 from .._progress import Progress
 from .._queues._queue import Queue
-from .._site import ObjectSite
+from .._replica_context import ObjectSite
 from .._wire._headers import split_header
-from .._wire._levels import OPEN_COMMAND_GATE
+from .._wire._feature_levels import OPEN_COMMAND_GATE
 from .._wire._registry import DROP, OPEN_TYPE_GATE, REGISTER, RELEASE, Registration, TypeGate
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded
 from ._checks._defects import log_if_defect
 from ._checks._digests import ObjectDigests
 from ._dispatcher import IN_STEPS, Dispatcher, ObjectsMismatch, Step, Wrap
-from ._drafts._past import Past
-from ._gate import MemoryGate
+from ._drafts._undo_log import Past
+from ._memory_gate import MemoryGate
 from ._journal import Journal
-from ._running_copy import RunningCopy
-from ._serving._answers import Answers
+from ._running_replica import RunningCopy
+from ._serving._client_queries import Answers
 from ._serving._client_waits import ObjectWaits
-from ._serving._results import Results
+from ._serving._watched_queries import Results
 from ._shared_watches import WatchAnnouncer, changes_of, restore_watches
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
-from ._upkeep import Upkeep
+from ._eviction import Upkeep
 
 _KEYS_SWEPT_S: Final = 2.0
 """Idempotency keys that expire within this time are removed together, so that an idle log needs few entries."""

@@ -14,7 +14,7 @@ from typing import Any
 from ..._binding._errors import RaftError
 from ..._binding._wire._entries import NOTE
 from .._classes._replicated import Replicated
-from .._site import ObjectSite
+from .._replica_context import ObjectSite
 from .._watching._waiting import Changes
 
 

@@ -3,5 +3,5 @@
 | module | what |
 |---|---|
 | `_remote_backend` | owns the objects of a session, encodes their calls for the host, and decodes its answers |
-| `_negotiation`, `_asking` | what follows if the host declines a command |
+| `_negotiation`, `_polling` | what follows if the host declines a command |
 """

@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 from ..._binding._codec._values import builtin, decoder_of
 from ..._binding._errors import ConfigError, NotCommittedError, ReadTimeoutError
-from ..._binding._former.errors import from_node
+from ..._binding._compat.errors import from_node
 from ..._binding._log._route import before_sending, not_sent_error
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._futures import ignore_failure
@@ -18,11 +18,11 @@ from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._status import NO_LEADER
 from ..._core import DriverHandle
 from .._classes._methods import Method
-from .._evolution._own_classes._argument_losses import describe_unknown_version, why_call_must_wait
-from .._evolution._own_classes._types import EncodedTypes
+from .._evolution._custom_classes._argument_losses import describe_unknown_version, why_call_must_wait
+from .._evolution._custom_classes._types import EncodedTypes
 from .._log._backend import CHECK_AGAIN_S
-from .._log._polling_turns import PollingTurns, Turn
-from .._wire._questions import (
+from .._log._shared_polling import PollingTurns, Turn
+from .._wire._queries import (
     AdmitCall,
     AdmitEntries,
     Admitted,
@@ -33,7 +33,7 @@ from .._wire._questions import (
     encode_object_question,
 )
 from .._wire._type_ids import ByFingerprint
-from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
+from ._polling import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
 
 _Builds: TypeAlias = dict[Method, list[tuple[EncodedTypes, list[int]]]]
 

@@ -15,7 +15,7 @@ import typing
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Literal, Never
 
-from ..._binding._codec._hints import parameters
+from ..._binding._codec._type_hints import parameters
 from ..._binding._codec._values import decoder_of, encoder
 from ..._binding._errors import (
     AppliedWithoutResultError,
@@ -29,7 +29,7 @@ from ..._binding._errors import (
     RemoteError,
     UnreadableValueError,
 )
-from ..._binding._former.errors import from_node
+from ..._binding._compat.errors import from_node
 from ..._binding._log._backend import Outgoing
 from ..._binding._log._log import Log
 from ..._binding._log._route import before_sending
@@ -39,7 +39,7 @@ from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._outcomes import await_query, encode_result
 from ..._core import DriverHandle
-from .._classes._hidden import hide_state
+from .._classes._stale_read_guard import hide_state
 from .._classes._methods import Method
 from .._classes._replicated import Replicated, check_object_name, check_objects, check_target
 from .._evolution._rollout._session_type_ids import SessionTypeIds
@@ -50,7 +50,7 @@ from .._progress import Progress
 from .._tables._listing import Listing
 from .._wire._headers import split_header
 from .._wire._pages import Page
-from .._wire._questions import (
+from .._wire._queries import (
     AdmitRecord,
     Browse,
     Convert,

@@ -15,7 +15,7 @@ from typing import Final, Generic, cast
 from ..._binding._codec._values import decoder_of
 from ..._binding._errors import MissedMessagesError, RaftError, UnreadableValueError
 from ..._binding._log._log import Log
-from ..._binding._log._starts import Start
+from ..._binding._log._subscription_start import Start
 from ..._binding._runtime import runtime
 from ..._binding._runtime._tasks import start_task
 from .._classes._replicated import Replicated
@@ -24,7 +24,7 @@ from .._log._backend import Call
 from .._log._object_log import ObjectLog
 from .._watching._prefixes import Prefixes
 from .._watching._waiting import Limit
-from ._audience import Listening
+from ._subscribers import Listening
 from ._messages import END, Heads, Message, Page
 
 _INBOX_BYTES: Final = 256 << 10

@@ -13,18 +13,18 @@ from ..._binding._config import Duration, as_seconds
 from ..._binding._errors import ConfigError, RaftError, safe_repr
 from ..._binding._runtime._tracing import trace_context
 from ..._core import drop_from_subjects
-from .._classes._growth import grows, is_no_longer
+from .._classes._memory_estimate import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local, Unattached
 from .._collections._collection import Collection
 from .._collections._value_signature import V, fills
-from .._evolution._convert._prefix import NIL
+from .._evolution._convert._schema_prefix import NIL
 from .._tables._scan import PAGE_ROWS, first_page
 from .._tables._table import Table
 from .._watching._waiting import wait_at
-from .._wire._levels import since_level
+from .._wire._feature_levels import since_level
 from .._wire._registry import NO_LIMITS, REGISTRY_LEVEL, Limits
-from ._audience import Audience, Listening
+from ._subscribers import Audience, Listening
 from ._feed import Feed, Inbox
 from ._messages import END, ORIGIN, SALT, Heads, Page, check_context, check_position, check_subject, position_after
 from ._subscription import Subscription

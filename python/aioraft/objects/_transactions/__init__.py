@@ -16,6 +16,6 @@ has the rules, X1 to X7. The replica's side is in `_replica._transactions`, and 
 | `_direct` | the calls of the function that lack `t.on` (rules X6, X7) |
 | `_errors` | the errors that say what was written |
 | `_scopes`, `_keys` | what each method of a ready-made object reads; keys of builds with other types |
-| `_marks`, `_kept_results`, `_result_size` | with an idempotency key: which call has used it, and its result |
+| `_fingerprints`, `_kept_results`, `_result_size` | with an idempotency key: which call has used it, and its result |
 | `_options`, `_using`, `_handlers` | the keywords of `transact`; a single command with a key or fence; ending a job |
 """

@@ -20,9 +20,9 @@ from ..._binding._wire._outcomes import SHORT_ANSWER_BYTES, error_of
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
-from .._classes._traced import as_submit
+from .._classes._traced_commands import as_submit
 from .._log._backend import Call
-from .._log._inside import DIRECT_CALLS
+from .._log._transaction_context import DIRECT_CALLS
 from .._log._object_log import ObjectLog
 from .._queues._queue import Queue
 from .._queues._state import new_lease

@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 from ..._binding._config import Timeout, resolve_timeout
 from ..._binding._errors import ReadTimeoutError, ReentrantCallError
 from ..._binding._runtime._deadline import Deadline
-from ..._binding._runtime._pacing import pause_after_failures
-from ..._binding._usage import warn_of_usage
+from ..._binding._runtime._failure_backoff import pause_after_failures
+from ..._binding._usage_warnings import warn_of_usage
 from .._classes._replicated import Replicated
 from .._log._backend import Call
 from .._log._object_log import ObjectLog

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from ..._binding._codec._hints import hints_of
+from ..._binding._codec._type_hints import hints_of
 from ..._binding._codec._values import writer
 from ..._binding._errors import ConfigError
 from .._evolution._convert._results import PackedShape, packed_shape_of, result_decoder

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout
-from ..._binding._usage import warn_of_usage
+from ..._binding._usage_warnings import warn_of_usage
 
 
 def check_options(function: Callable[..., Any], args: tuple[Any, ...], timeout: Timeout, **options: object) -> None:

@@ -25,9 +25,9 @@ from ..._binding._runtime import runtime
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._tracing import tracing
 from ..._binding._wire._outcomes import error_of
-from .._classes._guarded import result_of
+from .._classes._guarded_commands import result_of
 from .._log._backend import Compound
-from .._log._inside import DIRECT_CALLS
+from .._log._transaction_context import DIRECT_CALLS
 from .._log._object_log import ObjectLog
 from .._wire._transactions import APPLIED, Age, Commit, Decision, RequestKey, Verdict, digest_key, reads_objects
 from ._attempt import Attempt
@@ -35,7 +35,7 @@ from ._contention import Contention
 from ._direct import DirectCalls
 from ._errors import TransactionErrors
 from ._kept_results import decoder_for, encode_for_repeats
-from ._marks import FunctionDigests, as_read, digest_fingerprint, digests_of_function
+from ._fingerprints import FunctionDigests, as_read, digest_fingerprint, digests_of_function
 from ._prefetch import EncodedCall
 from ._reads import Conflict
 from ._result_size import is_longer_than

@@ -16,7 +16,7 @@ from operator import itemgetter
 from types import TracebackType
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
-from ..._binding._runtime._pacing import paced_call
+from ..._binding._runtime._failure_backoff import paced_call
 from ..._binding._wire._entries import epoch_of
 from ..._core import DriverHandle
 from .._classes._replicated import Replicated

@@ -6,9 +6,9 @@ import dataclasses
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ..._binding._codec._hints import msgspec
+from ..._binding._codec._type_hints import msgspec
 from ..._binding._codec._values import encoder
-from .._former.announcements import todays_announcement
+from .._compat.announcements import todays_announcement
 
 Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
 """The number of arguments of each command, by the name of the object, the name of the command, and the version."""

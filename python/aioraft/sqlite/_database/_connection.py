@@ -15,7 +15,7 @@ from ..._binding._log._fences import Holding
 from ..._binding._log._log import Log
 from ..._binding._log._route import before_sending
 from ..._binding._runtime._deadline import Deadline
-from ..._binding._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
+from ..._binding._runtime._failure_backoff import paced_calls, paced_iterator, paces_itself, pause_after_failures
 from ._errors import RowCountError, note_row, sql_error_in
 from ._format import Table, decode_answer
 from ._migrations import Plan

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 import msgspec.inspect
 
-from ..._binding._codec._hints import fields_of, is_model, style_of
+from ..._binding._codec._type_hints import fields_of, is_model, style_of
 from ..._binding._errors import ConfigError, UnreadableValueError, safe_repr
 
 Row: TypeAlias = dict[str, Any]

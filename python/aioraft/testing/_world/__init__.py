@@ -8,13 +8,13 @@
 | `_readiness`, `_sql_migrations` | the check that each deployed build starts, and that its migrations run |
 | `_rollbacks` | which builds a version upgrade has ruled out |
 | `_snapshot_exchange`, `_templates` | the check that builds restore each other's snapshots, and its scratch instances |
-| `_calls`, `_places`, `_call_faults` | the application's calls, where it makes them, and the faults that strike there |
-| `_story` | what a failure tells |
+| `_calls`, `_call_sites`, `_call_faults` | the application's calls, where it makes them, and the faults that strike there |
+| `_trace` | what a failure tells |
 | `_verdict` | what must hold after the last fault |
 | `_scheduler`, `_loop` | virtual time, in which each process has an event loop |
 | `_application`, `_modules`, `_servers` | a web application: each process imports its own copy, and serves it |
-| `_web_client`, `_visits` | its requests, and what must hold for their answers |
-| `_borders` | gives a process its clocks and randomness, and keeps it from sockets and threads |
+| `_web_client`, `_http_workload` | its requests, and what must hold for their answers |
+| `_os_patches` | gives a process its clocks and randomness, and keeps it from sockets and threads |
 """
 
 from ._machines import Machine, Process

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from ..._core import Machines
 from ._loop import NEVER, Loop
-from ._story import Story
+from ._trace import Story
 
 _TURN_NS: Final = 20_000
 """What a turn takes on average. All processes share one processor."""

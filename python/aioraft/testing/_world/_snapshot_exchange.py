@@ -22,8 +22,8 @@ from ..._binding._replica._replica import Replica
 from ..._binding._state_machine import StateMachine, has_folder, has_snapshot, restore_at_once
 from ..._core import Capture, DriverHandle
 from .._replicas import BYTES_TYPES, chunks_of, state_bytes, state_method
-from .._texts import format_difference, format_value
-from ._borders import on_this_thread
+from .._state_text import format_difference, format_value
+from ._os_patches import on_this_thread
 from ._machines import Site
 from ._rollbacks import group_kind
 from ._scheduler import Failure

@@ -8,7 +8,7 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from ..._binding._errors import ConfigError, RaftError
-from ._borders import on_this_thread
+from ._os_patches import on_this_thread
 from ._machines import Main, Process, Site
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ import msgspec
 
 from ..._binding._cluster._node import Node
 from ..._binding._state_machine import StateMachine, has_folder, is_durable
-from ._borders import on_this_thread
+from ._os_patches import on_this_thread
 from ._loop import Loop
 from ._machines import Machine, Process
 

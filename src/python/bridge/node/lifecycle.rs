@@ -218,7 +218,7 @@ impl DriverHandle {
             Some(group) => format!("this node's replica of {group}"),
             None => self.name(),
         };
-        // `aioraft._binding._cluster._stop_log` knows the record by this text.
+        // `aioraft._binding._cluster._failure_log` knows the record by this text.
         let arguments = ("%s has stopped: %s", subject, message);
         // If aioraft itself has refused this build, the message has the cause and the fix, and needs no traceback.
         let cause = cause.filter(|cause| !errors::refuses_build(py, cause));

@@ -1,10 +1,10 @@
-"""aioraft.objects._wire._questions: they keep the bytes of released nodes, and are checked against their types."""
+"""aioraft.objects._wire._queries: they keep the bytes of released nodes, and are checked against their types."""
 
 import pytest
 from msgspec import msgpack
 
 import aioraft
-from aioraft.objects._wire._questions import RunQuery, WasApplied, decode_object_question, encode_object_question
+from aioraft.objects._wire._queries import RunQuery, WasApplied, decode_object_question, encode_object_question
 
 pytestmark = pytest.mark.unit
 

@@ -8,7 +8,7 @@ import sqlite3
 import pytest
 
 import aioraft
-from aioraft._binding._former.errors import says_result_unsendable
+from aioraft._binding._compat.errors import says_result_unsendable
 from aioraft._binding._wire._outcomes import error_of, too_long
 from machine_ways import WAYS, two_callers
 from warehouses import Stock

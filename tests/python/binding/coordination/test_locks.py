@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._binding._runtime._body import Body
+from aioraft._binding._runtime._cancel_scope import Body
 from aioraft.coordination import DistributedLock
 from aioraft.testing.plugin import RaftCluster
 from beside import Place, beside, for_ever

@@ -19,7 +19,7 @@ import aioraft.aiohttp
 import aioraft.sync
 from aioraft.coordination import Grant
 from aioraft.objects import Queue
-from aioraft.testing import TEST_CONFIG, Cluster, _followers
+from aioraft.testing import TEST_CONFIG, Cluster, _time_listeners
 from beside import beside, for_ever
 from waiting import until
 
@@ -141,7 +141,7 @@ async def test_work_under_way_finishes_at_the_end(end: str) -> None:
 
 @pytest.mark.asyncio
 async def test_a_job_keeps_its_lease_and_is_given_back_if_it_outlasts_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_followers, "_HANDLER_S", 0)
+    monkeypatch.setattr(_time_listeners, "_HANDLER_S", 0)
     async with Cluster(1, objects=JOBS) as cluster, cluster.connect() as client:
         jobs, work = jobs_of(cluster.nodes[0]), Gate()
         async with beside(jobs_of(client).consume(work, lease=1)):

@@ -7,7 +7,7 @@ import pathlib
 
 import pytest
 
-from aioraft._binding._replica._checks import _comparison
+from aioraft._binding._replica._checks import _state_comparison
 from aioraft.testing.plugin import RaftCluster
 from leaders import STEADY
 from machines import Adder, Kept
@@ -45,7 +45,7 @@ async def test_g3_groups_that_nobody_calls_elect_leaders_and_inform_a_node_that_
 async def test_a_rare_command_of_a_group_causes_no_reports_of_digests(
     raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_comparison, "PERIOD_NS", 1)  # each command comes after a long pause
+    monkeypatch.setattr(_state_comparison, "PERIOD_NS", 1)  # each command comes after a long pause
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         room, *_ = await open_on_all(groups_of(cluster.nodes, "rooms", Room), "lobby")
         await room.state.say("first")

@@ -11,7 +11,7 @@ import pytest_asyncio
 
 import aioraft
 from aioraft import _core
-from aioraft._binding._cluster._one_cluster import OneCluster
+from aioraft._binding._cluster._split_brain_guard import OneCluster
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
 from processes import DEADLINE_S, reserved_addresses

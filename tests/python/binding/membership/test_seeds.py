@@ -396,7 +396,7 @@ async def test_the_seeds_are_of_another_cluster(
 async def test_a_node_that_cannot_join_logs_which_seeds_it_waits_for(
     tmp_path: pathlib.Path, addresses: list[str], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("aioraft._binding._cluster._start._WARN_EVERY", 0.2)
+    monkeypatch.setattr("aioraft._binding._cluster._startup._WARN_EVERY", 0.2)
     async with clusters(tmp_path, addresses) as cluster:
         starting = asyncio.create_task(cluster.node(3).start())
         await until(

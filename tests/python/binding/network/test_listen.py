@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import aioraft
-from aioraft._binding._cluster._start import bind
+from aioraft._binding._cluster._startup import bind
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.unit]
 

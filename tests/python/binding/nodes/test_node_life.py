@@ -264,7 +264,7 @@ async def test_a_failed_start_may_be_tried_again() -> None:
 async def test_a_log_in_memory_and_insecure_mode_cause_warnings(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("aioraft._binding._cluster._start._has_warned_of_memory", False)
+    monkeypatch.setattr("aioraft._binding._cluster._startup._has_warned_of_memory", False)
     config = aioraft.Config(election_timeout=0.3, heartbeat_interval=0.03, insecure=True)
     with caplog.at_level(logging.WARNING, logger="aioraft.node"):
         async with single(config=config):
@@ -277,7 +277,7 @@ async def test_a_log_in_memory_and_insecure_mode_cause_warnings(
 async def test_a_log_in_memory_causes_one_warning_per_process_and_none_in_a_test_cluster(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("aioraft._binding._cluster._start._has_warned_of_memory", False)
+    monkeypatch.setattr("aioraft._binding._cluster._startup._has_warned_of_memory", False)
     caplog.set_level(logging.INFO, logger="aioraft.node")
 
     def levels() -> list[str]:

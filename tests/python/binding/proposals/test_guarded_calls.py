@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft import using
-from aioraft.objects._replica._transactions import _receipts
+from aioraft.objects._replica._transactions import _idempotency_records
 from aioraft.testing import TEST_CONFIG
 from shops import PLACES, ClosedError, Shop, make, shops
 from waiting import until
@@ -224,7 +224,7 @@ async def test_expired_keys_leave_an_idle_cluster() -> None:
 async def test_the_number_of_keys_is_limited_only_until_an_entry_lifts_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(_receipts, "_KEYS_MAX", 2)
+    monkeypatch.setattr(_idempotency_records, "_KEYS_MAX", 2)
     async with shops() as it:
         hits, node = it.own.hits, cast("Any", it.own.calls)
         with monkeypatch.context() as beside:

@@ -12,9 +12,9 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._binding._replica._checks import _comparison as _copies
+from aioraft._binding._replica._checks import _state_comparison as _copies
 from aioraft._binding._replica._checks._digests import value_digest
-from aioraft._binding._replica._checks._doubt import Doubt
+from aioraft._binding._replica._checks._post_migration_check import Doubt
 from aioraft._binding._wire._status import describe_doubt
 from aioraft._web._report import report
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table

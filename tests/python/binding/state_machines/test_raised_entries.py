@@ -6,7 +6,7 @@ import logging
 import pytest
 
 import aioraft
-from aioraft._binding._replica._checks import _comparison
+from aioraft._binding._replica._checks import _state_comparison
 from aioraft.testing import Cluster
 from machine_forms import beside_objects, in_batches
 from machines import Kept
@@ -20,8 +20,8 @@ PERIOD_S = 1
 
 @pytest.fixture(autouse=True)
 def short_periods(monkeypatch):
-    monkeypatch.setattr(_comparison, "PERIOD_NS", PERIOD_S * 10**9)
-    monkeypatch.setattr(_comparison, "_OVERDUE_S", 0.5)
+    monkeypatch.setattr(_state_comparison, "PERIOD_NS", PERIOD_S * 10**9)
+    monkeypatch.setattr(_state_comparison, "_OVERDUE_S", 0.5)
 
 
 class Old(Kept):
@@ -93,7 +93,7 @@ async def test_it_is_reported_in_a_quiet_group():
 async def test_it_is_found_after_clean_restarts_and_shown_until_a_repair(tmp_path, monkeypatch):
     async with Cluster(3, builds(New, Old, Old, New), data_dir=tmp_path) as cluster:
         with monkeypatch.context() as patch:
-            patch.setattr(_comparison.StateComparison, "_compare_at", lambda *_: None)
+            patch.setattr(_state_comparison.StateComparison, "_compare_at", lambda *_: None)
             await cluster.nodes[0].propose(b"1")
             await cluster.nodes[0].propose(b"double")
             for number in (1, 2, 3):
@@ -171,7 +171,7 @@ async def test_a_state_that_is_durable_by_itself_remembers_it_too(tmp_path, monk
     kinds = durable(New, 1), durable(Old, 2), durable(Old, 3), durable(New, 2), durable(New, 3)
     async with Cluster(3, builds(*kinds), data_dir=tmp_path) as cluster:
         with monkeypatch.context() as patch:
-            patch.setattr(_comparison.StateComparison, "_compare_at", lambda *_: None)
+            patch.setattr(_state_comparison.StateComparison, "_compare_at", lambda *_: None)
             for command in b"double", b"1":
                 await cluster.nodes[0].propose(command)
             for number in (2, 3):

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from aioraft._binding._replica._checks._raised import History, Verdict, judge
+from aioraft._binding._replica._checks._apply_failures import History, Verdict, judge
 
 pytestmark = pytest.mark.unit
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._binding._replica._checks._comparison import StateComparison
+from aioraft._binding._replica._checks._state_comparison import StateComparison
 from aioraft.objects import Counter, Dict, List, Set
 from aioraft.testing import World
 from machines import Kept

@@ -15,9 +15,9 @@ from aiohttp import test_utils
 import aioraft
 import aioraft.aiohttp
 import aioraft.sync
-from aioraft._binding._cluster._workers import _keeper, _worker
+from aioraft._binding._cluster._workers import _node_supervisor, _worker
 from aioraft._binding._runtime import runtime
-from aioraft._binding._wire._questions import Operate
+from aioraft._binding._wire._queries import Operate
 from aioraft._cli import main
 from aioraft.objects import Counter, Dict, Topic
 from machines import Kept
@@ -177,7 +177,7 @@ async def test_a_process_whose_disk_has_failed_ends(monkeypatch):
 
     failed, statuses = asyncio.Event(), []
     monkeypatch.setattr(aioraft.Node, "wait_stopped", fail)
-    monkeypatch.setattr(_keeper, "_EXIT_S", 0)
+    monkeypatch.setattr(_node_supervisor, "_EXIT_S", 0)
     monkeypatch.setattr(type(runtime), "exit", statuses.append)
     async with from_env(config=aioraft.Config(close_timeout=0)):
         failed.set()

@@ -16,7 +16,7 @@ from aiohttp import test_utils
 import aioraft
 import aioraft.aiohttp
 import aioraft.sync
-from aioraft._binding._cluster._workers import _bell, _keeper, _worker
+from aioraft._binding._cluster._workers import _takeover_signal, _node_supervisor, _worker
 from aioraft._binding._system import serving
 from aioraft.objects import Counter, Dict
 from certificates import Authority
@@ -62,9 +62,9 @@ async def test_a_loop_that_ends_without_aclose_closes_the_node():
 @pytest.mark.skipif(sys.platform == "win32", reason="its workers poll")
 @pytest.mark.parametrize("has_bell", [True, False])
 async def test_a_waiting_worker_polls_only_if_the_holder_has_no_bell(monkeypatch, has_bell):
-    monkeypatch.setattr(_keeper, "_REVIEW_S", 3600)
+    monkeypatch.setattr(_node_supervisor, "_REVIEW_S", 3600)
     if not has_bell:
-        monkeypatch.setattr(_bell.Bell, "hold", lambda _: None)
+        monkeypatch.setattr(_takeover_signal.Bell, "hold", lambda _: None)
     async with from_env() as first, from_env() as second:
         assert second._node is None
         if has_bell:

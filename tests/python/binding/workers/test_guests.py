@@ -214,7 +214,7 @@ def test_sockets_are_inspected_only_after_the_start():
     program = """
 looks = []
 aioraft._binding._system.serving.listens = lambda: bool(looks.append(1))
-aioraft._binding._cluster._workers._keeper._REVIEW_S = 0
+aioraft._binding._cluster._workers._node_supervisor._REVIEW_S = 0
 with aioraft.sync.Node.from_env():
     while len(looks) < 2:
         time.sleep(0.01)

@@ -8,9 +8,9 @@ import types
 import pytest
 
 import aioraft
-from aioraft._binding._cluster._notice import Notice
+from aioraft._binding._cluster._endpoint_file import Notice
 from aioraft._binding._cluster._workers._declaration import Build
-from aioraft._binding._cluster._workers._operations import Operations
+from aioraft._binding._cluster._workers._forwarded_calls import Operations
 from aioraft._web._report import why_not_ready
 from aioraft.testing import World
 

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 import aioraft
-from aioraft._binding._replica._machine_guard import MachinePresence
+from aioraft._binding._replica._missing_machine_guard import MachinePresence
 from aioraft._binding._replica._machine_record import MachineRecord
 from aioraft.testing import World
 from aioraft.testing._world._faults import cut_off

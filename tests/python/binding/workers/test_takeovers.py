@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 import aioraft
-from aioraft._binding._cluster._workers import _session_marks
+from aioraft._binding._cluster._workers import _orphaned_sessions
 from aioraft._binding._cluster._workers._declaration import Build
 from aioraft.objects import Counter
 from aioraft.testing import World
@@ -22,7 +22,7 @@ def host_of(machine):
 @pytest.mark.slow
 @pytest.mark.parametrize("case", ["killed", "work outlives it", "marks of another log"])
 def test_l4_only_the_locks_of_a_killed_worker_are_freed(case, monkeypatch):
-    monkeypatch.setattr(_session_marks, "_SPARE_MARKS", 1)
+    monkeypatch.setattr(_orphaned_sessions, "_SPARE_MARKS", 1)
     logs = {}
 
     async def main(process):

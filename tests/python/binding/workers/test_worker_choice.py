@@ -5,7 +5,7 @@ import types
 
 import pytest
 
-from aioraft._binding._cluster._workers._choice import Card, chosen
+from aioraft._binding._cluster._workers._host_selection import Card, chosen
 from aioraft._binding._runtime._code_digest import digest_of
 
 pytestmark = pytest.mark.unit

@@ -6,7 +6,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Dict
-from aioraft.objects._replica._serving._answers import Answers
+from aioraft.objects._replica._serving._client_queries import Answers
 from aioraft.testing import World
 
 

@@ -152,7 +152,7 @@ async def test_the_command_and_all_that_it_has_started_end_when_the_lock_is_lost
                     await asyncio.sleep(0.01)
 
 
-WITHOUT_GUARD = "import aioraft._cli._holding._locked_command as m, aioraft; m._stand_guard = lambda *_: m.os._exit(0); aioraft._cli.run()"
+WITHOUT_GUARD = "import aioraft._cli._lock_commands._locked_command as m, aioraft; m._stand_guard = lambda *_: m.os._exit(0); aioraft._cli.run()"
 """Runs `aioraft` without its guard, the helper process that ends the locked command if `aioraft` is killed."""
 
 
@@ -210,7 +210,7 @@ while True:
 
 ONE_THREAD = """
 import signal, sys
-from aioraft._cli._holding._locked_command import LockedCommand
+from aioraft._cli._lock_commands._locked_command import LockedCommand
 LockedCommand(sys.argv[1:], 0.5).begin({"AIORAFT_LOCK": "backup"})
 signal.pause()
 """

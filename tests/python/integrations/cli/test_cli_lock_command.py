@@ -12,7 +12,7 @@ import sys
 import pytest
 
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._holding import _locked_command
+from aioraft._cli._lock_commands import _locked_command
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder
 from processes import DEADLINE_S

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from aioraft import _cli
-from aioraft._cli._disk._owner import keeping_owner
+from aioraft._cli._disk._file_ownership import keeping_owner
 from aioraft.objects import Counter
 from aioraft.testing import Cluster
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from aioraft._binding._system.text import LineError
-from aioraft._cli._data._content import records
+from aioraft._cli._data._json_lines import records
 from aioraft.objects._codec._json import from_json, to_json
 
 pytestmark = pytest.mark.unit

@@ -22,7 +22,7 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Dict, Queue
 from aioraft.testing import SimulationError, World
-from aioraft.testing._builtins import redirected
+from aioraft.testing._builtin_patches import redirected
 
 
 async def idle():

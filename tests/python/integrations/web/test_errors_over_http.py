@@ -20,7 +20,7 @@ from starlette.middleware.errors import ServerErrorMiddleware
 import aioraft
 import aioraft.aiohttp
 import aioraft.asgi
-from aioraft._web._refusals import STATUSES
+from aioraft._web._error_responses import STATUSES
 from aioraft.objects import Dict
 from processes import DEADLINE_S, reserved_addresses
 from test_admin import alone

@@ -12,7 +12,7 @@ from aioraft._binding._coordination._last_ticks import keep_ns, last_and_next
 from aioraft._binding._coordination._schedules import Interval
 from aioraft._prometheus_series import samples_of
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Table, Topic
-from aioraft.objects._wire._questions import Browse
+from aioraft.objects._wire._queries import Browse
 from aioraft.testing import Cluster
 from deployments import Deployment
 from processes import DEADLINE_S

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from pydantic import SecretBytes, SecretStr, create_model
 
-from aioraft._binding._codec._shapes import shape_of
+from aioraft._binding._codec._schemas import shape_of
 from aioraft._binding._codec._values import builtin, writer
 from aioraft.objects._codec._masking import Mask
 from aioraft.objects._evolution._describe._encoding import describe, parse_description

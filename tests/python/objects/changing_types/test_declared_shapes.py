@@ -9,7 +9,7 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._binding._codec._shapes import shape_of
+from aioraft._binding._codec._schemas import shape_of
 from aioraft._binding._codec._values import decoder, writer
 from aioraft.objects._evolution._convert._conversion import Conversion
 from aioraft.objects._evolution._convert._history import ShapeHistory

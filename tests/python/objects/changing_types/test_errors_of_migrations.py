@@ -8,7 +8,7 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._binding._codec._shapes import shape_of
+from aioraft._binding._codec._schemas import shape_of
 from aioraft._binding._codec._values import decoder
 from aioraft.objects import Dict, List, Map, Queue
 from aioraft.objects._evolution._convert._migrating import TrialMigrating

@@ -11,10 +11,10 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._binding._codec._shapes import shape_of
+from aioraft._binding._codec._schemas import shape_of
 from aioraft._binding._codec._values import argument_writer, decoder
 from aioraft.objects._evolution._convert._history import Revision, ShapeHistory
-from aioraft.objects._evolution._convert._prefix import prefix_of, split_prefix
+from aioraft.objects._evolution._convert._schema_prefix import prefix_of, split_prefix
 from aioraft.objects._evolution._convert._translation import Misfit
 from aioraft.objects._evolution._describe._encoding import describe
 from records import BOLT, Item, doubled, migrated, record, renamed

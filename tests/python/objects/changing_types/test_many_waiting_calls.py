@@ -11,8 +11,8 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Dict, Objects
 from aioraft.objects._evolution._rollout._members import Members
-from aioraft.objects._log._polling_turns import PollingTurns, Turn
-from aioraft.objects._session._asking import Poll
+from aioraft.objects._log._shared_polling import PollingTurns, Turn
+from aioraft.objects._session._polling import Poll
 from aioraft.testing import TEST_CONFIG, Cluster
 from records import migrated, record
 from services import played

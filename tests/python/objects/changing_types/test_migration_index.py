@@ -8,7 +8,7 @@ import dataclasses
 
 import pytest
 
-from aioraft._binding._replica._checks._comparison import StateComparison
+from aioraft._binding._replica._checks._state_comparison import StateComparison
 from aioraft.objects import Objects
 from aioraft.testing import TEST_CONFIG, Cluster
 from records import till
@@ -56,7 +56,7 @@ async def test_a_node_that_needs_the_leaders_snapshot_gets_the_leaders_index(tmp
 
 @pytest.mark.slow
 async def test_an_idle_cluster_repeats_a_repair_that_has_failed(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("aioraft._binding._replica._checks._doubt._PAUSE_S", 0.01)
+    monkeypatch.setattr("aioraft._binding._replica._checks._post_migration_check._PAUSE_S", 0.01)
     async with half_upgraded(tmp_path) as cluster:
         with monkeypatch.context() as failing:
             take_state, stranger = StateComparison._take_state, 9
@@ -69,7 +69,7 @@ async def test_an_idle_cluster_repeats_a_repair_that_has_failed(tmp_path, monkey
 @pytest.mark.slow
 @pytest.mark.parametrize("lost", ["requests", "own reports", "the peers' reports"])
 async def test_a_node_shows_its_doubt_and_asks_until_it_knows(tmp_path, monkeypatch, lost):
-    monkeypatch.setattr("aioraft._binding._replica._checks._doubt._PAUSE_S", 0.05)
+    monkeypatch.setattr("aioraft._binding._replica._checks._post_migration_check._PAUSE_S", 0.05)
     propose = StateComparison._propose
 
     def lose(self, core, index, digests):

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from aioraft.objects import Dict, Map, Queue
-from aioraft.objects._evolution._registry._declaring import declaration_of
+from aioraft.objects._evolution._registry._declarations import declaration_of
 from aioraft.objects._evolution._registry._registered_object import RegisteredObject, revision_of
 from aioraft.objects._evolution._registry._states import ObjectState
 from aioraft.objects._evolution._rollout._planner import Member, Release, Situation, next_proposals

@@ -9,7 +9,7 @@ import weakref
 import pytest
 
 import aioraft
-from aioraft._binding._cluster import _stop_log
+from aioraft._binding._cluster import _failure_log
 from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Dict, ObjectsMismatch
 from aioraft.sync import _background_start
@@ -86,7 +86,7 @@ async def test_a_worker_that_is_started_again_logs_a_refused_type_once(caplog):
     for _ in range(2):
         error = await refusal_of(worker)
         assert str(error).startswith("a stored value of 'items' cannot be read")
-        assert "_keeper.py" not in "".join(traceback.format_exception(error))
+        assert "_node_supervisor.py" not in "".join(traceback.format_exception(error))
         worker._renew()
     assert len(errors_in(caplog)) == 1
 
@@ -120,9 +120,9 @@ async def test_a_defect_of_the_application_keeps_its_traceback(caplog):
 
 
 async def test_another_reason_or_a_later_failure_is_logged(monkeypatch):
-    failure = _stop_log.LastFailure()
+    failure = _failure_log.LastFailure()
     assert [failure.record(reason) for reason in "aabb"] == [True, False, True, False]
-    monkeypatch.setattr(_stop_log, "_SAME_FAILURE_S", -1)
+    monkeypatch.setattr(_failure_log, "_SAME_FAILURE_S", -1)
     assert failure.record("b")
 
 

@@ -7,10 +7,10 @@ from typing import Literal
 import pytest
 
 import aioraft
-from aioraft._binding._runtime._chores import Chores
+from aioraft._binding._runtime._background_proposals import Chores
 from aioraft.objects import Dict, Queue, Set
 from aioraft.objects._evolution._describe import _keys
-from aioraft.objects._evolution._rollout import _trials
+from aioraft.objects._evolution._rollout import _dry_run
 from records import Item, migrated, record
 from services import played
 
@@ -31,7 +31,7 @@ def slow_trials(monkeypatch):
                 next(jobs)()
                 self.loop.call_later(0.1, self.add, jobs)
 
-    monkeypatch.setattr(_trials, "JobQueue", SlowJobs)
+    monkeypatch.setattr(_dry_run, "JobQueue", SlowJobs)
 
 
 @pytest.mark.slow

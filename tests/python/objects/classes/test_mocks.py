@@ -9,7 +9,7 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.objects import Counter, Dict
-from aioraft.objects._replica._blueprint import Blueprint
+from aioraft.objects._replica._object_factory import Blueprint
 
 
 class Oven(aioraft.Replicated):

@@ -5,7 +5,7 @@ import pytest
 from aioraft.objects import Dict, Queue
 from aioraft.objects._classes._signature import Signature
 from aioraft.objects._evolution._registry._adapters import ShapeAdapter
-from aioraft.objects._evolution._registry._declaring import declaration_of
+from aioraft.objects._evolution._registry._declarations import declaration_of
 from aioraft.objects._evolution._registry._registered_object import RegisteredObject, revision_of
 
 pytestmark = pytest.mark.unit

@@ -13,7 +13,7 @@ import pytest
 import aioraft
 from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict, Objects, Queue
-from aioraft.objects._replica._upkeep import Upkeep
+from aioraft.objects._replica._eviction import Upkeep
 from aioraft.testing import TEST_CONFIG, Cluster
 from deployments import Deployment
 from records import OwnDict

@@ -20,7 +20,7 @@ from aioraft._binding._memory import _process, _system, fit_to_memory
 from aioraft._binding._memory._system import Limit, cgroup_limits
 from aioraft._core import weigh_json, weigh_msgpack
 from aioraft.objects import Dict, List, Map, Objects, Queue, Set, Topic
-from aioraft.objects._classes._growth import SMALL_BYTES, growth_of
+from aioraft.objects._classes._memory_estimate import SMALL_BYTES, growth_of
 from heap import kept_bytes
 
 pytestmark = pytest.mark.unit

@@ -22,7 +22,7 @@ import aioraft.sync
 from aioraft import MemoryLimitError
 from aioraft._binding._memory import _budget, _system
 from aioraft._cli._command import ExitStatus
-from aioraft._web._refusals import refusal_for
+from aioraft._web._error_responses import refusal_for
 from aioraft._web._report import report
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Table
 from aioraft.objects._wire._transactions import Guarded, entry_of

@@ -91,7 +91,7 @@ async def test_a_replay_that_reaches_another_verdict_is_refused(
         replay.store()
         await numbers.put("after the check", 1)
     monkeypatch.setattr(
-        "aioraft.objects._collections._numbers.Numbers.zero", lambda _: None
+        "aioraft.objects._collections._increment.Numbers.zero", lambda _: None
     )  # in this build, the increment fails
     with pytest.raises(aioraft.FatalError, match="a different result"):
         async with node_with(tmp_path, numbers=Dict[int]()) as node:

@@ -13,7 +13,7 @@ import pytest_asyncio
 
 import aioraft
 from aioraft.objects import Dict, Objects, Queue, wait_until
-from aioraft.objects._queues import _turns
+from aioraft.objects._queues import _wakeups
 from aioraft.objects._tables import _scan
 from aioraft.objects._watching import _waiting
 from aioraft.testing import Cluster
@@ -90,7 +90,7 @@ async def test_one_of_a_hundred_consumers_is_woken(cluster: Cluster[Any], caller
 
 @pytest.mark.slow
 async def test_consumers_at_several_nodes_stop_colliding(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_turns, "_HESITATION_S", (0.1, 0.6))  # for a busy machine
+    monkeypatch.setattr(_wakeups, "_HESITATION_S", (0.1, 0.6))  # for a busy machine
     async with Cluster(3, make) as cluster:
         cluster.delay(0.002)
         assert await entries_for_an_item(cluster, [*cluster.nodes * 33]) <= 4
@@ -116,14 +116,14 @@ async def test_one_of_a_hundred_producers_is_woken(cluster: Cluster[Any], caller
 async def test_others_are_woken_if_a_turn_is_not_used(
     caller: aioraft.Calls[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_turns, "_TURN_S", 0.02)
+    monkeypatch.setattr(_wakeups, "_TURN_S", 0.02)
     jobs = Queue[int].on(caller, "jobs")
     async with asyncio.timeout(10):  # one at a time, they would need 20 s
         await asyncio.gather(*(jobs.wait_for_room() for _ in range(1000)))
 
 
 async def test_an_unused_turn_causes_no_timeout(cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_turns, "_TURN_S", 3600)
+    monkeypatch.setattr(_wakeups, "_TURN_S", 3600)
     for timeout in (None, 0, 0.6):
         await Queue[int].on(cluster.nodes[0], "jobs").wait_for_room(timeout=timeout)
 

@@ -6,7 +6,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Dict, Map, Set, wait_until, watch_query
-from aioraft.objects._replica._serving._results import _Result
+from aioraft.objects._replica._serving._watched_queries import _Result
 from aioraft.objects._watching import _waiting
 from aioraft.testing import Cluster
 from beside import beside

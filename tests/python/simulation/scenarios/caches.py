@@ -8,7 +8,7 @@ from unittest import mock
 
 from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict
-from aioraft.objects._replica._upkeep import Upkeep
+from aioraft.objects._replica._eviction import Upkeep
 from aioraft.testing import World
 
 from . import config_of, despite_faults, in_small_steps, node_or_client

@@ -9,7 +9,7 @@ import random
 import time
 from unittest import mock
 
-from aioraft._binding._runtime._body import Body
+from aioraft._binding._runtime._cancel_scope import Body
 from aioraft.objects import Queue
 from aioraft.testing import World
 

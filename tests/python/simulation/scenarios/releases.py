@@ -12,12 +12,12 @@ from . import Outcomes, config_of, despite_faults, node_or_client
 
 BUGS = {
     "field-dropped-by-an-old-build": (
-        mock.patch("aioraft.objects._evolution._own_classes._argument_losses.losses", lambda *_: ()),
+        mock.patch("aioraft.objects._evolution._custom_classes._argument_losses.losses", lambda *_: ()),
         "differ|email",
     ),
     "migrated-copies-not-compared": (
         mock.patch.multiple(
-            "aioraft._binding._replica._checks._comparison.StateComparison",
+            "aioraft._binding._replica._checks._state_comparison.StateComparison",
             request=lambda _: None,
             compare_when_quiet=lambda _: None,
         ),

@@ -16,10 +16,10 @@ from . import Outcomes, config_of, despite_faults
 
 BUGS = {
     "keys-not-restored": (
-        mock.patch("aioraft.objects._replica._transactions._receipts.Receipts.save", lambda _: iter(())),
+        mock.patch("aioraft.objects._replica._transactions._idempotency_records.Receipts.save", lambda _: iter(())),
         "applied twice|differs|replay",
     ),
-    "node-stays-where-it-is": (mock.patch("aioraft._binding._cluster._workers._keeper.chosen", list), "wrong process"),
+    "node-stays-where-it-is": (mock.patch("aioraft._binding._cluster._workers._node_supervisor.chosen", list), "wrong process"),
 }
 
 

@@ -12,7 +12,7 @@ from ...._core import DriverHandle
 from ..._errors import ReadTimeoutError
 from ..._runtime._deadline import Deadline
 from ..._session._session import Session
-from ..._wire._questions import HasCopies
+from ..._wire._queries import HasCopies
 
 _POLL_S: Final = 0.05
 

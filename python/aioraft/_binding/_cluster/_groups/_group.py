@@ -10,7 +10,7 @@ from ..._replica._replica import Replica
 from ..._wire._members import MemberInfo
 from ..._wire._metrics import LockMetrics
 from .._calls import Calls, ReplicaCalls
-from ._states import STATE
+from ._state_factory import STATE
 
 S = TypeVar("S")
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from ..._log._moving import MovingLog
+from ..._log._group_log import MovingLog
 from ..._replica._replica import Replica
-from ..._runtime._pacing import paced_calls
+from ..._runtime._failure_backoff import paced_calls
 from ..._session._session import Session
 from .._calls import Calls
 from ._group import Group
-from ._remote import RemoteGroup
+from ._remote_group import RemoteGroup
 
 S = TypeVar("S")
 

@@ -11,12 +11,12 @@ from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, resolve_timeout
 from ..._errors import (
     AppliedWithoutResultError,
 )
-from ..._runtime._pacing import paced_calls
+from ..._runtime._failure_backoff import paced_calls
 from .._calls import Calls
 from ._group import Group
-from ._remote import Connections
-from ._states import StateFactory
-from ._table import check_group_id, outcome_timeout, remove_group
+from ._remote_group import Connections
+from ._state_factory import StateFactory
+from ._group_table import check_group_id, outcome_timeout, remove_group
 
 S = TypeVar("S")
 

@@ -15,11 +15,11 @@ from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, is_utf8, is_whole, 
 from ..._errors import AppliedWithoutResultError, ConfigError, FatalError, NodeClosedError, ReadTimeoutError, safe_repr
 from ..._log._claims import Leftovers
 from ..._log._route import Route
-from ..._replica._checks._replay import ReplayCheck
+from ..._replica._checks._replay_check import ReplayCheck
 from ..._replica._replica import Placement, Replica
 from ..._replica._upgrades import upgrade_digest
 from ..._runtime._job_queue import JobQueue
-from ..._runtime._pacing import paced_calls
+from ..._runtime._failure_backoff import paced_calls
 from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
@@ -28,9 +28,9 @@ from ._arrival import Arrival
 from ._group import Group, display_name
 from ._handle import Handle
 from ._ready_builds import KindOfBuild, ReadyBuilds
-from ._remote import Connections, RemoteGroup, close_all
-from ._states import StateFactory, machine_of
-from ._table import check_group_id, outcome_timeout, remove_group
+from ._remote_group import Connections, RemoteGroup, close_all
+from ._state_factory import StateFactory, machine_of
+from ._group_table import check_group_id, outcome_timeout, remove_group
 
 S = TypeVar("S")
 

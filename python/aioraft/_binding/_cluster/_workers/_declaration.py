@@ -15,8 +15,8 @@ from ..._runtime._code_digest import digest_of
 from ..._state_machine import StateMachine
 from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
-from .._stop_log import LastFailure
-from ._choice import MACHINE
+from .._failure_log import LastFailure
+from ._host_selection import MACHINE
 from ._environment import Defaults, Environment, read_environment
 
 _all: Final[list[weakref.ref[Declaration]]] = []

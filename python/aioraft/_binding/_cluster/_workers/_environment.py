@@ -12,9 +12,9 @@ from ..._config import Config, check_data_dir, check_socket_path
 from ..._errors import ConfigError, safe_repr
 from ..._runtime import runtime
 from .._client import _check_addresses
-from .._notice import DEFAULT_DIR
-from .._policy import PolicySettings
-from .._settings import (
+from .._endpoint_file import DEFAULT_DIR
+from .._voter_policy import PolicySettings
+from .._env_settings import (
     LONG_NAMES,
     SECTIONS,
     SHORT_NAMES,
@@ -27,7 +27,7 @@ from .._settings import (
     variable_name,
     warn_if_unprocessed,
 )
-from .._start import founder_count, is_among_founders
+from .._startup import founder_count, is_among_founders
 from ._socket import socket_path
 
 CONNECT: Final = "AIORAFT_CONNECT"

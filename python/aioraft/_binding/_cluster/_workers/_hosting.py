@@ -16,15 +16,15 @@ from ..._runtime import runtime
 from ..._runtime._futures import wait_uninterrupted
 from ..._runtime._tasks import start_task
 from ..._wire._members import MemberInfo, members_from_status
-from ..._wire._questions import HasCode, Operate
-from .._notice import Notice
-from ._admission import Admission
+from ..._wire._queries import HasCode, Operate
+from .._endpoint_file import Notice
+from ._admission_record import Admission
 from ._declaration import Build
 from ._environment import member_of
-from ._machine_run import MachineRun
-from ._operations import Operations
-from ._seat import Seat
-from ._session_marks import end_sessions_of_killed
+from ._shared_lifetime import MachineRun
+from ._forwarded_calls import Operations
+from ._host_lock import Seat
+from ._orphaned_sessions import end_sessions_of_killed
 
 _POLL_S: Final = 0.2
 

@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from ..._errors import ReadTimeoutError
 from ..._runtime._deadline import Deadline
-from ..._runtime._other_loops import post_soon
+from ..._runtime._cross_loop_calls import post_soon
 from ..._session._session import Session
-from ..._wire._questions import HasCode, encode_question
-from .._notice import Notice
-from ._admission import Admission
+from ..._wire._queries import HasCode, encode_question
+from .._endpoint_file import Notice
+from ._admission_record import Admission
 from ._declaration import Build
 
 _REFRESH_S: Final = 1.0

@@ -18,9 +18,9 @@ from ..._errors import (
     TransferTimeoutError,
 )
 from ..._runtime._deadline import Deadline
-from ..._runtime._pacing import paced_calls
+from ..._runtime._failure_backoff import paced_calls
 from ..._wire._members import MemberInfo
-from ..._wire._questions import ProbeReadiness
+from ..._wire._queries import ProbeReadiness
 from ..._wire._status import GroupInfo, GroupOrder
 from .._calls import Calls
 from .._changes import ChangesMembers, EncodedChange
@@ -28,14 +28,14 @@ from .._client import Client, _check_addresses
 from .._groups import ClientGroups
 from .._groups._arrival import host_has_copies, wait_for_copies
 from .._node import Node
-from .._notice import Notice
+from .._endpoint_file import Notice
 from ._declaration import Build, Declaration
-from ._directory import why_unfit
+from ._data_directory import why_unfit
 from ._environment import member_of
-from ._keeper import Keeper
-from ._operations import operate
+from ._node_supervisor import Keeper
+from ._forwarded_calls import operate
 from ._roaming import Roaming, wait_for_own_node
-from ._session_marks import SessionMarks
+from ._orphaned_sessions import SessionMarks
 
 S = TypeVar("S")
 

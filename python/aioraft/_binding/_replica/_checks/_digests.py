@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from ..._wire._entries import plain_index
-from ..._wire._reports import DigestReport
-from ._raised import History, Verdict, judge
+from ..._wire._digest_reports import DigestReport
+from ._apply_failures import History, Verdict, judge
 
 Digests: TypeAlias = Mapping[str, tuple[int, ...]]
 """For each part of the state, a digest of its declared type and one of its content. A part is compared only if both

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ...._core import DriverHandle
-from ..._codec._hints import msgspec
+from ..._codec._type_hints import msgspec
 from ..._database import Position, RangeDigests, RowScanner
 from ..._errors import WrongLoopError
 from ..._runtime import runtime
@@ -23,10 +23,10 @@ from ..._runtime._futures import has_succeeded
 from ..._runtime._timeouts import call_later_weakly
 from ..._wire._entries import plain_index
 from ..._wire._row_checks import REPORT_PART, REQUEST_PART, RangeReport, RangeRequest
-from ._comparison import StateComparison
+from ._state_comparison import StateComparison
 from ._paced_scan import BUDGET_MIN_BYTES, PacedScan
 from ._pass_schedule import RANGE_INTERVAL_S, PassSchedule
-from ._raised import History, RaisedEntries
+from ._apply_failures import History, RaisedEntries
 from ._table_differences import ScannedRange, TableDifferences
 
 _MEMO: Final = "tables"

@@ -7,7 +7,7 @@ from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
 from ..._database import START, UNREADABLE, Position, RangeDigests
-from ._raised import History
+from ._apply_failures import History
 
 _NAMED_TABLES_MAX: Final = 5
 

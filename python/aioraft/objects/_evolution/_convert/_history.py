@@ -10,7 +10,7 @@ import itertools
 import zlib
 from typing import Any, Final, NamedTuple
 
-from ...._binding._codec._shapes import Shape
+from ...._binding._codec._schemas import Shape
 from ...._binding._codec._values import builtin, encoder
 from .._describe._encoding import is_gate_open, parse_description, shape_digest, with_gate
 from .._describe._field_identity import (
@@ -23,7 +23,7 @@ from .._describe._field_identity import (
 )
 from ._merging import BlockedEdit, EditingEveryItem, Merging, combined_shape, removed_by_all
 from ._migrating import Migrating
-from ._prefix import NIL, Writers, split_prefix, with_prefix
+from ._schema_prefix import NIL, Writers, split_prefix, with_prefix
 from ._translation import Mode, Translation
 
 REVISIONS_MAX: Final = 4096

@@ -15,7 +15,7 @@ from collections.abc import Sequence, Set
 from typing import Any, TypeAlias
 
 from ...._binding._codec._lowering import as_key
-from ...._binding._codec._shapes import TAG, UNSET_KEY, FieldHistory, Shape
+from ...._binding._codec._schemas import TAG, UNSET_KEY, FieldHistory, Shape
 from ...._binding._codec._values import builtin, encoder
 from .._describe._field_identity import is_removed, matching_keys, matching_records
 from .._describe._pairing import counterpart

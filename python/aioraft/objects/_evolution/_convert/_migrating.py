@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._shapes import TAG, UNSET_KEY, Origin, Shape, shape_of
+from ...._binding._codec._schemas import TAG, UNSET_KEY, Origin, Shape, shape_of
 from ...._binding._codec._values import builtin
 from .._describe._encoding import shape_digest
 from .._describe._field_identity import former_names, matching_keys
 from .._describe._migrations import TypeChanged, base_with_migration, retired
 from .._describe._pairing import counterpart, moved_members, paired_parts, present_form
-from .._describe._remedies import Place, change_message, missing_migration_message, remedy_for
-from ._former_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields, with_present_keys
+from .._describe._error_hints import Place, change_message, missing_migration_message, remedy_for
+from ._removed_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields, with_present_keys
 from ._migration_call import MigrationCall
 from ._migration_runner import MigrationRunner
 from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation, values_of
@@ -25,7 +25,7 @@ from ._values import Converter, fields_in, is_map, over_records, without
 class Migrating(Translation):
     """A migration gets a value as the last build before it has declared it, with its inner types as they are today.
 
-    Those still find the stored fields that they have lost since: see `_former_fields`.
+    Those still find the stored fields that they have lost since: see `_removed_fields`.
     """
 
     is_trial = False

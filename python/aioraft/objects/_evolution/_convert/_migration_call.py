@@ -14,10 +14,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ...._binding._codec._lowering import encoder
-from ...._binding._codec._shapes import Shape
+from ...._binding._codec._schemas import Shape
 from ...._binding._codec._values import builtin
 from .._describe._migrations import TypeChanged
-from ._former_fields import deep_copy, former_fields_of, successors_of, with_former_fields
+from ._removed_fields import deep_copy, former_fields_of, successors_of, with_former_fields
 from ._translation import KEPT_SUFFIX
 from ._values import is_map, over_records
 

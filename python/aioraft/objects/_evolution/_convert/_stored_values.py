@@ -13,7 +13,7 @@ from ...._binding._codec._values import builtin, decoder, encoder, raw, trusting
 from ...._binding._errors import UnknownFieldError, UnreadableValueError, safe_repr
 from ...._binding._wire._outcomes import digest_of
 from ._history import ShapeHistory
-from ._prefix import NIL, has_prefix, prefix_of, split_prefix
+from ._schema_prefix import NIL, has_prefix, prefix_of, split_prefix
 from ._translation import Misfit, NeedsReadersCode
 
 TOKEN: Final = b"\xdc\x00\x01"

@@ -12,13 +12,13 @@ import functools
 from collections.abc import Iterator
 from typing import Any
 
-from ...._binding._codec._shapes import Shape
+from ...._binding._codec._schemas import Shape
 from ...._binding._codec._values import builtin
 from .._describe._field_identity import matching_keys, matching_records
 from .._describe._pairing import counterpart, paired_parts
 from ._history import ShapeHistory
 from ._merging import FieldSet, removed_by_all
-from ._prefix import split_prefix
+from ._schema_prefix import split_prefix
 from ._values import member_of, parts_in
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Set
 from typing import Any, Final, TypeAlias
 
 from ...._binding._codec._lowering import as_key, unchanged
-from ...._binding._codec._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 from .._describe._pairing import CONTAINER_ENCODINGS
 
 Converter: TypeAlias = Callable[[Any], Any]

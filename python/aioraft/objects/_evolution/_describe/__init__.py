@@ -11,5 +11,5 @@ The description is a `Shape`, which the binding derives from a type's annotation
 | `_field_identity` | which fields are the same, through renames and removals |
 | `_losses` | which parts of a value a build could not hold |
 | `_keys` | the keys of a `Map` or `Set`, as a replica sees them |
-| `_remedies` | the sentences that say what has changed, and what to do |
+| `_error_hints` | the sentences that say what has changed, and what to do |
 """

@@ -12,7 +12,7 @@ import json
 import zlib
 from typing import Any, Final
 
-from ...._binding._codec._shapes import FieldHistory, Origin, Shape, shape_of
+from ...._binding._codec._schemas import FieldHistory, Origin, Shape, shape_of
 from ...._binding._codec._values import builtin, encoder
 from ._migrations import removals_of
 from ._traits import add_traits, traits_in

@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Iterator
 
-from ...._binding._codec._shapes import FieldHistory, Shape
+from ...._binding._codec._schemas import FieldHistory, Shape
 from ._pairing import counterpart, paired_parts
 
 # A new shape and its parent

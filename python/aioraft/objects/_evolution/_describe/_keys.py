@@ -13,7 +13,7 @@ import types
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, Union, cast
 
-from ...._binding._codec._shapes import Shape
+from ...._binding._codec._schemas import Shape
 from ...._binding._codec._values import builtin
 from ._encoding import load
 from ._losses import SCALARS, losses

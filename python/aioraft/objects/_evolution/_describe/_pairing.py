@@ -9,8 +9,8 @@ import enum
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from ...._binding._codec._shapes import Shape
-from ._remedies import remedy_for
+from ...._binding._codec._schemas import Shape
+from ._error_hints import remedy_for
 
 CONTAINER_ENCODINGS: Final = {"record": "map", "dict": "map", "row": "array", "list": "array", "tuple": "array"}
 """How MessagePack stores each kind of shape that has parts. A "row" is a record without keys, as a named tuple is."""

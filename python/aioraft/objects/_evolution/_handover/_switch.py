@@ -19,11 +19,11 @@ from ...._binding._runtime import runtime
 from ...._binding._runtime._tasks import start_task
 from ...._binding._wire._entries import NOTE, OBJECT
 from ..._classes._replicated import originals_of, tables_of
-from ..._site import ObjectSite
+from ..._replica_context import ObjectSite
 from ..._wire._announcements import Announcement
 from ..._wire._registry import DROP, REGISTER, Plan, Registration
 from .._announcements import Announcements
-from .._own_classes._initial_fields import write_fields
+from .._custom_classes._initial_fields import write_fields
 
 _log: Final = logging.getLogger("aioraft.objects")
 

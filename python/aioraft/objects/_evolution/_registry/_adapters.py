@@ -13,23 +13,23 @@ from collections.abc import Callable, Sequence
 from typing import Any, Union, cast
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._shapes import Shape
+from ...._binding._codec._schemas import Shape
 from ...._binding._codec._values import builtin, decoder, encoder, raw, trusting_writer
 from ...._binding._wire._outcomes import ENVELOPE, Encoded, Envelope
 from ..._classes._replicated import Schema
 from ..._classes._signature import Signature
-from ..._collections._numbers import Numbers
+from ..._collections._increment import Numbers
 from ..._collections._ready_made import Set
 from ..._collections._unknown_keys import MembersSignature
 from ..._collections._value_signature import ValueSignature, each_value
 from ..._tables._listing import Listing
 from .._convert._history import ShapeHistory
-from .._convert._prefix import NIL, has_prefix, prefix_of, split_prefix, with_prefix
+from .._convert._schema_prefix import NIL, has_prefix, prefix_of, split_prefix, with_prefix
 from .._convert._stored_values import TOKEN, unreadable_error
 from .._convert._translation import Misfit, Mode, NeedsReadersCode
 from .._describe._losses import SCALARS, losses
-from .._describe._remedies import WHOLE_VALUE
-from ._declaring import declaration_of
+from .._describe._error_hints import WHOLE_VALUE
+from ._declarations import declaration_of
 
 
 class ShapeAdapter:

@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from ...._binding._codec._shapes import shape_of
+from ...._binding._codec._schemas import shape_of
 from ...._binding._errors import safe_repr
 from ..._classes._replicated import Replicated, Schema, schema_of
 from ..._collections._dict import Dict
@@ -21,8 +21,8 @@ from .._convert._stored_values import StoredValues
 from .._describe._encoding import describe, parse_description, with_gate
 from .._describe._keys import key_form, key_problems
 from ._adapters import ShapeAdapter, UntypedAdapter
-from ._declaring import declaration_of, replica_class
-from ._former_clients import FormerClientAdapter
+from ._declarations import declaration_of, replica_class
+from ._legacy_clients import FormerClientAdapter
 
 
 def revision_of(declaration: Declaration, parent: int, *, is_gate_open: bool = True) -> Revision:

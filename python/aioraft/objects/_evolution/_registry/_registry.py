@@ -15,10 +15,10 @@ from ..._classes._replicated import Replicated, schema_of
 from ..._wire._announcements import Announcement
 from ..._wire._registry import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Registration, TypeGate
 from .._describe._migrations import TypeChanged
-from .._own_classes._classification import decoded_for_other_objects, is_registrable, overridden_helpers
-from .._own_classes._initial_fields import InitialFields, read_fields
+from .._custom_classes._classification import decoded_for_other_objects, is_registrable, overridden_helpers
+from .._custom_classes._initial_fields import InitialFields, read_fields
 from ._accepted_defaults import AcceptedDefaults
-from ._declaring import declaration_of, replica_class
+from ._declarations import declaration_of, replica_class
 from ._registered_object import RegisteredObject, revision_of
 from ._skipped_migrations import SkippedMigrations
 from ._states import ObjectStates, has_rows

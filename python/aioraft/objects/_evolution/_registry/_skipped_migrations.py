@@ -17,7 +17,7 @@ from typing import Any
 from ..._classes._replicated import Replicated
 from ..._wire._announcements import Announcement, BaseMigrations
 from .._describe._migrations import SkippedMigration, skipped_migrations, versions_of_bases
-from .._own_classes._types import local_types_of
+from .._custom_classes._types import local_types_of
 
 
 class SkippedMigrations:

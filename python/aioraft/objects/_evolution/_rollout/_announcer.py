@@ -9,10 +9,10 @@ from typing import Any
 
 from ...._binding._errors import AppliedWithoutResultError, FatalError, NodeClosedError, ProposalTooLargeError
 from ...._binding._runtime import runtime
-from ...._binding._runtime._chores import Chores
+from ...._binding._runtime._background_proposals import Chores
 from ...._binding._runtime._futures import failure_of, has_succeeded
 from ...._binding._wire._entries import NOTE
-from ..._site import ObjectSite
+from ..._replica_context import ObjectSite
 from .._announcements import Announcements
 
 

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from ...._binding._codec._shapes import Origin, Shape
+from ...._binding._codec._schemas import Origin, Shape
 from ...._binding._codec._values import builtin
 from .._convert._history import ShapeHistory
 from .._describe._encoding import parse_description, shape_digest

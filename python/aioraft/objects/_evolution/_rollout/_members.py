@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from ...._binding._replica._machine_guard import MachineGuard
-from ..._site import ObjectSite
+from ...._binding._replica._missing_machine_guard import MachineGuard
+from ..._replica_context import ObjectSite
 from ..._wire._registry import NO_LIMITS, Limits
 from .._announcements import Announcements
 from .._registry._states import has_data

@@ -15,16 +15,16 @@ from ...._binding._wire._status import Status, why_no_leader
 from ..._classes._methods import Method
 from ..._classes._replicated import Replicated
 from ..._log._backend import CHECK_AGAIN_S
-from ..._log._polling_turns import PollingTurns, Turn
-from ..._site import ObjectSite
-from ..._wire._levels import level_of
+from ..._log._shared_polling import PollingTurns, Turn
+from ..._replica_context import ObjectSite
+from ..._wire._feature_levels import level_of
 from .._announcements import Announcements
-from .._own_classes._argument_losses import describe_unknown_version
-from .._own_classes._member_types import Builds
+from .._custom_classes._argument_losses import describe_unknown_version
+from .._custom_classes._member_types import Builds
 from .._registry._lookup import Lookup
 from .._registry._states import ObjectState
 from ._announcer import Announcer
-from ._judge import Judge
+from ._compatibility import Judge
 from ._members import Members
 from ._registrar import Registrar
 from ._waiting_commands import WaitingCommands

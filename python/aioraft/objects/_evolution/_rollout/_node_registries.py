@@ -7,11 +7,11 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from ..._site import ObjectSite
+from ..._replica_context import ObjectSite
 from .._convert._history import ShapeHistory
 from .._describe._migrations import SkippedMigration
 from .._handover._unswitched import UnswitchedLogs
-from ._trials import Trials
+from ._dry_run import Trials
 
 _log: Final = logging.getLogger("aioraft.objects")
 

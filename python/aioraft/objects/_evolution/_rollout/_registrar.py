@@ -15,18 +15,18 @@ from ...._binding._runtime._futures import failure_of
 from ...._binding._wire._entries import OBJECT
 from ..._classes._methods import Method
 from ..._classes._replicated import Replicated
-from ..._site import ObjectSite
-from ..._wire._levels import OPEN_COMMAND_GATE
+from ..._replica_context import ObjectSite
+from ..._wire._feature_levels import OPEN_COMMAND_GATE
 from ..._wire._registry import OPEN_TYPE_GATE, REGISTER, RELEASE, Declaration, Registration, TypeGate
 from ..._wire._type_ids import ByFingerprint
 from .._announcements import Announcements
 from .._command_gate import CommandGate
-from .._handover._to_own_class import why_unreadable
+from .._handover._to_custom_class import why_unreadable
 from .._registry._adapters import AdaptedSignature
 from .._registry._lookup import Lookup
 from .._registry._registered_object import RegisteredObject
 from .._registry._states import ObjectState
-from ._judge import Judge
+from ._compatibility import Judge
 from ._members import Members
 from ._node_registries import NodeRegistries, Permission
 from ._planner import (

@@ -8,9 +8,9 @@ import asyncio
 import functools
 from typing import Final
 
-from ...._binding._replica._machine_guard import MachineGuard
-from ...._binding._runtime._chores import Chores
-from ..._site import ObjectSite
+from ...._binding._replica._missing_machine_guard import MachineGuard
+from ...._binding._runtime._background_proposals import Chores
+from ..._replica_context import ObjectSite
 from ..._wire._announcements import Announcement
 from ..._wire._registry import Registration
 from .._announcements import Announcements
@@ -20,7 +20,7 @@ from .._handover._switch import OperatorChanges
 from .._registry._lookup import Lookup
 from .._registry._states import ObjectState, has_rows
 from ._announcer import Announcer
-from ._judge import Judge
+from ._compatibility import Judge
 from ._members import Members
 from ._negotiator import Negotiator
 from ._node_registries import NodeRegistries, Permission

@@ -23,14 +23,14 @@ from ...._binding._runtime._futures import ignore_failure
 from ...._binding._runtime._tasks import start_task
 from ..._classes._replicated import Replicated, Schema
 from ..._ready_made_bases import value_hint
-from ..._wire._questions import OTHER_TYPES, Introduce
+from ..._wire._queries import OTHER_TYPES, Introduce
 from ..._wire._registry import NAME_BYTES_MAX
 from ..._wire._type_ids import UNKNOWN_FINGERPRINT, ByFingerprint, ByMigrations, TypeId, parse_type_number
 from .._describe._encoding import parse_description
-from .._own_classes._classification import is_registrable
-from .._own_classes._types import local_types_of
-from .._registry._declaring import declaration_of
-from ._queued import Queued
+from .._custom_classes._classification import is_registrable
+from .._custom_classes._types import local_types_of
+from .._registry._declarations import declaration_of
+from ._command_order import Queued
 
 _RETRY_S: Final = 10.0
 """How often a busy session asks whether it may use a fingerprint by now, and how long such a question may take."""

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from typing import Any, Final
 
-from ..._site import ObjectSite
+from ..._replica_context import ObjectSite
 from ..._tables._table import Table
 from ..._wire._registry import Declaration
 from .._convert._stored_values import value_in
@@ -19,7 +19,7 @@ from .._registry._lookup import Lookup
 from .._registry._registered_object import RegisteredObject
 from .._registry._registry import Registry
 from .._registry._states import ObjectState, has_rows
-from ._judge import Judge
+from ._compatibility import Judge
 from ._members import Members
 from ._node_registries import NodeRegistries
 

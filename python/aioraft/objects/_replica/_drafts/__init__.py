@@ -2,6 +2,6 @@
 
 | module | what |
 |---|---|
-| `_draft`, `_past` | try steps; show earlier states |
+| `_draft`, `_undo_log` | try steps; show earlier states |
 | `_overlay` | lays changes over rows |
 """

@@ -12,7 +12,7 @@ from ..._collections._ready_made import List
 from ..._queues._queue import Queue
 from ..._ready_made_bases import ready_made_base
 from ._overlay import Overlay
-from ._past import Moment
+from ._undo_log import Moment
 
 
 class NoSuchStateError(BaseException):

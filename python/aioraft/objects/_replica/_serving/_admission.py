@@ -19,14 +19,14 @@ from ...._binding._errors import ConfigError, ProposalTooLargeError, RaftError, 
 from ...._binding._memory import ROW_BYTES
 from ...._binding._runtime._tasks import start_task
 from ...._binding._wire._entries import OBJECT
-from ..._classes._growth import check_decodable
+from ..._classes._memory_estimate import check_decodable
 from ..._classes._methods import Method
-from ..._evolution._own_classes._argument_losses import has_unknown_fields
+from ..._evolution._custom_classes._argument_losses import has_unknown_fields
 from ..._evolution._registry._lookup import Lookup, unknown_method_error
 from ..._evolution._registry._states import ObjectState
 from ..._ready_made_bases import ready_made_methods
 from ..._wire._headers import command_header, split_header
-from ..._wire._questions import AdmitCall, Admitted, TryCall
+from ..._wire._queries import AdmitCall, Admitted, TryCall
 from ..._wire._transactions import (
     COMMIT,
     GUARDED,
@@ -42,8 +42,8 @@ from ..._wire._transactions import (
 from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, split_version
 from .._dispatcher import Step
 from .._drafts._draft import NoSuchStateError
-from .._gate import NO_ROOM_YET
-from .._running_copy import RunningCopy
+from .._memory_gate import NO_ROOM_YET
+from .._running_replica import RunningCopy
 from .._transactions._ledger import Ledger
 from ._overwrites import check_overwrites
 

@@ -6,15 +6,15 @@ import contextlib
 import functools
 from typing import Any, Final, cast
 
-from ...._binding._codec._shapes import shape_of
+from ...._binding._codec._schemas import shape_of
 from ...._binding._codec._values import builtin, decoder, raw
 from ...._binding._errors import ConfigError, safe_repr
-from ...._binding._wire._contents import InGroup, ListedJobs, ListedObject
+from ...._binding._wire._inventory_rows import InGroup, ListedJobs, ListedObject
 from ..._classes._replicated import Replicated, Schema, schema_of, tables_of
 from ..._codec._json import to_json
 from ..._codec._masking import Mask
 from ..._collections._ready_made import List, Map
-from ..._evolution._convert._prefix import split_prefix
+from ..._evolution._convert._schema_prefix import split_prefix
 from ..._evolution._registry._registered_object import RegisteredObject
 from ..._queues._jobs import JobStatus
 from ..._queues._queue import Queue
@@ -22,7 +22,7 @@ from ..._ready_made_bases import key_hint, ready_made_base, value_hint
 from ..._tables._table import Table
 from ..._topics._topic import Topic
 from ..._wire._pages import Page, Row
-from ..._wire._questions import Browse
+from ..._wire._queries import Browse
 
 _ROWS_MAX: Final = 100
 _PAGE_BYTES: Final = 128 * 1024

@@ -16,12 +16,12 @@ from ..._collections._dict import Dict
 from ..._evolution._handover._switch import OperatorChanges
 from ..._progress import Progress
 from ..._queues._queue import Queue
-from ..._topics._audience import Listening
+from ..._topics._subscribers import Listening
 from ..._topics._topic import Topic
 from ..._watching._waiting import Cursor
-from ..._wire._questions import RunQuery, Wait, decode_object_question
-from ._answers import Answers
-from ._results import Results
+from ..._wire._queries import RunQuery, Wait, decode_object_question
+from ._client_queries import Answers
+from ._watched_queries import Results
 
 
 class ObjectWaits:

@@ -14,7 +14,7 @@ from typing import Any
 
 from ...._binding._errors import UnknownFieldError, safe_repr
 from ..._classes._methods import Method
-from ..._evolution._convert._prefix import NIL, split_prefix
+from ..._evolution._convert._schema_prefix import NIL, split_prefix
 from ..._evolution._convert._stored_values import StoredValues, key_for_errors
 from ..._evolution._convert._unmigrated import remedy_for_unmigrated, unmigrated_fields
 from .._transactions._ledger import Ledger

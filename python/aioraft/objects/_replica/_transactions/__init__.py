@@ -5,5 +5,5 @@
 | `_reader` | answers the reads of an attempt |
 | `_ledger` | applies its entry, or rejects it |
 | `_priorities` | the right of way of transactions that keep conflicting |
-| `_receipts` | remembers idempotency keys |
+| `_idempotency_records` | remembers idempotency keys |
 """

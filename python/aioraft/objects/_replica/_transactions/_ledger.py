@@ -21,7 +21,7 @@ from ..._progress import Progress
 from ..._queues._queue import Queue
 from ..._ready_made_bases import ready_made_base, ready_made_methods
 from ..._tables._history import Recent, shortened
-from ..._transactions._marks import ANY_CALL, call_digest_in, digest_of_command, result_shape_in
+from ..._transactions._fingerprints import ANY_CALL, call_digest_in, digest_of_command, result_shape_in
 from ..._transactions._scopes import is_about_one_job, keyed_table
 from ..._wire._ranges import Ranges
 from ..._wire._transactions import (
@@ -45,7 +45,7 @@ from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
 from .._journal import Journal
 from ._priorities import Priorities, Priority, WrittenKeys
-from ._receipts import RESULT_SHAPES, Receipts
+from ._idempotency_records import RESULT_SHAPES, Receipts
 
 _CONSUMERS_WAIT_MAX_S: Final = 0.5
 """How long a read of a whole queue with priority holds up the calls about one job. Verdicts depend on this value."""

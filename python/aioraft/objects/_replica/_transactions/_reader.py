@@ -12,7 +12,7 @@ from ...._binding._errors import ConfigError
 from ...._binding._memory import UNCHECKED_BYTES, check_read
 from ...._binding._wire._entries import epoch_of
 from ...._core import Entry
-from ..._classes._growth import check_decodable
+from ..._classes._memory_estimate import check_decodable
 from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
 from ..._collections._dict import Dict
@@ -39,8 +39,8 @@ from ..._wire._transactions import (
 from ..._wire._type_ids import ByFingerprint, TypeId, parse_type_number
 from .._dispatcher import Step
 from .._drafts._draft import Draft, NoSuchStateError
-from .._drafts._past import Moment, Past
-from .._upkeep import Upkeep
+from .._drafts._undo_log import Moment, Past
+from .._eviction import Upkeep
 from ._ledger import Ledger
 
 _COPIES: Final = 4

@@ -1,0 +1,537 @@
+"""What a node does at its start: it binds its address, finds its place in the cluster if it has `name=`, and logs both.
+
+A node's place is its id and its initial list of members. The data directory records the id. Without such a record, the
+node asks the seeds (the addresses in `seeds=`), and a cluster that answers gives it an id. If there is no cluster yet,
+the first `bootstrap_expect` seeds, the founders, form one once they are all connected. A founder that has lost its disk
+finds the existing cluster, and joins it as a new node. So all pods in Kubernetes can have the same manifest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import errno
+import itertools
+import logging
+import os
+import socket
+import weakref
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, cast
+
+from ..._core import AdminClient, DriverHandle, listeners, recorded
+from .._config import Config, canonical_host, check_reachable, is_loopback, is_short_text, is_whole, parse_address
+from .._errors import ConfigError, FatalError, RaftError, safe_repr
+from .._log._leadership import wait_until_leader_known
+from .._runtime import runtime
+from .._runtime._tasks import start_task
+from .._wire._admin import AdminError, Kind
+from .._wire._status import Status
+from ._removed_node import finish_setting_aside, is_retired, set_aside
+from ._split_brain_guard import OneCluster, lone_directory_error
+
+_log = logging.getLogger("aioraft.node")
+
+
+# Binding the address
+
+
+def check_listen(listen: str | socket.socket) -> str | socket.socket:
+    """Return `listen` if it is "host:port", or a socket that a node can listen on."""
+    if isinstance(listen, socket.socket):
+        _check_socket(listen)
+    else:
+        parse_address("listen", listen, least_port=0)
+    return listen
+
+
+def _check_socket(listen: socket.socket) -> None:
+    if listen.family not in (socket.AF_INET, socket.AF_INET6) or listen.type != socket.SOCK_STREAM:
+        raise ConfigError(f"listen = {safe_repr(listen)}: it must be a TCP socket over IPv4 or IPv6")
+    if listen.fileno() < 0:
+        raise ConfigError(
+            f"listen = {safe_repr(listen)}: the socket is closed; a node closes the socket that it gets, so make a "
+            "new one for each node"
+        )
+    port = 0
+    with contextlib.suppress(OSError):  # on Windows, a socket that is not bound has no name
+        port = listen.getsockname()[1]
+    if port == 0:
+        raise ConfigError(f"listen = {safe_repr(listen)}: bind the socket first, such as to ('127.0.0.1', 0)")
+
+
+async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
+    """Bind to `listen`, or take a bound socket as it is. The socket does not accept connections yet.
+
+    Raises `ConfigError` if the address is not available, or if other machines can reach it and `insecure` is not set.
+    """
+    if isinstance(listen, socket.socket):
+        _check_socket(listen)
+        _check_exposure(f"listen = {safe_repr(listen)}", listen.getsockname()[0], insecure=insecure)
+        return listen
+    host, port = parse_address("listen", listen, least_port=0)
+    what = f"listen = {safe_repr(listen)}"
+    try:
+        candidates = await runtime.resolve(host, port, socket.AI_PASSIVE)
+    except OSError as error:
+        raise ConfigError(f"{what}: the name cannot be resolved ({error}); use an address of this machine") from error
+    bind_error: OSError | None = None
+    for family, kind, protocol, _, address in candidates:
+        _check_exposure(what, str(address[0]), insecure=insecure)
+        try:
+            with contextlib.ExitStack() as on_error:
+                bound = on_error.enter_context(socket.socket(family, kind, protocol))
+                if os.name == "posix":  # elsewhere this option would let two programs share the port
+                    bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                if family == socket.AF_INET6 and host != "::":
+                    bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                bound.bind(address)
+                bound.setblocking(False)
+                on_error.pop_all()
+                return bound
+        except OSError as error:
+            bind_error = error
+            if error.errno == errno.EADDRINUSE:  # stop: peers that resolve the name could reach the port's owner
+                break
+    if bind_error is not None and bind_error.errno == errno.EADDRINUSE:
+        holders = await runtime.to_thread(listeners, port)
+        raise ConfigError(
+            f"{what}: cannot be bound, because {holders or 'another process'} listens there. Where several processes "
+            "serve one application, as the workers of a web server do, one process is the node, and the others "
+            "connect to it with aioraft.connect (docs/reference/workers.md#clients). Otherwise stop that process, or "
+            "use a free address"
+        ) from bind_error
+    raise ConfigError(
+        f"{what}: cannot be bound ({bind_error}); use an address of this machine, and set `advertise` if other nodes "
+        "reach it at a different address"
+    ) from bind_error
+
+
+def _check_exposure(what: str, host: str, *, insecure: bool) -> None:
+    if insecure or is_loopback(host):
+        return
+    raise ConfigError(
+        f"{what} is {host}, which other machines can reach, and without TLS anyone there could read and change "
+        "the data: listen on 127.0.0.1, encrypt it with Config(tls=...), or set "
+        "Config(insecure=True) if the network itself is trusted"
+    )
+
+
+# Log lines after the start
+
+_has_warned_of_memory = False
+
+
+def log_listening(node_id: int, cluster: str, address: str, *, insecure: bool) -> None:
+    """Log where a node listens, and a warning if it does so without TLS."""
+    _log_node(logging.INFO, node_id, f"node {node_id} of cluster {cluster!r} listens on {address}")
+    if insecure:
+        _log_node(
+            logging.WARNING,
+            node_id,
+            f"node {node_id} listens on {address} without TLS (insecure=True): any host that reaches it can read and "
+            "change the data",
+        )
+
+
+def log_memory_storage(node_id: int, *, is_meant: bool) -> None:
+    """Log that a node's log is in memory. Only the first such line of a process is a warning, because a test has many
+    such nodes. With `is_meant`, which `aioraft.testing` sets, it is never a warning.
+    """
+    global _has_warned_of_memory
+    level = logging.INFO if is_meant or _has_warned_of_memory else logging.WARNING
+    _has_warned_of_memory |= level == logging.WARNING
+    _log_node(
+        level,
+        node_id,
+        f"node {node_id} keeps its log in memory: when it stops, it loses its data, and it cannot rejoin with the same "
+        "ID",
+    )
+
+
+def log_no_compaction(node_id: int) -> None:
+    """Log that the node has no snapshots, and so never compacts its log."""
+    _log_node(
+        logging.INFO,
+        node_id,
+        f"the state machine of node {node_id} has no snapshot(), so its log is never compacted, and is replayed from "
+        "the beginning at each start",
+    )
+
+
+async def warn_of_missing_members(
+    core: DriverHandle, node_id: int, listed: Mapping[int, str], members: Callable[[], Collection[int]]
+) -> None:
+    """Log a warning if `listed`, the node's `members=`, has new nodes that its cluster lacks. `members=` cannot add
+    them: the cluster would stay as small as it is, while its operator counts on more copies.
+    """
+    with contextlib.suppress(RaftError):  # the node has ended
+        await wait_until_leader_known(core)
+        await core.read_barrier(None)  # the log may have changes of the members that are not applied yet
+        found = members()
+        # A lower id than that of a member is most likely one of a removed node.
+        missing = {it: listed[it] for it in sorted(listed) if it not in found and (len(found) == 1 or it > max(found))}
+        if not missing:
+            return
+        size = "is the only member of its cluster" if len(found) == 1 else f"is in a cluster of {len(found)} members"
+        steps = ", ".join(f"`aioraft add {address} --id {it}`" for it, address in missing.items())
+        _log_node(
+            logging.WARNING,
+            node_id,
+            f"node {node_id} {size}, although members= also lists {' and '.join(f'node {it}' for it in missing)}: "
+            f"members= only bootstraps a new cluster. To grow this one, start the new nodes, and run {steps}, and "
+            f"`aioraft promote {' '.join(map(str, missing))}`. Delete removed nodes from members=",
+        )
+
+
+def _log_node(level: int, node_id: int, message: str) -> None:
+    _log.log(level, "%s", message, extra={"aioraft": {"node": node_id}})
+
+
+# Finding the node's id and initial members
+
+
+_JOIN_TIMEOUT_S = 5.0
+"""Seconds that one seed may take to answer."""
+_RETRY_DELAYS_S = (0.1, 0.2, 0.5, 1.0, 2.0)
+"""Seconds before the node asks all seeds again. The last value repeats."""
+_WARN_EVERY = 10.0
+"""Seconds between two warnings that the node has no place yet."""
+_FORMED_CLUSTER_ERRORS: frozenset[Kind] = frozenset({"refused", "timed-out", "unknown", "not-leader"})
+"""The kinds of `AdminError` that only a node of a formed cluster returns."""
+_REFUSAL_LOG_LEVELS: dict[Kind, int] = {
+    "turned-away": logging.WARNING,
+    "unsupported": logging.WARNING,
+    "refused": logging.INFO,
+}
+"""The log levels of refusals by seeds. WARNING: an operator must act, for example because the seed belongs to another
+cluster. INFO: the cluster refuses the node while a member with the same name still seems to run. All other
+refusals are normal while a cluster starts."""
+_NAME_BYTES_MAX = 253
+
+
+@dataclasses.dataclass(frozen=True)
+class Place:
+    """A node's id and initial members, with which its core starts."""
+
+    id: int
+    name: str
+    members: dict[int, str]
+    """Addresses of the members known at first, this node included."""
+    identity: int
+    """A random number that identifies the node's data directory."""
+    is_new: bool
+    """Whether the data directory does not record this id yet: it is empty, or its cluster was never formed."""
+    is_final: bool
+    """Whether a cluster has given the node this place. Otherwise the node is a founder, and its place changes if it
+    finds an existing cluster."""
+
+
+class Seeds:
+    """Asks the seeds for a node's place in the cluster."""
+
+    def __init__(self, name: str, seeds: list[str], expect: int, advertise: str, cluster: str, config: Config) -> None:
+        self.name = name
+        self.advertise = advertise
+        self._cluster = cluster
+        self._config = config
+        self._tls = config.tls
+        self._one_cluster = OneCluster(cluster, config.tls, advertise)
+        self._founders = dict(enumerate(seeds[:expect], start=1))
+        self._other_seeds = [seed for seed in seeds if not is_same_address(seed, advertise)]
+        self.is_seed = len(self._other_seeds) < len(seeds)
+        self.known_version = 1
+        """That of the node's state machine."""
+        self._members: list[str] = []
+        """Addresses of members, which are asked too: the cluster may have lost all its seeds."""
+        self._cluster_exists = False
+        """Whether some seed belongs to a formed cluster, which has not given this node a place yet."""
+        self._last_errors: dict[str, str] = {}
+        self._logged: set[tuple[str, str]] = set()
+
+    async def find(self, data_dir: str | None, *, joins_anew: bool = False) -> Place:
+        """Return this node's place: from its data directory, from a cluster, or among the founders. With `joins_anew`,
+        a directory whose node was removed does not count.
+        """
+        if joins_anew and data_dir is not None:
+            await self._set_aside_if_removed(data_dir)
+        stored = None if data_dir is None else await self._recorded_place(data_dir)
+        if stored is not None and stored.is_final:
+            return stored
+        # A node whose cluster was never formed has not voted, so its id may change. The directory keeps its `identity`,
+        # because a cluster may have recorded that number when the node asked to join.
+        identity = runtime.random.getrandbits(128) if stored is None else stored.identity
+        place = await self._ask_all(identity)
+        if place is None and not self._cluster_exists:
+            place = self._founder_place(identity)
+        if place is None:
+            place = await self._join(identity)
+        is_recorded = stored is not None and stored.id == place.id
+        return dataclasses.replace(place, is_new=not is_recorded)
+
+    async def wait_for_leader_or_new_place(self, core: DriverHandle, place: Place) -> Place | None:
+        """Wait until `core`, which was started with `place`, knows a leader, and return None. If an existing cluster
+        first gives the node another id, return that place instead.
+        """
+        if place.is_final:
+            await wait_until_leader_known(core)
+            return None
+        leader_wait = start_task(wait_until_leader_known(core))
+        joining = start_task(self._join(place.identity, is_listening=True))
+        try:
+            await asyncio.wait([leader_wait, joining], return_when=asyncio.FIRST_COMPLETED)
+            if not leader_wait.done() and (new_place := await joining).id != place.id:
+                return new_place
+            # The cluster gave the same id, so this node is a member, and will soon receive messages of the leader.
+            await leader_wait
+            return None
+        finally:
+            await _cancel_and_wait([leader_wait, joining])
+
+    def also_ask(self, members: Iterable[str | None]) -> None:
+        """Ask at these addresses as at the seeds."""
+        for address in filter(None, members):
+            with contextlib.suppress(ConfigError):  # it is from the network
+                if not is_same_address(address, self.advertise) and address not in self._members:
+                    self._members.append(address)
+
+    async def remind_founders(self, status: weakref.WeakMethod[Callable[[], Status]]) -> None:
+        """While this node votes and no founder is connected, tell them of the cluster (rule M5). The core dials only
+        members, and a founder may return after its removal. `status` is weak so that a dropped node still ends.
+        """
+        founders = list(self._founders.values())
+        if not founders or self._founder_id() is not None:
+            return
+        while (read := status()) is not None:
+            now, read = read(), None
+            if now.votes and not any(it.connected and it.address in founders for it in now.peers):
+                await self._one_cluster.announce(now.id, founders)
+            await asyncio.sleep(min(self._config.election_timeout, 1))  # less than founders listen
+
+    async def _set_aside_if_removed(self, data_dir: str) -> None:
+        """Ask the seeds before the log is replayed: afterwards, the state machine could not begin again."""
+        self._cluster_exists |= await runtime.to_thread(finish_setting_aside, data_dir)
+        found = await runtime.to_thread(recorded, data_dir)
+        if found is None or found["cluster"] != self._cluster or not found["founders"]:
+            return
+        founder = int(found["founders"][0]["identity"], 16)
+        seeds = [AdminClient(seed, cluster=self._cluster, tls=self._tls) for seed in await self._addresses()]
+        if any(await asyncio.gather(*(is_retired(seed, self.name, found["id"], founder) for seed in seeds))):
+            await self.give_up_place(data_dir)
+
+    async def give_up_place(self, data_dir: str | None) -> None:
+        """Let `find` ask for a new place, and never found a cluster: this node was removed from one."""
+        self._cluster_exists = True
+        if data_dir is not None and (found := await runtime.to_thread(recorded, data_dir)) is not None:
+            await runtime.to_thread(set_aside, data_dir, f"forgotten-{found['id']}-{found['identity'][:8]}")
+
+    async def _addresses(self) -> list[str]:
+        """Return the addresses to ask. The name of a seed that is not a founder may stand for several nodes."""
+        resolved = await asyncio.gather(*map(self._resolve, self._other_seeds))
+        addresses = dict.fromkeys(itertools.chain(*resolved, self._members))
+        return [it for it in addresses if not is_same_address(it, self.advertise)]
+
+    async def _resolve(self, seed: str) -> list[str]:
+        if self._tls is not None or seed in self._founders.values():  # a certificate is checked against the name
+            return [seed]
+        try:
+            async with asyncio.timeout(_JOIN_TIMEOUT_S):
+                found = await runtime.resolve(*parse_address("a seed", seed))
+        except (OSError, UnicodeError):  # the request to this seed reports it
+            return [seed]
+        addresses = [f"[{at[0]}]:{at[1]!s}" if ":" in str(at[0]) else f"{at[0]}:{at[1]!s}" for *_, at in found]
+        return addresses if len(addresses) > 1 else [seed]
+
+    def _founder_place(self, identity: int) -> Place | None:
+        """Return this node's place among the founders, if it is one of them."""
+        if (node_id := self._founder_id()) is None:
+            return None
+        if len(self._founders) == 1 and not self._config.join_only:
+            _log.info("%s", f"{self.name!r} will form cluster {self._cluster!r} alone: bootstrap_expect = 1")
+        return Place(node_id, self.name, dict(self._founders), identity, is_new=True, is_final=False)
+
+    def _founder_id(self) -> int | None:
+        return next((it for it, address in self._founders.items() if is_same_address(address, self.advertise)), None)
+
+    async def _admit_lone_directory(self, data_dir: str) -> None:
+        """Rule M6: of several such directories only that of the first founder serves, even in a partition, because
+        each waits until the founders before it have turned out to be empty.
+        """
+        own = self._founder_id() or 0
+        if self._founders and not own:
+            raise lone_directory_error(data_dir, "it is not among the seeds that bootstrap the cluster")
+        before = [at for it, at in self._founders.items() if it < own or (it > own and self._config.join_only)]
+        await self._one_cluster.admit_lone_directory(data_dir, self._addresses, before)
+
+    async def _recorded_place(self, data_dir: str) -> Place | None:
+        found = await runtime.to_thread(recorded, data_dir)
+        if found is None:
+            return None
+        if found["cluster"] != self._cluster:
+            raise ConfigError(
+                f"data_dir = {safe_repr(data_dir)}: it belongs to cluster {found['cluster']!r}, not to "
+                f"{self._cluster!r}: check cluster= and data_dir="
+            )
+        if len(found["founders"]) == 1 and not found["peers"]:
+            await self._admit_lone_directory(data_dir)
+        node_id = found["id"]
+        members = self._founders if node_id in self._founders else self._members_with_self(node_id, self._founders)
+        is_final = found["stage"] != "unformed"
+        return Place(node_id, self.name, dict(members), int(found["identity"], 16), is_new=False, is_final=is_final)
+
+    async def _join(self, identity: int, *, is_listening: bool = False) -> Place:
+        """Ask the seeds repeatedly, until a cluster gives a place to the data directory with this `identity`."""
+        delays = itertools.chain(_RETRY_DELAYS_S, itertools.repeat(_RETRY_DELAYS_S[-1]))
+        clock = asyncio.get_running_loop().time
+        warn_at = clock() + _WARN_EVERY
+        while (place := await self._ask_all(identity)) is None:
+            if clock() >= warn_at:
+                warn_at = clock() + _WARN_EVERY
+                answers = (
+                    "; ".join(self._last_errors.values())
+                    or "there is no other node to contact: the seeds list only this node"
+                )
+                _log.warning(
+                    "%s", f"{self.name!r} has not joined cluster {self._cluster!r} yet, still retrying: {answers}"
+                )
+            await asyncio.sleep(next(delays))
+            if is_listening:
+                self.also_ask([await self._one_cluster.member_that_reached(self.advertise)])
+        return place
+
+    async def _ask_all(self, identity: int) -> Place | None:
+        """Ask all seeds once for a place for the data directory with this `identity`."""
+        requests = [start_task(self._ask(seed, identity)) for seed in await self._addresses()]
+        try:
+            for answer in asyncio.as_completed(requests):
+                if (place := await answer) is not None:
+                    return place
+        finally:
+            await _cancel_and_wait(requests)
+        return None
+
+    async def _ask(self, seed: str, identity: int) -> Place | None:
+        client = AdminClient(seed, cluster=self._cluster, tls=self._tls)
+        try:
+            node_id, members = await client.join(
+                self.name, identity, self.advertise, {}, _JOIN_TIMEOUT_S, self.known_version
+            )
+        except AdminError as error:
+            if error.kind == "older-build":
+                raise FatalError(f"{self.name!r} cannot join its cluster, because {error}", False) from error
+            self._record_refusal(seed, error)
+            return None
+        finally:
+            client.give_up()  # the answer is not needed any more
+        return Place(
+            node_id, self.name, self._members_with_self(node_id, members), identity, is_new=True, is_final=True
+        )
+
+    def _members_with_self(self, node_id: int, members: dict[int, str]) -> dict[int, str]:
+        # Omit a former member whose address is now this node's own: it must not be dialled.
+        others = {other: address for other, address in members.items() if not is_same_address(address, self.advertise)}
+        return {**others, node_id: self.advertise}
+
+    def _record_refusal(self, seed: str, error: AdminError) -> None:
+        self._cluster_exists |= error.kind in _FORMED_CLUSTER_ERRORS
+        self.also_ask([error.leader_address])
+        self._last_errors[seed] = str(error)
+        if (refusal := (seed, error.kind)) not in self._logged:
+            self._logged.add(refusal)
+            level = _REFUSAL_LOG_LEVELS.get(error.kind, logging.DEBUG)
+            _log.log(level, "%s", f"{self.name!r} could not join cluster {self._cluster!r} through {seed}: {error}")
+
+
+async def _cancel_and_wait(tasks: Sequence[asyncio.Task[Any]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def founder_count(seeds: object, given: int | None) -> int | None:
+    """Return `bootstrap_expect` for `Node.join`; None for a node that only joins."""
+    return 3 if given is None and len(_as_list(seeds)) != 1 else given
+
+
+def is_among_founders(name: str, seeds: Sequence[str], expect: int | None, advertise: str | None) -> bool:
+    """Whether a node is one of the seeds that form the cluster. The arguments must have passed `check_seeds`."""
+    if expect is None:
+        return False
+    own_address = _own_address(name, seeds, advertise)
+    return any(is_same_address(own_address, founder) for founder in seeds[:expect])
+
+
+def check_seeds(
+    name: object, seeds: object, expect: object, *, advertise: str | None, listen: object, cluster: str, config: Config
+) -> Seeds:
+    missing = [
+        what for what, given in (("name", name), ("seeds", seeds), ("bootstrap_expect", expect)) if given is None
+    ]
+    only_joins = missing == ["bootstrap_expect"] and len(_as_list(seeds)) == 1
+    if missing and not only_joins:
+        raise ConfigError(
+            f"{missing[0]}= is missing: a node without id= and members= needs name=, seeds= and bootstrap_expect="
+        )
+    if not is_short_text(name, _NAME_BYTES_MAX):
+        raise ConfigError(
+            f"name = {safe_repr(name)}: it must be 1 to {_NAME_BYTES_MAX} bytes of text in UTF-8, unique to the node"
+        )
+    listed = _as_list(seeds)
+    if not listed:
+        raise ConfigError(
+            f"seeds = {safe_repr(seeds)}: it must list the addresses of some nodes, such as "
+            '["app-0.app:7400", "app-1.app:7400", "app-2.app:7400"], the same on every node'
+        )
+    for position, seed in enumerate(listed):
+        check_reachable(f"seeds[{position}]", seed)
+        if any(is_same_address(seed, other) for other in listed[:position]):
+            raise ConfigError(
+                f"seeds[{position}] = {safe_repr(seed)} is listed twice: each node needs a unique address"
+            )
+    if only_joins:
+        return Seeds(name, listed, 0, advertise or _address_of_this_host(listed[0], listen), cluster, config)
+    if not is_whole(expect, 1, len(listed)):
+        raise ConfigError(
+            f"bootstrap_expect = {safe_repr(expect)}: it must be the number of seeds that bootstrap the cluster, from "
+            f"1 to {len(listed)}, the same on every node; 3 is usual"
+        )
+    return Seeds(name, listed, expect, _own_address(name, listed, advertise), cluster, config)
+
+
+def _as_list(seeds: object) -> list[str]:
+    return [] if isinstance(seeds, str) or not isinstance(seeds, Sequence) else list(cast("Sequence[str]", seeds))
+
+
+def _own_address(name: str, seeds: Sequence[str], advertise: str | None) -> str:
+    if advertise is not None:
+        return advertise
+    for seed in seeds:
+        host, _ = parse_address("a seed", seed)
+        if name in (host, host.split(".")[0]):
+            return seed
+    raise ConfigError(
+        f"advertise= is missing, and none of the seeds is {name!r}: give the address at which others reach this node"
+    )
+
+
+def _address_of_this_host(seed: str, listen: object) -> str:
+    """Return `listen` if it names a host, or else this machine's address, by default with the seed's port."""
+    _, port = parse_address("listen", listen if isinstance(listen, str) else seed, least_port=0)
+    with contextlib.suppress(ConfigError):
+        check_reachable("listen", listen)
+        return str(listen)
+    with contextlib.suppress(OSError):
+        host = socket.gethostbyname(socket.gethostname())
+        if port and not is_loopback(host) and not isinstance(listen, socket.socket):
+            return f"{host}:{port}"
+    raise ConfigError("advertise= is missing: give the address at which others reach this node")
+
+
+def is_same_address(one: str, other: str) -> bool:
+    return _canonical(one) == _canonical(other)
+
+
+def _canonical(address: str) -> tuple[str, int]:
+    host, port = parse_address("an address", address)
+    return canonical_host(host), port

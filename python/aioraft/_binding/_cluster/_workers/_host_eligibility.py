@@ -1,0 +1,75 @@
+"""Whether a process without the directory's state machine may run the node, and its wait if it may not (rule D7)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import enum
+import logging
+from collections.abc import Iterable
+from typing import Final
+
+from ..._replica._machine_record import MANUAL_PAGE, MachineRecord
+from ..._session._session import Session
+from ._host_selection import Card
+
+_POLL_S: Final = 1.0
+_POLLS_PER_WARNING: Final = 30
+
+_log: Final = logging.getLogger("aioraft.node")
+
+
+class Eligibility(enum.Enum):
+    HOST = enum.auto()
+    """The process competes for the node as usual."""
+    LAST_RESORT = enum.auto()
+    """It may be the rollback of a deployment that added the state machine. It tries to start the node only if no other
+    process does, and that start fails if the state machine has any data."""
+    CLIENT_ONLY = enum.auto()
+    """It never runs the node."""
+
+
+def eligibility_of(own: Card, others: Iterable[Card], data_dir: str) -> Eligibility:
+    if own.has_machine:
+        return Eligibility.HOST
+    try:
+        record = MachineRecord.read(data_dir)
+    except OSError:  # no file descriptor is free, so the node could not start here anyway
+        return Eligibility.LAST_RESORT
+    if record is MachineRecord.REQUIRED:
+        return Eligibility.CLIENT_ONLY
+    if any(card.has_machine and card.has_started for card in others):
+        # A host of a release before 0.5.0 does not record that itself.
+        record = MachineRecord.ADDED
+        with contextlib.suppress(OSError):
+            record.write(data_dir)
+    if record is not MachineRecord.ADDED:
+        return Eligibility.HOST
+    return Eligibility.LAST_RESORT if own.serves else Eligibility.CLIENT_ONLY
+
+
+class WaitForHost:
+    """Says what a `CLIENT_ONLY` worker waits for while no node serves it. Create it in the session's event loop."""
+
+    def __init__(self, session: Session, data_dir: str) -> None:
+        self._session = session
+        self._data_dir = data_dir
+        self._loop = asyncio.get_running_loop()
+        self._loop.call_later(_POLL_S, self._poll, 0)
+
+    @property
+    def reason(self) -> str | None:
+        """None while the worker is connected, to its own node or to another member."""
+        if not self._session.is_open or not self._session.started_core().obstacle:
+            return None
+        return (
+            f"this process waits for another one to run the node in {self._data_dir}, because it lacks that node's "
+            f"state machine: start the service, or pass its state_machine= to from_env ({MANUAL_PAGE})"
+        )
+
+    def _poll(self, polls_waited: int) -> None:
+        reason = self.reason
+        if reason is not None and polls_waited % _POLLS_PER_WARNING == 0:
+            _log.warning("%s", reason)
+        if self._session.is_open:
+            self._loop.call_later(_POLL_S, self._poll, 0 if reason is None else polls_waited + 1)

@@ -1,0 +1,445 @@
+"""`Shape`: the structure of a type, as far as it decides how values are encoded.
+
+They are derived from annotations alone, so they are the same in all versions of Python, msgspec and pydantic.
+
+The binding uses shapes for the results and exceptions that it sends to clients. The objects layer also stores them, and
+keeps on them what it knows about a type's history. Nothing in this package reads those attributes.
+"""
+
+from __future__ import annotations
+
+import collections.abc
+import dataclasses
+import datetime
+import decimal
+import enum
+import functools
+import sys
+import types
+import typing
+import uuid
+from collections.abc import Callable, Iterator, Mapping
+from typing import Annotated, Any, Final, Literal, NewType, TypeAlias, TypeVar, Union
+
+from .._errors import ConfigError
+from .._runtime._freezegun import unfrozen
+from ._type_hints import Field, Style, fields_of, fill_in, hook_of, label_of, msgspec, style_of
+from ._scalars import Scalar, literal_of, scalar_of, without_enum
+
+Migrations: TypeAlias = Mapping[int, Callable[[Any], Any]]
+"""The migrations of a type, by the version that each returns."""
+
+TAG: Final = "_type"
+"""In a union of several records, each value has the name of its class under this key."""
+
+VALUE_KEY: Final = "_value"
+"""In a union such as `UUID | str`, a value is under this key, beside its label under `TAG`."""
+
+UNSET_KEY: Final = "_unset"
+"""A model lists the fields under this key that are not in its `model_fields_set`."""
+
+
+class Traits(typing.TypedDict, total=False):
+    """What decides, beside its shape, which values a type can hold."""
+
+    defaults: dict[str, bytes | None]
+    """The fields of a record that a value may lack, each with its default if that can be encoded."""
+    unknown: Literal["kept", "refused"]
+    """What a record does with unknown fields, unless it drops them."""
+    is_flag: bool
+    limits: dict[str, Any]
+    """The arguments of a `msgspec.Meta`."""
+    parsed_as: str
+    """The name of a class that is stored as text, such as `HttpUrl`."""
+    renames: dict[str, list[str]]
+    """The former keys of a record's fields, newest first."""
+    added: dict[str, bytes]
+    """What the values read as that lack these fields, by `aioraft.added`."""
+    removed: list[str]
+    """The keys that `aioraft.removed` names."""
+    derives: bool
+    """Whether a hook of the record may set the fields that a value lacks."""
+    is_partial: bool
+    """Whether a value may lack fields that its writer did not know."""
+
+
+class Origin(typing.NamedTuple):
+    """A field, as the shape that added it has declared it."""
+
+    first_key: str
+    """It identifies the field through renames."""
+    default: bytes | None
+    default_shape: Shape
+
+
+class FieldHistory(typing.NamedTuple):
+    """What a record and its ancestors have declared about their fields, since its latest migration."""
+
+    lost: frozenset[tuple[str, str]] = frozenset()
+    """The last and the first key of each field that it has lost, declared or not."""
+    removed: frozenset[str] = frozenset()
+    """Both keys of those whose removal is declared."""
+    rename_targets: frozenset[str] = frozenset()
+    """The keys to which fields were renamed."""
+    added: frozenset[str] = frozenset()
+    """The fields whose `Origin.default` is declared."""
+
+    def excludes(self, key: str, first_key: str) -> bool:
+        """Whether another shape's field, with this key and this first key, is declared to be none of this record's."""
+        return first_key in self.removed or (key in self.rename_targets and (key, first_key) in self.lost)
+
+
+@dataclasses.dataclass(eq=False, repr=False)
+class Shape:
+    """A type. Shapes can contain each other."""
+
+    kind: str
+    """One of the values of `_SCALARS` and `_CONTAINERS`; or "enum", "literal", "union", "record" (encoded as a map),
+    "row" (a record that is encoded as an array), or "other"."""
+    name: str = ""
+    """The name of a record or enum, or of a builtin type that has migrations."""
+    version: int = 1
+    parts: dict[str, Shape] = dataclasses.field(default_factory=dict[str, "Shape"])
+    """The fields of a record by their keys. Other parts by their positions."""
+    detail: dict[str, Any] = dataclasses.field(default_factory=dict[str, Any])
+    """The "values" of an enum or literal, the "tag" of a Struct, and the "defaults" that it leaves out."""
+
+    traits: Traits = dataclasses.field(default_factory=Traits)
+    """Only shapes that were loaded have them: see `_traits`."""
+    origins: dict[str, Origin] = dataclasses.field(default_factory=dict[str, Origin])
+    """Those of a record's fields. Only the shapes of a `ShapeHistory` have this, and the next three."""
+    field_history: FieldHistory = dataclasses.field(default_factory=FieldHistory)
+    lost_first_keys: frozenset[str] = frozenset()
+    """The first keys of the fields that a record has lost since its latest migration."""
+    before_migration: Shape | None = None
+    """The last shape of this type before its latest migration."""
+
+    # The rest is not stored. Only the shapes of this build's own types have it.
+
+    hint: Any = Any
+    style: Style | None = None
+    fields: list[Field] = dataclasses.field(default_factory=list[Field])
+    migrations: Migrations = dataclasses.field(default_factory=dict[int, Any])
+    is_foreign: bool = False
+    """Whether msgspec cannot handle this type itself, whatever its parts are."""
+    scalar: Scalar | None = None
+    validated_as: Any = None
+    """The annotation, if pydantic has a validator for it, as for `PositiveInt`. None for records."""
+
+    @property
+    def cls(self) -> Any:
+        hint = self.hint
+        while isinstance(hint, NewType) or typing.get_origin(hint) is Annotated:
+            hint = hint.__supertype__ if isinstance(hint, NewType) else typing.get_args(hint)[0]
+        return typing.get_origin(hint) or hint
+
+    @property
+    def is_set(self) -> bool:
+        return self.kind == "list" and issubclass(self.cls, collections.abc.Set)
+
+    @property
+    def collection(self) -> Any:
+        """The class of the values, if the kind is "list"."""
+        return self.cls if self.cls in (tuple, frozenset) else set if self.is_set else list
+
+    @property
+    def has_extra(self) -> bool:
+        return self.style == "model" and self.cls.model_config.get("extra") == "allow"
+
+    @property
+    def has_hidden_fields(self) -> bool:
+        """Whether msgspec would leave out a field when it encodes this record."""
+        return self.style == "attrs" and any(key.startswith("_") for key in self.parts)
+
+    @functools.cached_property
+    def has_hooks(self) -> bool:
+        """Whether msgspec would run the application's code when it decodes a record in this type."""
+        classes = [shape.cls for shape in self.walk() if shape.style not in (None, "model")]
+        return any(hook_of(cls) or any(it.validator for it in getattr(cls, "__attrs_attrs__", ())) for cls in classes)
+
+    @property
+    def is_native_but_for_hooks(self) -> bool:
+        """Then its records must be read as msgspec would read them, as former releases do."""
+        return self.is_native and self.has_hooks and not self.has_fresh_defaults
+
+    @functools.cached_property
+    def has_datetimes(self) -> bool:
+        return any(shape.kind == "datetime" for shape in self.walk())
+
+    @functools.cached_property
+    def has_secrets(self) -> bool:
+        return any(shape.scalar is not None and shape.scalar.is_secret for shape in self.walk())
+
+    @functools.cached_property
+    def labels(self) -> dict[Shape, str]:
+        """The members of a union that are written with a label, because another member is encoded alike."""
+        return {self.parts[place]: label for place, label in self.detail.get("labels", {}).items()}
+
+    @property
+    def members(self) -> list[Shape]:
+        """The members of a union; for other types, the type itself."""
+        return list(self.parts.values()) if self.kind == "union" else [self]
+
+    @property
+    def is_record(self) -> bool:
+        return self.kind in ("record", "row")
+
+    @property
+    def records(self) -> list[Shape]:
+        return [member for member in self.members if member.kind == "record"]
+
+    @functools.cached_property
+    def is_tagged(self) -> bool:
+        """Whether this is a union whose records are told apart by `TAG`."""
+        return len(self.records) > 1 and not all("tag" in record.detail for record in self.records)
+
+    def walk(self) -> Iterator[Shape]:
+        """Yield this shape and all that it contains, each once."""
+        stack: list[Shape] = [self]
+        seen = set(stack)
+        while stack:
+            shape = stack.pop()
+            yield shape
+            for part in shape.parts.values():
+                if part not in seen:
+                    seen.add(part)
+                    stack.append(part)
+
+    @functools.cached_property
+    def is_native(self) -> bool:
+        """Whether msgspec handles the whole type. Otherwise `_composite_decoding` does."""
+        return not any(shape.is_foreign or shape.is_tagged for shape in self.walk())
+
+    @functools.cached_property
+    def has_fresh_defaults(self) -> bool:
+        return any(field.is_fresh for shape in self.walk() for field in shape.fields)
+
+    def __str__(self) -> str:
+        if self.name:
+            return self.name
+        if self.kind == "union":
+            return " | ".join(map(str, sorted(self.members, key=lambda member: member.kind == "None")))
+        return f"{self.kind}[{', '.join(map(str, self.parts.values()))}]" if self.parts else self.kind
+
+
+_SCALARS: Final[dict[Any, str]] = {
+    Any: "Any",
+    None: "None",
+    type(None): "None",
+    bool: "bool",
+    int: "int",
+    float: "float",
+    str: "str",
+    bytes: "bytes",
+    bytearray: "bytes",
+    memoryview: "bytes",
+    unfrozen(datetime, "datetime"): "datetime",
+    unfrozen(datetime, "date"): "date",
+    datetime.time: "time",
+    datetime.timedelta: "timedelta",
+    decimal.Decimal: "Decimal",
+    uuid.UUID: "UUID",
+}
+
+_CONTAINERS: Final[dict[Any, str]] = {
+    **dict.fromkeys((list, collections.abc.Collection, collections.abc.Sequence), "list"),
+    **dict.fromkeys((set, frozenset, collections.abc.Set, collections.abc.MutableSet), "list"),
+    **dict.fromkeys((dict, collections.abc.Mapping, collections.abc.MutableMapping), "dict"),
+    collections.abc.MutableSequence: "list",
+    tuple: "tuple",
+}
+
+_PYDANTIC_MARKERS: Final[dict[str, type]] = {
+    "EmailStr": str,
+    **dict.fromkeys(("PastDate", "FutureDate"), datetime.date),
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime.datetime),
+}
+"""Classes that only select a validator of pydantic, with the types of their values."""
+
+_WRAPPERS: Final[tuple[Any, ...]] = (Final, typing.Required, typing.NotRequired)
+
+
+def is_labelled(value: Any) -> bool:
+    """Whether a value of builtin types has the form of a member of a union with its label."""
+    return issubclass(value.__class__, dict) and bool(value.keys() == {TAG, VALUE_KEY})
+
+
+class MigrationSource:
+    """Where a new shape gets its `migrations`. No type has any until the objects layer calls `connect`."""
+
+    def __init__(self) -> None:
+        self._find: Callable[[Any], Migrations] | None = None
+        self._asked: dict[int, Any] = {}
+        """The types that have got a shape before that, by their ids: some cannot be hashed."""
+
+    def connect(self, find: Callable[[Any], Migrations]) -> None:
+        """`find` also gets the earlier types. Their shapes are cached, so it must refuse later migrations of them."""
+        self._find = find
+        while self._asked:
+            find(self._asked.popitem()[1])
+
+    def of(self, kind: Any) -> Migrations:
+        if self._find is None:
+            self._asked[id(kind)] = kind
+            return {}
+        return self._find(kind)
+
+
+MIGRATION_SOURCE: Final = MigrationSource()
+
+
+def shape_of(hint: Any) -> Shape:
+    """Return the shape of a type. A class that the codec does not know has the kind "other"."""
+    try:
+        hash(hint)
+    except TypeError:
+        return _Reader().read(hint)
+    return _cached_shape_of(hint)
+
+
+@functools.cache
+def _cached_shape_of(hint: Any) -> Shape:
+    return _Reader().read(hint)
+
+
+class _Reader:
+    def __init__(self) -> None:
+        self._records: list[Shape] = []
+
+    def read(self, hint: Any) -> Shape:
+        origin: Any = typing.get_origin(hint) or hint
+        arguments = typing.get_args(hint)
+        if isinstance(hint, NewType):
+            return self._read_alias(hint, hint.__supertype__, hint.__name__)
+        if origin is Annotated:
+            return self._read_alias(hint, arguments[0], label_of(hint))
+        if origin in _WRAPPERS and arguments:
+            return self.read(arguments[0])
+        if type(origin).__name__ == "TypeAliasType":  # made by the statement `type`
+            if (origin.__module__, origin.__name__) == ("pydantic.types", "JsonValue"):
+                return Shape("Any", is_foreign=True, validated_as=hint)
+            return self.read(fill_in(origin.__value__, dict(zip(origin.__type_params__, arguments, strict=False))))
+        if isinstance(hint, TypeVar):
+            return self.read(fill_in(hint, {}))
+        if origin in (Union, types.UnionType):
+            return self._read_union(hint)
+        if origin is Literal:
+            values, scalar = sorted(repr(without_enum(it)) for it in arguments), literal_of(arguments)
+            return Shape("literal", detail={"values": values}, hint=hint, is_foreign=bool(scalar), scalar=scalar)
+        if origin in _SCALARS:
+            return Shape(_SCALARS[origin], hint=hint)
+        if origin in _CONTAINERS:
+            return self._read_container(hint, _CONTAINERS[origin], arguments)
+        return self._read_class(hint, origin) if isinstance(origin, type) else Shape("other", hint=hint)
+
+    def _read_alias(self, alias: Any, hint: Any, name: str) -> Shape:
+        shape = self.read(hint)
+        marks = [type(it).__module__.partition(".")[0] for it in getattr(alias, "__metadata__", ())]
+        is_marked = "pydantic" in sys.modules and not {"pydantic", "annotated_types"}.isdisjoint(marks)
+        if is_marked and not all(it.style or it.kind == "None" for it in shape.members):
+            shape.validated_as = alias
+        if shape.style is None and shape.kind != "union":  # the shape of a record is shared
+            shape.hint = shape.hint if shape.parts or shape.is_foreign or shape.name else alias  # keeps `msgspec.Meta`
+            if migrations := MIGRATION_SOURCE.of(alias):
+                shape.name, shape.version, shape.migrations = name, max(migrations), migrations
+        return shape
+
+    def _read_union(self, hint: Any) -> Shape:
+        declared = [self.read(member) for member in typing.get_args(hint) if member is not msgspec().UnsetType]
+        members = dict.fromkeys(member for it in declared for member in it.members)
+        ordered = sorted(members, key=lambda member: (member.kind, member.name, _label(member)))
+        union = Shape("union", parts={str(place): member for place, member in enumerate(ordered)}, hint=hint)
+        if any(it.kind == "union" and it.validated_as is not None for it in declared):
+            union.validated_as = hint
+        for builtin in (str, int, bytes):
+            alike = {place: _label(it) for place, it in union.parts.items() if builtin in _encodings(it)}
+            if len(set(alike.values())) > 1:
+                union.detail.setdefault("labels", {}).update({place: it for place, it in alike.items() if it})
+        encodings = {builtin for member in ordered for builtin in _encodings(member)}
+        union.is_foreign = bool(union.detail) or encodings >= {str, bytes}
+        return union
+
+    def _read_container(self, hint: Any, kind: str, arguments: tuple[Any, ...]) -> Shape:
+        if kind == "tuple" and (... in arguments or not hasattr(hint, "__args__")):
+            kind, arguments = "list", arguments[:1]
+        elif kind == "dict":
+            arguments = arguments or (Any, Any)
+        if kind == "list":
+            arguments = arguments or (Any,)
+        return Shape(kind, parts={str(place): self.read(it) for place, it in enumerate(arguments)}, hint=hint)
+
+    def _read_class(self, hint: Any, cls: Any) -> Shape:
+        if enum.Enum in cls.__mro__:
+            values = {member.name: repr(member.value) for member in cls}
+            return _named(Shape("enum", detail={"values": values}, hint=hint), cls)
+        if cls.__module__.startswith("pydantic.") and cls.__name__ in _PYDANTIC_MARKERS:
+            actual = _PYDANTIC_MARKERS[cls.__name__]
+            return Shape(_SCALARS[actual], hint=actual, is_foreign=True, validated_as=hint)
+        if (scalar := scalar_of(cls)) is not None:
+            kind = "text" if scalar.stored is str else _SCALARS[scalar.stored]
+            validated_as = hint if cls.__module__.startswith("pydantic.") else None
+            return Shape(kind, hint=hint, is_foreign=True, scalar=scalar, validated_as=validated_as)
+        style = style_of(cls)
+        if style is None:
+            return Shape("other", hint=hint)
+        return next((it for it in self._records if it.hint == hint), None) or self._read_record(hint, cls, style)
+
+    def _read_record(self, hint: Any, cls: Any, style: Style) -> Shape:
+        config = cls.__struct_config__ if style == "struct" else None
+        is_row = style == "named tuple" or (config is not None and config.array_like)
+        try:
+            fields = fields_of(hint)
+        except ConfigError:
+            if style == "model":
+                raise
+            return Shape("other", hint=hint)  # msgspec may still resolve the annotations; if not, it says so
+        shape = Shape("row" if is_row else "record", hint=hint, style=style, fields=fields, is_foreign=style == "model")
+        self._records.append(_named(shape, cls))
+        if config is not None and config.tag is not None:
+            shape.detail["tag"] = [config.tag_field, config.tag]
+        if config is not None and config.omit_defaults:
+            constant = [(it.key, it.default()) for it in fields if it.default is not None and not it.is_fresh]
+            shape.detail["defaults"] = {key: _text_of(value) for key, value in constant}
+        shape.parts.update({field.key: self.read(field.hint) for field in fields})
+        return shape
+
+
+def _encodings(shape: Shape) -> set[type]:
+    """Return which of `str`, `int` and `bytes` stand for the values of a type."""
+    if shape.kind in ("enum", "literal"):
+        return {{"'": str, '"': str}.get(it[0], int) for it in _reprs(shape) if it[0] in "'\"-0123456789"}
+    if shape.kind in ("str", "text", "UUID", "Decimal", "datetime", "date", "time", "timedelta"):
+        return {str}
+    return {int} if shape.kind == "int" else {bytes} if shape.kind == "bytes" else set()
+
+
+def _reprs(shape: Shape) -> list[str]:
+    return [repr(member.value) for member in shape.cls] if shape.kind == "enum" else shape.detail["values"]
+
+
+def _label(member: Shape) -> str:
+    """Return what tells a member of a union from those that are encoded alike. The builtin type itself has none."""
+    if member.scalar is not None and member.scalar.classes:
+        return str((member.scalar.classes[0] if member.kind == "literal" else member.cls).__name__)
+    return (
+        member.name
+        if member.kind == "enum"
+        else ""
+        if member.kind in ("str", "int", "bytes", "literal")
+        else member.kind
+    )
+
+
+def _text_of(value: object) -> str:
+    try:
+        text: str = msgspec().msgpack.encode(value).hex()
+    except (TypeError, OverflowError):
+        return ""
+    return text
+
+
+def _named(shape: Shape, cls: type) -> Shape:
+    shape.name = cls.__name__.partition("[")[0]  # pydantic names a generic model with its parameters
+    shape.migrations = MIGRATION_SOURCE.of(cls)
+    shape.version = max(shape.migrations, default=1)
+    return shape

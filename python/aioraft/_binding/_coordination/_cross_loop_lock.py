@@ -1,0 +1,60 @@
+"""`Holder`: holds a lock of a blocking node for a task of another event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Any
+
+from .._runtime._cancel_scope import Body
+from .._runtime._futures import ignore_failure
+from .._runtime._sync_adapter import SyncCalls, post_to
+from .._runtime._tasks import start_task
+from ._lock import Grant, Lock
+
+
+class Holder:
+    """A task in the node's loop stays inside the `async with`, and passes its cancellation on to the real body."""
+
+    def __init__(self, node: SyncCalls, lock: Lock) -> None:
+        """Begin to wait for the lock. Call this in the task of the body."""
+        self._node, self._lock = node, lock
+        self.body = Body(f"the lock {lock.name!r}")
+        self._loop = asyncio.get_running_loop()
+        self._granted: asyncio.Future[Grant] = self._loop.create_future()
+        self._lost: asyncio.Future[str] = self._loop.create_future()
+        self._has_left = asyncio.Event()  # belongs to the node's loop
+        self._task = start_task(node._await(self._hold, connects=True))
+        ignore_failure(self._task)
+
+    async def enter(self) -> Grant:
+        ends: list[asyncio.Future[Any]] = [self._granted, self._task]
+        try:
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            post_to(self._node, self._has_left.set)
+            self._task.cancel()
+            raise
+        if self._task.done():
+            self._task.result()
+        self._lost.add_done_callback(lambda lost: self.body.cancel(lost.result()))
+        return self._granted.result()
+
+    async def leave(self, kind: type[BaseException] | None) -> None:
+        """Release the lock. An exception of the body takes precedence over the loss of the lock."""
+        was_cancelled = self.body.leave(kind)
+        post_to(self._node, self._has_left.set)
+        await asyncio.wait([self._task])
+        if was_cancelled or kind is None:
+            self._task.result()
+
+    async def _hold(self, _: object) -> None:
+        async with self._lock as grant:
+            self._loop.call_soon_threadsafe(self._granted.set_result, grant)
+            try:
+                await self._has_left.wait()
+            except asyncio.CancelledError as error:
+                with contextlib.suppress(RuntimeError):  # the body's loop is closed
+                    self._loop.call_soon_threadsafe(self._lost.set_result, str(error))
+                    await self._has_left.wait()  # the lock must not be released while the body runs
+                raise

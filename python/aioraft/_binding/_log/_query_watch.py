@@ -1,0 +1,65 @@
+"""`AnswerWatch` iterates over the answers of a state machine to one question."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import AsyncIterator, Awaitable
+from typing import Any, TypeVar
+
+from .._errors import NodeClosedError, UnreadableValueError
+from .._runtime._failure_backoff import paced_calls
+from .._state_machine import check_version
+from .._wire._query_result import Answer
+from .._wire._outcomes import CopiedResult, decode, is_result, unwrap_result
+from .._wire._result_pickles import new_copy
+from ._commits import read_index
+from ._log import Log
+from ._route import Route
+from ._typed_results import result_reader
+
+T = TypeVar("T")
+
+
+@paced_calls
+class AnswerWatch(AsyncIterator[T]):
+    """Made by `Calls.watch`. A class, because a cancelled wait would end a generator."""
+
+    def __init__(self, log: Log, question: bytes, result: object, needs: int | None) -> None:
+        """Raises `ConfigError` if `result` is not a type, or `needs` is not a version."""
+        self._log = log
+        self._question = question
+        self._read_typed = None if result is None else result_reader(result, is_applied=False)
+        self._needs = None if needs is None else check_version("needs", needs)
+        self._seen = b""
+        """The digest of the last answer."""
+        self._seen_index: int | None = None
+        """No later answer may come from a state before this index, whichever copy gives it."""
+
+    async def __anext__(self) -> T:
+        try:
+            if self._seen_index is None:
+                if self._needs is not None:  # before the read, so that its index includes the upgrade
+                    await self._log.wait(functools.partial(self._log.wait_for_version, self._needs, None))
+                self._seen_index = await read_index(self._log, None)
+            answer = await self._log.wait(lambda: self._log.on_route(self._ask))
+        except NodeClosedError:
+            raise StopAsyncIteration from None
+        self._seen_index = answer.applied_index
+        if is_result(answer.outcome):
+            self._seen = answer.digest  # first, so that the iteration can go on after an answer that does not fit
+        own_copy: T = self._copy_of(answer)
+        return own_copy
+
+    def _ask(self, route: Route) -> Awaitable[Answer]:
+        wants_pickle = self._read_typed is None
+        return route.next_answer(self._question, self._seen, self._seen_index or 0, wants_pickle=wants_pickle)
+
+    def _copy_of(self, answer: Answer) -> Any:
+        """Raises what `query` has raised on a host."""
+        if self._read_typed is None or not is_result(answer.outcome):
+            return new_copy(answer.pickled, answer.outcome)
+        try:
+            return self._read_typed(CopiedResult(None, unwrap_result(answer.outcome)))
+        except UnreadableValueError as error:
+            error.values = {None: decode(answer.outcome)}  # only now, because it would double the cost of each answer
+            raise

@@ -1,0 +1,146 @@
+"""Backoff for calls that keep failing, so that a retry loop cannot block the event loop.
+
+Programs often retry at once, whatever the error: `while True: try: ... except Exception: pass`. A stopped node refuses
+calls without waiting, so such a loop would never return control to the event loop. Therefore, once the calls of a task
+have failed several times within one *turn* (one iteration of the event loop), each further call pauses before it raises
+(`paced_call` and similar functions).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import sys
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import Any, Final, ParamSpec, TypeVar, cast
+from weakref import WeakKeyDictionary
+
+from ._cancel_scope import running_bodies
+
+P = ParamSpec("P")
+R = TypeVar("R")
+C = TypeVar("C", bound=type)
+F = TypeVar("F", bound=Callable[..., object])
+A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+# The pause before an error. With it, a loop that retries for ever uses only a few percent of a processor.
+_PAUSE_S: Final = 0.001
+
+# A task whose calls fail more often than this within one turn of the event loop is assumed to retry for ever.
+_FAILURES_PER_TURN_MAX: Final = 10
+# Calls that are not coroutines cannot pause. After this many failures within one turn, such a call returns an iterator
+# or a coroutine that pauses and then raises.
+_SYNC_FAILURES_PER_TURN_MAX: Final = 100
+
+
+async def pause_after_failures() -> None:
+    """Pause before a call raises, if calls of this task have failed too often within this turn of the event loop.
+
+    A single error is raised without a pause, and so is one that comes after the task has waited. A pause would delay
+    the calls that are pending when a node closes, and they must fail before its `aclose` returns.
+
+    Every call's error passes here, so this also keeps it from ending a cancellation: see `Body`.
+    """
+    task = asyncio.current_task()
+    if task is not None and task.cancelling() and not isinstance(sys.exception(), StopAsyncIteration):
+        for body in running_bodies():
+            body.keep_cancelled(task)
+    if _count_failure() > _FAILURES_PER_TURN_MAX:
+        await asyncio.sleep(_PAUSE_S)
+
+
+async def _raise_after_pause(error: Exception) -> Any:
+    await asyncio.sleep(_PAUSE_S)
+    raise error
+
+
+def raise_paced(error: Exception) -> Coroutine[Any, Any, Any]:
+    """Raise `error`, in a call that otherwise returns a coroutine.
+
+    After too many failures within one turn of the event loop, return a coroutine that pauses and then raises it.
+    """
+    if _count_failure() <= _SYNC_FAILURES_PER_TURN_MAX:
+        raise error
+    return _raise_after_pause(error)
+
+
+def paced_call(call: A) -> A:
+    """Return `call` with a pause before it raises, if calls fail too often. StopAsyncIteration counts as a failure."""
+
+    @functools.wraps(call)
+    async def paced(*args: Any, **kwargs: Any) -> Any:
+        try:
+            return await call(*args, **kwargs)
+        except Exception:
+            await pause_after_failures()
+            raise
+
+    return cast(A, paces_itself(paced))
+
+
+def paces_itself(call: F) -> F:
+    """Mark a method that pauses by itself: `paced_calls` does not wrap it, which saves a coroutine at each call."""
+    call.__dict__["is_paced"] = True
+    return call
+
+
+def paced_calls(cls: C) -> C:
+    """Decorate a class: apply `paced_call` to all its public coroutine methods."""
+    for name, call in list(vars(cls).items()):
+        is_public = not name.startswith("_") or name in ("__aenter__", "__anext__")
+        if is_public and inspect.iscoroutinefunction(call) and not hasattr(call, "is_paced"):
+            setattr(cls, name, paced_call(call))
+    return cls
+
+
+# For each event loop: the last task whose call failed in this turn, and how many of its calls have.
+_failures: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[object, int]] = WeakKeyDictionary()
+
+
+def paced_iterator(make: Callable[P, R]) -> Callable[P, R]:
+    """Decorate `make`, a method that returns an iterator or raises, so that retrying it cannot block the event loop.
+
+    After too many failures within one turn of the loop, the method does not raise. It returns an iterator that pauses
+    and raises at its first step.
+    """
+
+    @functools.wraps(make)
+    def paced(*args: P.args, **kwargs: P.kwargs) -> R:
+        try:
+            return make(*args, **kwargs)
+        except Exception as error:
+            if _count_failure() <= _SYNC_FAILURES_PER_TURN_MAX:
+                raise
+            return cast(R, _FailingIterator(error))
+
+    return paced
+
+
+def _count_failure() -> int:
+    """Count a failed call of the current task, and return how many there were in this turn of the event loop."""
+    try:
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    except RuntimeError:
+        return 0
+    if task is None:
+        # A state machine's `apply` runs outside of any task, and its failed calls are not counted. The exceptions that
+        # it gets must not depend on how many entries share a turn, because that differs between nodes.
+        return 0
+    last = _failures.get(loop)
+    if last is None:
+        loop.call_soon(_failures.pop, loop, None)
+    count = last[1] + 1 if last is not None and last[0] is task else 1
+    _failures[loop] = (task, count)
+    return count
+
+
+class _FailingIterator(AsyncIterator[Any]):
+    def __init__(self, error: Exception) -> None:
+        self._error = error
+
+    def __aiter__(self) -> _FailingIterator:
+        return self
+
+    async def __anext__(self) -> Any:
+        return await _raise_after_pause(self._error)

@@ -1,0 +1,55 @@
+"""`FirstCall`: what a node knows of the first command with an idempotency key, for the repeats of that command.
+
+The core remembers these (src/python/bridge/calls/idempotency_cache.rs), and calls `keep` if the state machine keeps
+its results.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from .._codec._type_hints import msgspec
+from .._errors import ApplyError, UnreadableResultError, safe_repr
+from ._outcomes import is_result, of_error, of_result
+from ._result_pickles import new_copy, pickle_result
+
+KEPT_BYTES_MAX: Final = 64 << 10
+"""A longer result or exception is not kept. Transactions have the same limit."""
+
+
+class FirstCall(NamedTuple):
+    """A host answers a client with the first three fields."""
+
+    entry_index: int
+    is_accepted: bool
+    """Whether `apply` has returned, and not raised."""
+    outcome: bytes | None = None
+    """The result or the exception, as a client gets it; None if it is not kept."""
+    pickled: bytes | None = None
+    """The result with its own classes, for a repeat on this node. It never comes from another process."""
+
+    @classmethod
+    def from_core(cls, index: int, is_accepted: bool, kept: bytes | None) -> FirstCall:
+        return cls(index, is_accepted, *(() if kept is None else msgspec().msgpack.decode(kept)))
+
+    def end_again(self, outcome: bytes) -> Any:
+        """Return a copy of the result, or raise the `ApplyError`, with which the first call has ended."""
+        try:
+            return new_copy(self.pickled, outcome)
+        except Exception as cause:
+            if self.is_accepted:  # a result that can be encoded, but not decoded
+                raise UnreadableResultError._caused_by(cause, self.entry_index) from cause
+            raise ApplyError(
+                f"apply raised {safe_repr(cause)} for the entry at index {self.entry_index}, which had this call's key",
+                self.entry_index,
+            ) from cause
+
+
+def keep(value: Any, is_accepted: bool) -> bytes | None:
+    """Encode what `apply` has returned, or else raised. Return None if it is too long, or cannot be encoded."""
+    outcome = of_result(value) if is_accepted else of_error(value)
+    if len(outcome) > KEPT_BYTES_MAX or is_result(outcome) != is_accepted:
+        return None
+    pickled = pickle_result(value, KEPT_BYTES_MAX) if is_accepted else None
+    encoded: bytes = msgspec().msgpack.encode((outcome, pickled))
+    return encoded

@@ -1,0 +1,38 @@
+"""Finds the node that `Node.from_env` runs for the application in the current folder."""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import os
+from collections.abc import Iterable, Iterator
+
+from aioraft._binding._cluster._endpoint_file import DEFAULT_DIR, LOCK_FILE, Notice
+from aioraft._binding._cluster._env_settings import node_variable, unquote
+
+
+def nearby_node() -> Notice | None:
+    """Return None unless exactly one runs: a command must not guess."""
+    if given := unquote(node_variable(os.environ, "data_dir") or ""):
+        for key in ("id", "name"):
+            given = given.replace(f"{{{key}}}", unquote(node_variable(os.environ, key) or ""))
+        return _only_running([given])
+    return _only_running([DEFAULT_DIR, *glob.glob(f"*{os.sep}"), *_of_processes_here()])
+
+
+def _only_running(folders: Iterable[str]) -> Notice | None:
+    distinct = set(map(os.path.realpath, folders))
+    found = [notice for it in distinct if (notice := Notice.read(it)) and notice.is_current(it)]
+    return found[0] if len(found) == 1 else None
+
+
+def _of_processes_here() -> Iterator[str]:
+    """On Linux, yield the data directories of the workers whose current folder is this one."""
+    for process in glob.glob("/proc/[0-9]*"):
+        with contextlib.suppress(OSError):
+            if os.readlink(f"{process}/cwd") == os.getcwd():
+                for descriptor in os.listdir(f"{process}/fd"):
+                    with contextlib.suppress(OSError):
+                        folder, name = os.path.split(os.readlink(f"{process}/fd/{descriptor}"))
+                        if name == LOCK_FILE:
+                            yield folder

@@ -1,0 +1,205 @@
+"""Commands of objects that need more than `Log.send`: an idempotency key, a fence, or steps of their caller."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple
+
+from ..._binding._codec._values import decoder_of
+from ..._binding._config import Timeout, resolve_timeout
+from ..._binding._errors import (
+    AppliedWithoutResultError,
+    ApplyError,
+    ConfigError,
+    KeyReusedError,
+    LockLostError,
+    NotCommittedError,
+    RaftError,
+    ReadTimeoutError,
+)
+from ..._binding._log._fences import Holding, claim_of
+from ..._binding._log._route import not_sent_error
+from ..._binding._runtime._deadline import Deadline
+from ..._binding._runtime._failure_backoff import paced_call, pause_after_failures
+from ..._binding._wire._declared_errors import revive
+from ..._binding._wire._outcomes import error_of
+from .._evolution._convert._results import is_typed
+from .._log._backend import Call, Compound
+from .._log._object_log import ObjectLog
+from .._wire._queries import OTHER_TYPES
+from .._wire._transactions import (
+    AS_PARCEL,
+    RECEIPTS,
+    RESULT_BYTES_MAX,
+    Ask,
+    Guarded,
+    ReadRequest,
+    Receipt,
+    RequestKey,
+    digest_key,
+)
+from .._wire._type_ids import ByFingerprint
+from ._signature import Signature
+
+
+class Guards(NamedTuple):
+    """The idempotency key and the fence of a command."""
+
+    key: str | None
+    holding: Holding | None
+    fingerprint: bytes | None
+    call_digest: Callable[[Call, bytes | None], bytes] | None
+    """Returns what tells a repeat from another call with this key."""
+
+
+async def call_guarded(log: ObjectLog, call: Call, timeout: Timeout, guards: Guards) -> Any:
+    versions = call[0]._schema().commands[call[1]]
+    try:
+        deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
+        version, receipt = await _GuardedCall(log, call, guards, deadline).run()
+        signature = versions[version or max(versions)]
+        return result_of(receipt, signature.what, signature.read)
+    except Exception as error:
+        if isinstance(error, ApplyError):
+            error.__cause__ = error.__cause__ and revive(error.__cause__, versions[max(versions)].raises)
+        await pause_after_failures()
+        raise
+
+
+@paced_call
+async def call_in_steps(
+    log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None, signature: Signature
+) -> Any:
+    deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
+    caller, args = _Caller(log, call, guards, deadline, signature), signature.bind(*call[2:])
+    return await (caller.send(args) if signature.steps is None else signature.steps(caller, signature, args))
+
+
+@dataclasses.dataclass
+class _Caller:
+    """See `Caller`. All steps share one deadline."""
+
+    log: ObjectLog
+    call: Call
+    guards: Guards | None
+    deadline: Deadline
+    signature: Signature
+
+    def is_registered(self) -> bool:
+        return isinstance(self.log.current().type_id(self.call[0]), ByFingerprint)
+
+    async def query(self, name: str, *args: Any) -> Any:
+        try:
+            return await self.log.query((self.call[0], name, args, {}), self.deadline.seconds(), False)
+        except ReadTimeoutError as error:
+            raise not_sent_error(self.signature.what, str(error)) from error
+
+    def command(self, name: str, *args: Any) -> Awaitable[Any]:
+        return self.log.base.send((self.call[0], name, args, {}), self.deadline.seconds())
+
+    def send(self, args: tuple[Any, ...]) -> Awaitable[Any]:
+        call, seconds = (
+            (*self.call[:2], (), dict(zip(self.signature.hints, args, strict=True))),
+            self.deadline.seconds(),
+        )
+        return (
+            self.log.base.send(call, seconds)
+            if self.guards is None
+            else call_guarded(self.log, call, seconds, self.guards)
+        )
+
+
+@dataclasses.dataclass
+class _GuardedCall:
+    """A repeat gets the outcome of its key's first call, whatever would keep it from being applied now. Most calls are
+    no repeats, so the receipt is looked up only when something is in the way.
+    """
+
+    log: ObjectLog
+    call: Call
+    guards: Guards
+    deadline: Deadline
+
+    async def run(self) -> tuple[int | None, Receipt]:
+        """Return the version that was sent, if any, and the receipt."""
+        if self.guards.key is None:
+            return await self._send(None)
+        backend, (target, command, _, _) = self.log.current(), self.call
+        digest = digest_key(self.guards.key, f"{target._name}/{command}")  # one id can serve several commands
+        key = RequestKey(digest, await backend.route.key_lifetime(self.deadline))
+        if backend.agreed(target, command) is None and (first := await self._first_call(key, None)):
+            return first
+        remembered = Deadline(key.lifetime_s / 2)
+        while True:
+            try:
+                return await self._send(key)
+            except (NotCommittedError, LockLostError, AppliedWithoutResultError) as error:
+                if first := await self._first_call(key, error):
+                    return first
+                # If its entry has left no receipt, the command has raised and changed nothing: it can be sent again.
+                if not isinstance(error, AppliedWithoutResultError) or remembered.seconds() == 0:
+                    raise
+
+    async def _send(self, key: RequestKey | None) -> tuple[int | None, Receipt]:
+        log, (target, command, args, kwargs), (_, holding, fingerprint, _) = self.log, self.call, self.guards
+        if holding is not None:
+            claim_of(holding, log.id)
+        method = log.current().agreed(target, command) or await log.on_backend(
+            lambda backend: backend.agree(self.call, self.deadline)
+        )
+        guarded = Guarded(method.head + method.signature.encode(args, kwargs), key, fingerprint)
+        receipt = await log.base.send(
+            Compound(method.signature.what, guarded, [method]), self.deadline.seconds(), holding
+        )
+        if isinstance(receipt, str):
+            raise NotCommittedError(receipt)
+        return method.declared_version, receipt
+
+    async def _first_call(self, key: RequestKey, error: RaftError | None) -> tuple[int | None, Receipt] | None:
+        """Raises `error` if the receipts cannot be read."""
+        log, (target, command, _, _) = self.log, self.call
+        signature = max(target._schema().commands[command].items())[1]
+        digest_of = self.guards.call_digest
+        call_digest = b"" if digest_of is None else digest_of(self.call, self.guards.fingerprint)
+        request = ReadRequest(None, [], [Ask(RECEIPTS, AS_PARCEL, key.digest, call_digest, ())])
+        try:
+            reading = await log.on_backend(lambda backend: backend.read(request, self.deadline))
+            receipt: Receipt | None = None if reading is None else decoder_of(Receipt | None)(reading.answers[0].result)
+            if receipt and receipt.result and is_typed(receipt.result):
+                receipt = receipt._replace(result=signature.from_receipt(receipt.result))
+            elif receipt and receipt.result and signature.returns_values:
+                receipt = receipt._replace(result=await self._recall(receipt.result))
+        except RaftError as failure:
+            if error is not None:
+                raise error from failure
+            if isinstance(failure, ReadTimeoutError):
+                raise not_sent_error(signature.what, str(failure)) from failure
+            return None  # sending fails too, with an outcome
+        return None if receipt is None else (None, receipt)
+
+    async def _recall(self, kept: bytes) -> bytes | None:
+        """Another build may have made the first call."""
+        target, command, _, _ = self.call
+        try:
+            shown: bytes | None = await self.log.query(
+                (target, "_recall", (command, kept), {}), self.deadline.seconds(), False
+            )
+        except ConfigError as error:  # the host runs a former release, or has other migrations
+            return None if OTHER_TYPES in error.args else kept
+        return shown
+
+
+def result_of(receipt: Receipt, what: str, read: Callable[[bytes], Any]) -> Any:
+    index, result, error = receipt
+    if error is not None:
+        if isinstance(cause := error_of(error), KeyReusedError):
+            raise KeyReusedError(f"{what}: {cause}", index)
+        raise ApplyError(f"{what} has raised when it was first called with this key", index) from cause
+    try:
+        if result is not None:
+            return read(result)
+        why = f"had more than {RESULT_BYTES_MAX} bytes, or not the declared type"
+    except ValueError:
+        why = "does not match the type that this build declares"
+    raise AppliedWithoutResultError(f"{what} was applied at index {index}; its result {why}: read the state", index)

@@ -1,0 +1,124 @@
+"""Warns of an argument that will not come back as it was put. Only the first value of each class is tried."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import typing
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeAlias, TypeVar
+
+from ..._binding._codec._type_hints import fill_in, hints_of, parameters, style_of
+from ..._binding._codec._schemas import shape_of
+from ..._binding._codec._validation import roles_of
+from ..._binding._usage_warnings import warn_of_usage
+from .._codec._round_trip import CONTAINERS, Change, change_of
+from ._signature import Signature
+
+_Check: TypeAlias = Callable[[Any], None]
+
+_ITEMS_MAX: Final = 24
+_LOOKS_MAX: Final = 1000
+"""A look at the items of a container takes microseconds, which a busy program must not pay for ever."""
+
+
+class FirstPuts:
+    """Those of one class of objects, with its type parameters."""
+
+    def __init__(self, kind: Any, commands: Mapping[str, Mapping[int, Signature]]) -> None:
+        self._known, self._untyped = parameters(kind), _untyped_class(kind)
+        self._tried: dict[tuple[str, bool], set[object]] = {}
+        """For each declared type of keys or values, the classes that have been tried as it."""
+        self.arguments = {name: found for name, it in commands.items() if (found := self._arguments_of(it[max(it)]))}
+        """The arguments that could change, for the commands that have any."""
+
+    def check(self, command: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        """Call this while the caller's line is on the stack. Raises `UsageWarning` if that is an error."""
+        for at, name, check in self.arguments.get(command, ()):
+            check(args[at] if at < len(args) else kwargs.get(name))
+
+    def _arguments_of(self, signature: Signature) -> list[tuple[int, str, _Check]]:
+        hints, looked_up = hints_of(signature.function, signature.what), roles_of(signature.function)
+        return [
+            (at, name, check)
+            for at, name in enumerate(signature.hints)
+            if name not in looked_up
+            and (check := self._check_for(hints.get(name, Any), signature.what, is_key=name == "key")) is not None
+        ]
+
+    def _check_for(self, written: Any, what: str, *, is_key: bool) -> _Check | None:
+        """`written` is an annotation that still has its type variables."""
+        if (origin := typing.get_origin(written)) in (list, dict):  # as for `update`: each item counts as a put
+            checks = [
+                self._check_for(it, what, is_key=origin is dict and at == 0)
+                for at, it in enumerate(typing.get_args(written))
+            ]
+            return functools.partial(_check_items, checks) if any(checks) else None
+        hint, untyped = fill_in(written, self._known), self._untyped if _has_variable(written) else None
+        if untyped is None and not any(it.style for it in shape_of(hint).walk()):
+            return None
+        tried = self._tried.setdefault((repr(hint), is_key), {type(None)})
+        looks = itertools.repeat(1, _LOOKS_MAX)
+
+        def check(value: Any) -> None:
+            if (kind := value.__class__) in tried or (kind in CONTAINERS and not value):
+                return
+            sort = _classes_in(value) if untyped is not None and kind in (dict, list) and next(looks, 0) else kind
+            if sort in tried:
+                return
+            try:
+                sample = {value: None} if is_key and hint is Any else value  # as a key, a tuple stays a tuple
+                change = change_of(sample, hint, is_declared=untyped is None)
+            except Exception:
+                if untyped is not None or style_of(kind):  # the call refuses it, so the next value is the first
+                    return
+                change = None  # builtin types that only the call's validators can convert
+            if change is not None:
+                warn_of_usage(f"{what}: {change.text}. {_cure(change, untyped)}")
+            tried.add(sort)  # only now: as an error, the warning refuses each such call
+
+        return check
+
+
+def _classes_in(container: Any) -> object:
+    """Without a declared type, one dict says nothing about the next, which may be for another object."""
+    items = itertools.chain.from_iterable(container.items()) if container.__class__ is dict else container
+    return container.__class__, frozenset(map(type, itertools.islice(items, _ITEMS_MAX)))
+
+
+def _check_items(checks: list[_Check | None], items: Any) -> None:
+    if issubclass(items.__class__, CONTAINERS):
+        columns = (items, items.values()) if issubclass(items.__class__, dict) else (items,)
+        for check, column in zip(checks, columns, strict=False):
+            if check is not None:
+                for item in {it.__class__: it for it in column}.values():
+                    check(item)
+
+
+def _has_variable(hint: Any) -> bool:
+    return isinstance(hint, TypeVar) or any(map(_has_variable, typing.get_args(hint)))
+
+
+def _untyped_class(kind: Any) -> Any:
+    """Return the class, or its base, to whose type parameters the application has given nothing, not even `Any`."""
+    if typing.get_origin(kind) is not None:
+        return None
+    if getattr(kind, "__parameters__", ()):
+        return kind
+    bases: tuple[Any, ...] = kind.__dict__.get("__orig_bases__", kind.__bases__)
+    return next((found for base in bases if (found := _untyped_class(base)) is not None), None)
+
+
+def _cure(change: Change, untyped: Any) -> str:
+    if untyped is not None:
+        name, anything = untyped.__name__, ", ".join("Any" for _ in untyped.__parameters__)
+        return (
+            f"Specify the type where the object is created, as in {name}[...](): a variable annotation is not visible "
+            f"to the object. If you want builtin types back, write {name}[{anything}]()"
+        )
+    if change.is_stored:
+        return "Declare the type that the field really has, or convert its value to the declared one"
+    return (
+        "Only fields are stored: make it a field, compute it in model_post_init, __post_init__ or a cached_property, "
+        "or copy the fields into a plain model"
+    )

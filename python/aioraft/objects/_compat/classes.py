@@ -1,0 +1,63 @@
+"""The types and arguments of replicated classes, as former releases describe and send them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, TypeVar
+
+from ..._binding._codec._schemas import Shape
+from ..._binding._codec._values import decoder, encoder
+from .._evolution._describe._encoding import dump, load
+
+F = TypeVar("F", bound=Callable[..., object])
+
+_WITHOUT_TYPES: Final[dict[str, Any]] = {"generation": 0, "version": 1, "shapes": [{}, {}, {}]}
+
+
+def todays_types(described: bytes | None) -> dict[str, Any]:
+    """Decode `LocalTypes.encoded`. Format 5 has three of the four sections, and earlier ones have none."""
+    stored: dict[str, Any] = _WITHOUT_TYPES if described is None else decoder(Any)(described)
+    if len(stored["shapes"]) > 3:
+        return stored | {"is_former": False}
+    return stored | {"is_former": True, "shapes": [*stored["shapes"], {}], "traits": [{}, {}, {}, {}]}
+
+
+def infer_arguments(arguments: Shape, *sections: tuple[Mapping[str, Shape], Mapping[str, Shape]]) -> Shape:
+    """A former release has not stored builtin arguments. Assume that they have changed as the state has.
+
+    `sections` are the shapes of the state and of its keys, each in this build and in the former one.
+    """
+    pairs = [(own, theirs.get(name, own)) for ours, theirs in sections for name, own in ours.items()]
+    pairs += [it for own, old in pairs for it in zip(own.parts.values(), old.parts.values(), strict=False)]
+    before = {str(own): old for own, old in pairs if dump(own, {}) != dump(old, {})}
+    inferred = load(dump(arguments, {}), [])
+    for shape in [it for it in inferred.walk() if it.kind != "union"]:
+        shape.parts = {key: before.get(str(part), part) for key, part in shape.parts.items()}
+    return inferred
+
+
+def first_had(count: int) -> Callable[[F], F]:
+    """Decorate a query of which former releases know only this many arguments. Calls omit the others if they can."""
+
+    def decorate(function: F) -> F:
+        vars(function)["_former_count"] = count
+        return function
+
+    return decorate
+
+
+def with_short_calls(
+    count: int, defaults: tuple[object, ...], write: Callable[[Any], bytes], decode: Callable[[bytes], Sequence[Any]]
+) -> tuple[Callable[[Any], bytes], Callable[[bytes], Sequence[Any]]]:
+    """Wrap the codec of a query that `first_had` `count` arguments. `defaults` are those of the others."""
+    short, long = bytes([0x90 + count]), bytes([0x90 + count + len(defaults)])  # the headers of the arrays
+    rest = encoder()(defaults)[1:]
+
+    def shorten(args: Any) -> bytes:
+        data = write(args)
+        return short + data[1 : -len(rest)] if args[count:] == defaults and data.endswith(rest) else data
+
+    def complete(data: bytes) -> Sequence[Any]:
+        return decode(long + data[1:] + rest if data[:1] == short else data)
+
+    return shorten, complete

@@ -1,0 +1,74 @@
+"""Keeps the digests of a state comparable with those of former releases. Otherwise copies would differ after an
+upgrade, and a replay would fail after a rollback.
+
+They store a time with an offset as a timestamp. Both are the same moment, so digests are computed in UTC. Where they
+have another state after the same commands, that part of the state is *revised*, and is not compared with theirs.
+"""
+
+from __future__ import annotations
+
+import copy
+from typing import Any
+from zlib import crc32
+
+from ..._binding._codec._utc_offsets import HEADER, ZONED, in_utc, row_number
+from ..._binding._codec._schemas import Shape
+from ..._binding._compat.checks import REVISED
+from ..._core import Rows
+
+
+def revision_of(shape: Shape, *, compares_floats: bool) -> int:
+    """Return what to add to the number of a part's type.
+
+    Former releases let hooks change stored fields, leave out hidden ones, and tell 0 from 0.0 in comparisons.
+    """
+    return REVISED * (compares_floats or shape.has_hooks or any(part.has_hidden_fields for part in shape.walk()))
+
+
+class UtcDigest:
+    """The digest that a table's rows would have `in_utc`, as a correction of their own."""
+
+    def __init__(self) -> None:
+        self._sum = self._weighted_sum = 0
+
+    def put(self, rows: Rows, key: Any, data: bytes | None) -> None:
+        """Call this before a row changes. None removes it."""
+        for sign, row in (-1, rows.get(key)), (1, data):
+            if row is not None and HEADER in row:
+                number = row_number(key if isinstance(key, str) else int(key))
+                change = sign * (crc32(in_utc(row), number) - crc32(row, number))
+                self._sum += change
+                self._weighted_sum += number * change
+
+    def extend(self, rows: Rows, keys: list[Any], values: list[bytes]) -> None:
+        for key, data in zip(keys, values, strict=True):
+            self.put(rows, key, data)
+
+    def of(self, rows: Rows) -> tuple[int, int]:
+        plain, weighted = rows.digest()
+        return plain + self._sum, weighted + self._weighted_sum
+
+
+class UtcListDigest:
+    """The same for a `List`. One insertion changes many keys, so from the first offset on it keeps all rows in UTC."""
+
+    def __init__(self) -> None:
+        self.twin: Rows | None = None
+
+    def twin_for(self, rows: Rows, data: bytes) -> Rows | None:
+        if self.twin is None and ZONED.search(data):
+            self.twin = copy.deepcopy(rows)
+        return self.twin
+
+    def put(self, rows: Rows, key: Any, data: bytes | None) -> None:
+        if data is not None and (twin := self.twin_for(rows, data)) is not None:
+            twin.put(key, in_utc(data))
+        elif self.twin is not None:
+            self.twin.remove(key)
+
+    def extend(self, rows: Rows, keys: list[Any], values: list[bytes]) -> None:
+        if (twin := self.twin_for(rows, b"".join(values))) is not None:
+            twin.extend(keys, [*map(in_utc, values)])
+
+    def of(self, rows: Rows) -> tuple[int, int]:
+        return (rows if self.twin is None else self.twin).digest()

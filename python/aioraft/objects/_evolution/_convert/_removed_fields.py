@@ -1,0 +1,113 @@
+"""The records that a migration gets. They have today's fields, and also find the stored ones that are gone since.
+
+Inner types are converted before the migration of an outer one runs. But that migration may be the very one that moves
+a field out of an inner record, as `old["address"]["phone"]` does, although today's `Address` has no such field.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ...._binding._codec._schemas import TAG, Shape
+from .._describe._field_identity import former_names
+from ._values import is_map, without
+
+
+class _RecordWithFormerFields(dict[Any, Any]):
+    """A record in today's form. Its former fields are found by their names, but are neither listed nor encoded."""
+
+    __slots__ = ("former_fields", "successors")
+
+    former_fields: dict[str, Any]
+    successors: dict[str, str | None]
+    """For a former field that was renamed, today's key. For one that an inner migration has replaced, None. A field
+    that was simply removed is not here."""
+
+    def __missing__(self, key: Any) -> Any:
+        return self.former_fields[key]
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(key) or key in self.former_fields
+
+    def __delitem__(self, key: Any) -> None:
+        self.pop(key)
+
+    def __ror__(self, other: Any) -> Any:
+        return with_former_fields({**other, **self}, self.former_fields, self.successors)
+
+    def copy(self) -> Any:
+        return self.__ror__({})
+
+    def get(self, key: Any, default: Any = None, /) -> Any:
+        return super().get(key, self.former_fields.get(key, default))
+
+    def pop(self, key: Any, /, *default: Any) -> Any:
+        if key in self.former_fields:
+            return super().pop(key, self.former_fields.pop(key))
+        return super().pop(key, *default)
+
+
+def former_fields_of(record: Any) -> dict[str, Any]:
+    """Return the fields that a record finds without listing them. An ordinary dict has none."""
+    return getattr(record, "former_fields", {})
+
+
+def successors_of(record: Any) -> dict[str, str | None]:
+    """Return what has become of the former fields of a record: see `_RecordWithFormerFields.successors`."""
+    return getattr(record, "successors", {})
+
+
+def with_former_fields(record: Any, former_fields: dict[str, Any], successors: dict[str, str | None]) -> Any:
+    """Return a record that also finds these former fields."""
+    if not (former_fields and is_map(record)):
+        return record
+    extended = _RecordWithFormerFields(record)
+    extended.former_fields = former_fields_of(record) | former_fields
+    extended.successors = successors_of(record) | successors
+    return extended
+
+
+def deep_copy(value: Any) -> Any:
+    """Return a copy of a value of builtin types, with its former fields, which a migration may change in place."""
+    if value.__class__ is list:
+        return [*map(deep_copy, value)]
+    if not is_map(value):
+        return value
+    copy = {key: deep_copy(item) if isinstance(item, (dict, list)) else item for key, item in value.items()}
+    if value.__class__ is not _RecordWithFormerFields:
+        return copy
+    # A renamed field is one object under both names, so that an edit in place counts for both.
+    renamed = {former_key: copy[key] for former_key, key in value.successors.items() if key in copy}
+    return with_former_fields(copy, deep_copy(value.former_fields) | renamed, value.successors)
+
+
+def with_present_keys(fields: Any, record: Shape) -> Any:
+    """Give the fields in a map of unknown shape the names that they have in `record`. Works in place."""
+    listed = fields.keys()  # `in fields` would also find the former fields
+    for key in record.parts:
+        if key in listed:
+            continue
+        former_key = next((name for name in former_names(record, key) if name in listed), None)
+        if former_key is not None:
+            fields[key] = fields.pop(former_key)
+    return fields
+
+
+def unlist_former_fields(former_keys: set[str], fields: Any, record: Shape) -> Any:
+    """Take the former fields out of a record that a migration has returned. Its class might refuse or keep them.
+
+    A later migration still finds them by their names.
+    """
+    if fields.get(TAG, record.name) != record.name:  # the migration has returned another member of the union
+        return fields
+    passed_on = (former_keys & with_present_keys(fields, record).keys()) - record.parts.keys()
+    return with_former_fields(fields, {key: fields.pop(key) for key in passed_on}, {})
+
+
+def with_fields_of_subclass(result: Any, argument: Any, base: Shape, subclass: Shape) -> Any:
+    """Complete the result of a base class's migration with the subclass's fields from its argument."""
+    if result.get(TAG, base.name) != base.name:  # it has returned an instance of another class, on purpose
+        return result
+    added_by_subclass = subclass.parts.keys() - base.parts
+    names = {name for key in added_by_subclass for name in (key, *former_names(subclass, key))}
+    return {key: item for key, item in argument.items() if key in names} | without(result, TAG)

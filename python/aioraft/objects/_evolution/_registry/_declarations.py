@@ -1,0 +1,60 @@
+"""What this build declares about a ready-made object, and the class that a replica sees in such a declaration."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+from typing import Any
+
+from ...._binding._codec._schemas import Shape, shape_of
+from ...._binding._codec._values import builtin, encoder, raw
+from ..._classes._replicated import Schema
+from ..._ready_made_bases import READY_MADE_CLASSES, key_hint, ready_made_base, value_hint
+from ..._wire._registry import Declaration
+from ..._wire._type_ids import fingerprint_from
+from .._describe._encoding import describe, dump, load, parse_description, shape_digest
+from .._describe._keys import builtin_hint
+from .._custom_classes._classification import is_registrable, own_queries
+from .._custom_classes._types import local_types_of
+
+
+@functools.cache
+def declaration_of(schema: Schema) -> Declaration | None:
+    """Return None unless the class is a ready-made one, or extends one."""
+    base = ready_made_base(schema.cls)
+    if base is None:
+        return None
+    keys = encoder()(dump(shape_of(key_hint(schema)), {}))
+    values = describe(shape_of(value_hint(schema)))
+    migration_count = local_types_of(schema).migration_count
+
+    content = base.__name__.encode() + keys + shape_digest(parse_description(values))
+    if is_registrable(schema) and any(part.version > 1 for part in _other_types_of_own_queries(schema)):
+        content += b"%d" % migration_count  # a host must notice a caller that lacks such a migration
+    fingerprint = fingerprint_from(hashlib.blake2b(content, digest_size=5).digest())
+    return Declaration(base.__name__, keys, fingerprint, values, migration_count)
+
+
+def _other_types_of_own_queries(schema: Schema) -> list[Shape]:
+    """Return the types that a subclass's queries take or return, apart from those that the object's values have too.
+
+    The shape of the values says nothing about these, so the fingerprint has to cover their migrations separately.
+    """
+    names_in_values = {part.name for part in shape_of(value_hint(schema)).walk()}
+    signatures = [schema.queries[name] for name in own_queries(schema)]
+    hints = [hint for signature in signatures for hint in (signature.arguments, signature.hint)]
+    return [part for hint in hints for part in shape_of(hint).walk() if part.name not in names_in_values]
+
+
+@functools.cache
+def replica_class(kind: str, keys: bytes) -> Any:
+    """Return the class that a replica sees in a registered object: with builtin keys, and values that stay encoded."""
+    base = READY_MADE_CLASSES[kind]
+    if kind == "Counter":
+        return base
+    key = builtin_hint(load(builtin(keys), []))
+    if kind == "Set":
+        return base[key]
+    if kind == "Map":
+        return base[key, raw()]
+    return base[raw()]

@@ -1,0 +1,136 @@
+"""`Upkeep`: removes keys from a replica's `Dict`s between their commands: those whose date has come (rule E10), and the
+oldest ones of a cache (rule E11).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import math
+from collections.abc import Callable, Container, Iterable, Iterator
+from typing import Any, Final
+
+from ..._binding._runtime import runtime
+from ..._binding._wire._entries import TIME
+from .._classes._replicated import Replicated
+from .._classes._signature import Signature
+from .._collections._dict import Caretaker, Dict
+from .._progress import Progress
+from .._ready_made_bases import ready_made_methods
+from .._replica_context import ObjectSite
+from .._transactions._scopes import scope_of
+from .._wire._transactions import KEY, PREFIX, WHOLE
+from ._drafts._draft import Draft
+
+_PAUSE_MIN_S: Final = 0.125
+"""Dates that follow each other this closely share an entry."""
+
+_PAUSE_MAX_S: Final = 5.0
+"""The wall clock may be set meanwhile."""
+
+
+class Upkeep(Caretaker):
+    def __init__(
+        self, progress: Progress, on_change: Callable[[Replicated], None], on_dates: Callable[[], None]
+    ) -> None:
+        """`on_dates` is called when an object gets its first date, or loses its last."""
+        self._progress, self._on_change, self._on_dates = progress, on_change, on_dates
+        self._site: ObjectSite | None = None
+        self.pending: dict[str, Dict[Any]] = {}
+        """The objects that need `run` after the present entry."""
+        self.first_date = math.inf
+        self.applied_at = runtime.monotonic()
+        self._dated: dict[str, Dict[Any]] = {}
+        self._first_dates: dict[str, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def attach(self, site: ObjectSite | None) -> None:
+        """None: the node has ended."""
+        self._site = site
+        self._set_timer()
+
+    def request(self, target: Dict[Any]) -> None:
+        self.pending[target._name] = target
+
+    def idle_s(self) -> float:
+        return runtime.monotonic() - self.applied_at
+
+    def run(self) -> Iterator[None]:
+        """Remove what is due at the present entry, and yield after each key."""
+        wall_time = self._progress.entry.wall_time or 0.0
+        targets = self._dated | self.pending if self.first_date <= wall_time else self.pending.copy()
+        for name, target in targets.items():
+            size = len(rows := target._items._rows)
+            yield from target._remove_due(wall_time)
+            if self.pending.pop(name, None) is not None:  # `_dated` and `first_date` lag, but not after a restore
+                yield from target._remove_excess()
+            if len(rows) < size:
+                self._on_change(target)
+        if any(_first_date(it) != self._first_dates.get(name, math.inf) for name, it in targets.items()):
+            self.find_dates((self._dated | targets).values())
+
+    def find_dates(self, targets: Iterable[Any]) -> None:
+        before, first_before = self._dated, self.first_date
+        self._dated = {it._name: it for it in targets if Dict in it.__class__.__mro__ and it._end_dates}
+        self._first_dates = {name: _first_date(it) for name, it in self._dated.items()}
+        self.first_date = min(self._first_dates.values(), default=math.inf)
+        if self._dated.keys() != before.keys():
+            self._on_dates()
+        if self.first_date < first_before:
+            self._set_timer()
+
+    def dates(self, names: Container[str]) -> list[tuple[Dict[Any], str, float]]:
+        """For `aioraft.testing`: the keys with a date in these objects."""
+        targets = [it for name, it in self._dated.items() if name in names]
+        return [(it, key, date) for it in targets for key, date in it._end_dates.items()]
+
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._site is not None and self._dated:
+            pause_s = min(max(self.first_date - _wall_time(), _PAUSE_MIN_S), _PAUSE_MAX_S)
+            self._timer = asyncio.get_running_loop().call_later(pause_s, self._log_time, self._site)
+
+    def _log_time(self, site: ObjectSite) -> None:
+        """The core's alarm cannot do this: it follows replicated time, which stands still during an outage."""
+        has_leader = site.core.leadership[2] is not None  # without one, the entry would delay the closing of the node
+        if self.first_date <= _wall_time() and (site.core.leads or (has_leader and self.hides_keys())):
+            site.unawaited(lambda: site.core.propose(b"", site.config.propose_timeout, TIME))
+        self._set_timer()
+
+    # After an outage, a read may come before the first entry that has the time.
+
+    def hides_keys(self) -> bool:
+        if not self._dated or self._site is None or self.first_date > _wall_time():
+            return False
+        return self._progress.entry.term < self._site.core.leadership[1]
+
+    def hiding(self, target: Any, query: str, signature: Signature) -> Signature:
+        """Return a query that leaves out the overdue keys while `hides_keys`."""
+        scope = scope_of(target, query)
+        if target._name not in self._dated or scope == WHOLE or query not in ready_made_methods(target.__class__):
+            return signature
+
+        def run(state: Replicated, *args: Any) -> Any:
+            if not self.hides_keys():
+                return signature.function(state, *args)
+            dates, now = target._end_dates, _wall_time()
+            if scope == KEY:
+                found = ((key, dates.get(key, math.inf)) for key in (args[0] if query == "get_many" else args[:1]))
+            else:
+                found = dates._under(args[0] if scope == PREFIX else "")
+            with Draft(target).at(self._progress.entry) as draft:
+                draft._items._rows.hide(key for key, date in found if date <= now)
+                return signature.function(draft, *args)
+
+        hiding = copy.copy(signature)
+        hiding.function, hiding.unfiltered = run, signature
+        return hiding
+
+
+def _first_date(target: Dict[Any]) -> float:
+    return target._end_dates._rows.first_time() or 0 if target._end_dates else math.inf
+
+
+def _wall_time() -> float:
+    return runtime.wall_ns() / 1e9

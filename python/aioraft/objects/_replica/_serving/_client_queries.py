@@ -1,0 +1,121 @@
+"""`Answers` handles the read-only requests of clients about a node's objects: their *questions*."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ...._binding._errors import MemoryLimitError, NodeClosedError
+from ...._binding._compat.errors import to_client
+from ...._binding._wire._outcomes import of_error
+from ..._classes._memory_estimate import check_decodable
+from ..._classes._replicated import Replicated
+from ..._classes._signature import Signature
+from ..._evolution._registry._import_conversion import convert_exported
+from ..._evolution._registry._lookup import Lookup
+from ..._evolution._rollout._negotiator import Negotiator
+from ..._tables._listing import Listing
+from ..._wire._queries import (
+    AdmitCall,
+    AdmitEntries,
+    AdmitRecord,
+    Browse,
+    Convert,
+    Introduce,
+    ListBuilds,
+    ObjectQuestion,
+    ReportWait,
+    RunQuery,
+    TryCall,
+    TryEntries,
+    WasApplied,
+    decode_object_question,
+)
+from ..._wire._transactions import Reading, ReadRequest
+from ..._wire._type_ids import parse_type_number
+from .._drafts._undo_log import Past
+from .._running_replica import RunningCopy
+from .._transactions._ledger import Ledger
+from .._transactions._reader import Reader
+from .._eviction import Upkeep
+from ._admission import Admission, known_versions
+from ._browsing import browse
+
+_REASON_CHARS_MAX: Final = 1000
+
+
+class Answers:
+    """Answers a client's read-only requests: runs its queries, and passes those about commands to `Admission`."""
+
+    def __init__(self, lookup: Lookup, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self.lookup = lookup
+        self._negotiator: Negotiator | None = None
+        """None before the node has started."""
+
+    def attach(self, running: RunningCopy, past: Past, upkeep: Upkeep) -> None:
+        self._negotiator = running.rollout.negotiator
+        self.admission = Admission(self._ledger, self.lookup, running)
+        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial, upkeep)
+
+    def answer(self, question: bytes) -> Any:
+        """Return the answer. Exceptions are sent to the client."""
+        try:
+            return self._answer(decode_object_question(question), self._negotiator)
+        except MemoryLimitError as error:
+            raise to_client(error) from None
+
+    def _answer(self, question: ObjectQuestion, negotiator: Negotiator | None) -> Any:
+        match question:  # the most frequent come first
+            case RunQuery():
+                return self.run_query(*question)
+            case ReadRequest() if negotiator is not None:
+                return self.read_for_client(question)
+            case AdmitCall() | TryCall():
+                if negotiator is None:
+                    known_versions(self.lookup, question)  # for its errors
+                    return 0, list[int]()
+                return self.admission.admit_call(question)
+            case Introduce():
+                return self.lookup.introduce(question).number
+            case ListBuilds(head):
+                method = self.lookup.command(head)
+                return [] if negotiator is None or method is None else [*negotiator.receivers(method).items()]
+            case Convert(target, exported):
+                return convert_exported(self.lookup, target, exported)
+            case Browse(target):
+                return browse(self.lookup.target(target), self.lookup.registered(target), question)
+            case ReportWait(head, reason):
+                if negotiator is not None and (method := self.lookup.command(head)) is not None:
+                    negotiator.record_wait(method, [], reason[:_REASON_CHARS_MAX])
+                return None
+            case AdmitEntries(entries) | TryEntries(entries):
+                is_trial = isinstance(question, TryEntries)
+                return negotiator is not None and self.admission.admits_all(entries, is_trial=is_trial)
+            case AdmitRecord(entry) if negotiator is not None:
+                return self.admission.admit_record(entry)
+            case WasApplied() if negotiator is not None:
+                return self.reader.was_applied(*question)
+            case AdmitRecord() | WasApplied() | ReadRequest():
+                raise NodeClosedError("a transaction: the node of this object is not started yet")
+
+    def run_query(self, name: str, query: str, arguments: bytes, type_number: int) -> Any:
+        found, signature = self.find_query(name, query, arguments, type_number)
+        result = signature.function(found, *signature.read_arguments(arguments))
+        if type(result) is Listing:
+            return result.written_by(signature.write)
+        return result if type(result) in signature.plain else signature.reply(result)
+
+    def read_for_client(self, request: ReadRequest) -> Reading | None:
+        """Answer the reads of a client's transaction. Exceptions are encoded, also for a client in this process."""
+        reading = self.reader.read(request)
+        if reading is not None:
+            for position, answer in enumerate(reading.answers):
+                if answer.error is not None:
+                    reading.answers[position] = answer._replace(error=of_error(answer.error))
+        return reading
+
+    def find_query(self, name: str, query: str, arguments: bytes, type_number: int = 0) -> tuple[Replicated, Signature]:
+        """Return the object and the query that a client names, if this node can run it with these arguments."""
+        target, signature = self.lookup.query(name, query, parse_type_number(type_number))
+        check_decodable(arguments, signature.what, signature.surplus)
+        return target, signature

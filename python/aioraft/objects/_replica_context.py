@@ -1,0 +1,59 @@
+"""`ObjectSite`: what the objects of a running copy know of their node, and of the other members."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+from collections.abc import Callable, Container
+from typing import Any
+
+from .._binding._errors import RaftError
+from .._binding._replica._replica_context import CopySite
+from .._binding._runtime._futures import ignore_failure
+
+
+@dataclasses.dataclass(slots=True)
+class ObjectSite(CopySite):
+    @classmethod
+    def of(cls, site: CopySite) -> ObjectSite:
+        return cls(**{field.name: getattr(site, field.name) for field in dataclasses.fields(CopySite)})
+
+    @property
+    def knows_leader(self) -> bool:
+        _, _, leader, _ = self.core.leadership
+        return leader is not None
+
+    def unawaited(self, begin: Callable[[], asyncio.Future[Any]]) -> None:
+        """Begin a call of the core after `apply` has returned, and ignore its outcome."""
+
+        def run() -> None:
+            with contextlib.suppress(RaftError):
+                ignore_failure(begin())
+
+        asyncio.get_running_loop().call_soon(run)
+
+    def next_entry(self) -> asyncio.Future[None]:
+        """Return a future that ends once this copy has applied a further entry, and fails when the copy ends."""
+        return self.core.wait_applied(self.core.applied)
+
+    def unreachable_nodes(self) -> Container[int]:
+        """Return the nodes that are not connected or whose event loop or disk hangs; none unless this is a group.
+
+        A replicated object sends a command only when the voters have confirmed that their code has that command. In a
+        group, it need not wait for these nodes: see `Members.serving`.
+        """
+        if not self.is_group:
+            return ()
+        peers = self.node_status().peers
+        cannot_write = {peer.id for peer in peers if not peer.connected or peer.impairment == "hung disk"}
+        return cannot_write.union(self.node_core.hung_peers())
+
+    def failed_states(self) -> str | None:
+        """Return a sentence that names the groups whose state has failed on any node, if there are some."""
+        health = self.node_status().group_health
+        return health.trouble if health is not None and health.failed else None
+
+    def nodes_below(self, level: int) -> list[int]:
+        """Return the other members of the cluster that are not known to run a release of this level (rule R1)."""
+        return self.node_core.peers_below(level)

@@ -1,0 +1,213 @@
+"""The questions of a client about objects. Each is encoded as a MessagePack array of its tags and its fields."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from ..._binding._codec._composite_decoding import native_decoder
+from ..._binding._codec._type_hints import msgspec
+from ..._binding._codec._values import encoder
+from ..._binding._errors import ConfigError, safe_repr
+from ._registry import Declaration
+from ._transactions import ReadRequest
+
+OTHER_TYPES: Final = "generation"
+"""The second argument of the `ConfigError` for a client whose types are not known. The third is the number of
+the node's migrations."""
+
+
+class RunQuery(NamedTuple):
+    """Answered by the query's result."""
+
+    target: str
+    query: str
+    arguments: bytes
+    type_number: int = 0
+    """0 is left out, because the first release knows no other."""
+
+
+class AdmitCall(NamedTuple):
+    """In which version may the client send a command? Answered by `Admitted`."""
+
+    target: str
+    command: str
+    calls: list[tuple[int, bytes]]
+    """Each version with its arguments, newest first."""
+
+
+class TryCall(NamedTuple):
+    """As `AdmitCall`, but the node reserves no memory. Only nodes that know fingerprints know this."""
+
+    target: str
+    command: str
+    calls: list[tuple[int, bytes]]
+
+
+Admitted: TypeAlias = tuple[int, list[int]]
+"""The version in which a client may send a command; or 0, and the voters that do not know the command yet."""
+
+
+class AdmitEntries(NamedTuple):
+    """May all of these be proposed? If so, the node reserves memory for them."""
+
+    entries: list[bytes]
+
+
+class TryEntries(NamedTuple):
+    """As `AdmitEntries`, but the node reserves nothing."""
+
+    entries: list[bytes]
+
+
+class ListBuilds(NamedTuple):
+    """Which builds must hold the arguments of the command with this header?"""
+
+    head: bytes
+
+
+class Introduce(NamedTuple):
+    """Answered by the type number that a client with this declaration is to name (see `_type_ids`)."""
+
+    target: str
+    declaration: Declaration
+    is_untyped: bool
+
+
+class Exported(NamedTuple):
+    """Values of one type, which are to become the argument at `position` of `command`."""
+
+    command: str
+    position: int
+    shape: Any
+    """Their dumped shape; None if the file has none."""
+    migrates: bool | None
+    """Without a shape: whether they are from before the first migration, or after the last. None if not known."""
+    drops_fields: bool
+    values: list[bytes]
+    descent: Any = None
+    """If their object has had several shapes: those, as `ExportedValues` writes them, and the tag of these values."""
+
+
+class Converted(NamedTuple):
+    """The values up to the first one that is refused, and why that one is."""
+
+    values: list[bytes]
+    refusal: str | None = None
+
+
+class Convert(NamedTuple):
+    """Answered by `Converted`."""
+
+    target: str
+    exported: Exported
+
+
+class AdmitRecord(NamedTuple):
+    """Why must this entry with a `Commit` or `Guarded` wait? None admits it."""
+
+    entry: bytes
+
+
+class WasApplied(NamedTuple):
+    """The arguments of `Reader.was_applied`."""
+
+    number: int
+    after: int
+
+
+class Browse(NamedTuple):
+    """Answered by a `Page`. Empty texts stand for the first part, all keys, and the first row."""
+
+    target: str
+    part: str
+    prefix: str
+    start: str
+    limit: int
+
+
+class ReportWait(NamedTuple):
+    """The client holds back a command with this header. The host only shows that to operators."""
+
+    head: bytes
+    reason: str
+
+
+class Wait(NamedTuple):
+    """A question that is answered only when there is news. It has no tag."""
+
+    kind: str
+    detail: bytes | float | None
+    """For "result", the digest of the last one; for "turn", the timeout; for "changes" and "messages", None."""
+    query: bytes
+    """An encoded `RunQuery`. The kinds "drop" and "switch" are orders, with a name in an array. They get a `Plan`."""
+
+
+ObjectQuestion: TypeAlias = (
+    RunQuery
+    | Introduce
+    | AdmitCall
+    | TryCall
+    | AdmitEntries
+    | TryEntries
+    | ListBuilds
+    | Convert
+    | AdmitRecord
+    | ReadRequest
+    | WasApplied
+    | Browse
+    | ReportWait
+)
+
+_TAGS: Final[dict[type, tuple[str, ...]]] = {
+    RunQuery: ("query",),  # the most frequent come first, for `decode_object_question`
+    ReadRequest: ("transaction", "read"),
+    AdmitCall: ("command",),
+    TryCall: ("command trial",),
+    AdmitEntries: ("entries",),
+    TryEntries: ("trial",),
+    ListBuilds: ("builds",),
+    Introduce: ("introduce",),
+    Convert: ("convert",),
+    AdmitRecord: ("transaction", "admit"),
+    WasApplied: ("transaction", "verdict"),
+    Browse: ("browse",),
+    ReportWait: ("waiting",),
+}
+
+
+def encode_object_question(question: ObjectQuestion) -> bytes:
+    if isinstance(question, RunQuery):
+        return encode_query(*question)
+    return encoder()((*_TAGS[type(question)], *question))
+
+
+def encode_query(target: str, query: str, arguments: bytes, type_number: int) -> bytes:
+    """Encode a `RunQuery` without making one: each read of a client does this."""
+    return encoder()(
+        ("query", target, query, arguments, type_number) if type_number else ("query", target, query, arguments)
+    )
+
+
+def encode_reads(request: ReadRequest) -> bytes:
+    """As `encode_object_question`, and quicker."""
+    return encoder()(("transaction", "read", *request))
+
+
+def decode_object_question(data: bytes) -> ObjectQuestion:
+    """Raises `ConfigError` for an unknown question, or one with other fields."""
+    for tags, count, decode in _decoders():
+        if data.startswith(tags, 1):
+            try:  # the first byte of so short an array counts its items
+                return decode(b"%c%b" % (data[0] - count, data[1 + len(tags) :]))
+            except (ValueError, OverflowError):
+                break
+    asked = safe_repr(msgspec().msgpack.decode(data))
+    raise ConfigError(f"the client asks for {asked}, which needs a newer aioraft: upgrade the nodes")
+
+
+@functools.cache
+def _decoders() -> list[tuple[bytes, int, Callable[[bytes], ObjectQuestion]]]:
+    """Return for each kind its encoded tags, their number, and the decoder of its fields."""
+    return [(encoder()(tags)[1:], len(tags), native_decoder(kind)) for kind, tags in _TAGS.items()]
