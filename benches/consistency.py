@@ -67,7 +67,7 @@ async def serve(node_id: int, addresses: list[str], data_dir: str, has_checks: b
     async with aioraft.Node(
         id=node_id, members=members, data_dir=data_dir, state_machine=machine, config=config
     ) as node:
-        scanner = machine.__embedded_database__().scanner
+        scanner = machine._aioraft_database().scanner
         for method in "begin", "proceed":
             setattr(scanner, method, timed(getattr(scanner, method), slices))
         await node.ready()

@@ -67,7 +67,7 @@ LARGE_WRITES = {
     "DROP INDEX": "DROP INDEX by_cents",
     "DELETE of all rows": "DELETE FROM account WHERE id > 0",
 }
-HAS_THREADS = hasattr(SQLiteStateMachine, "__embedded_database__")  # 0.3.0 has none
+HAS_THREADS = not aioraft.__version__.startswith("0.3.")
 KEYWORDS: dict[str, Any] = {"query_threads": 2} if HAS_THREADS else {}
 
 Figures = dict[str, float]

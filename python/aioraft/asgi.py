@@ -25,9 +25,9 @@ from ._binding._config import Duration, as_seconds, warn_if_milliseconds
 from ._binding._runtime._sync_adapter import SyncCalls, post_to
 from ._web._admin import Admin
 from ._web._dashboard_port import DashboardPort
+from ._web._error_responses import refusal_for
 from ._web._messages import SLOW_READER_S, Answer, Request
 from ._web._recorder import Recorder
-from ._web._error_responses import refusal_for
 from ._web._shutdown import hand_over, handle_signals_first, interruptible, start_node
 from ._web._tasks import BackgroundTasks, Task, check_tasks
 

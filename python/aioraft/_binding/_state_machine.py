@@ -112,11 +112,14 @@ class StateMachine(abc.ABC, Generic[R]):
     """
 
     __slots__ = ("__weakref__",)
-    __raises__: ClassVar[tuple[type[Exception], ...]] = ()
-    __faults__: ClassVar[tuple[type[Exception], ...]] = ()
-    __keeps_results__: ClassVar[bool] = False
-    __has_folder__: ClassVar[bool] = False
-    __known_version__: int = 1
+
+    # A subclass may use any name for its own purposes, so each private member has the prefix `_aioraft_`. These five
+    # hold the class keywords.
+    _aioraft_raises: ClassVar[tuple[type[Exception], ...]] = ()
+    _aioraft_faults: ClassVar[tuple[type[Exception], ...]] = ()
+    _aioraft_keeps_results: ClassVar[bool] = False
+    _aioraft_has_folder: ClassVar[bool] = False
+    _aioraft_version: int = 1
 
     def __init_subclass__(
         cls,
@@ -131,30 +134,30 @@ class StateMachine(abc.ABC, Generic[R]):
         """Raises `ConfigError` for an invalid value of one of these keywords."""
         super().__init_subclass__(**options)
         if own := check_raises(raises):
-            cls.__raises__ = own
+            cls._aioraft_raises = own
             refusals.update(dict.fromkeys(own))
         if own_faults := _check_classes("faults", faults):
-            cls.__faults__ = own_faults
-        if both := declared_classes(cls, "__raises__") & declared_classes(cls, "__faults__"):
+            cls._aioraft_faults = own_faults
+        if both := declared_classes(cls, "_aioraft_raises") & declared_classes(cls, "_aioraft_faults"):
             name = min(kind.__name__ for kind in both)
             raise ConfigError(f"{name} is in both raises= and faults= of {cls.__name__}: remove it from one")
         if keeps_results is not None:
-            cls.__keeps_results__ = _check_flag("keeps_results", keeps_results)
+            cls._aioraft_keeps_results = _check_flag("keeps_results", keeps_results)
         if version is not None:
-            cls.__known_version__ = check_version("version", version)
+            cls._aioraft_version = check_version("version", version)
         if folder is not None:
-            cls.__has_folder__ = _check_flag("folder", folder)
+            cls._aioraft_has_folder = _check_flag("folder", folder)
         for name in _DEFAULT_METHODS:
             # A `DefaultMethod` passes on only reads, and a mixin's property or slot needs the assignments too.
             inherited = vars(StateMachine)[name].resolve(cls)
             if inspect.isdatadescriptor(inherited) and not is_overridden(cls, name):
                 setattr(cls, name, inherited)
 
-    def __sql_digests__(self) -> Sequence[int]:
+    def _aioraft_sql_digests(self) -> Sequence[int]:
         """Return a digest of each version's SQL, which members compare. Only `aioraft.sqlite` has any."""
         return ()
 
-    def __embedded_database__(self) -> EmbeddedDatabase:
+    def _aioraft_database(self) -> EmbeddedDatabase:
         """Return the database that `open_folder` has opened. Only `aioraft.sqlite` has one."""
         raise NotImplementedError
 
@@ -330,7 +333,7 @@ MachineOrFactory: TypeAlias = StateMachine[R] | Callable[[], StateMachine[R]]
 
 def _is_reserved(name: str, machine_class: type[StateMachine[Any]]) -> bool:
     """With `folder=True`, a class asks for the methods of a database, which `SQLiteStateMachine` also relies on."""
-    return machine_class.__has_folder__ and name in ("is_fault", *_FOLDER_METHODS)
+    return machine_class._aioraft_has_folder and name in ("is_fault", *_FOLDER_METHODS)
 
 
 for _name in _DEFAULT_METHODS:
@@ -372,7 +375,7 @@ def _takes_entry(upgrade: Callable[..., object]) -> bool:
 
 def _check_upgrade(machine: StateMachine[Any]) -> None:
     # Without a version, a method of this name is the application's own business.
-    if machine.__known_version__ == 1 or (upgrade := getattr(machine, "upgrade", None)) is None:
+    if machine._aioraft_version == 1 or (upgrade := getattr(machine, "upgrade", None)) is None:
         return
     try:
         inspect.signature(upgrade).bind(2, **({"entry": None} if _takes_entry(upgrade) else {}))
@@ -397,7 +400,9 @@ def _check_classes(keyword: str, given: Raises) -> tuple[type[Exception], ...]:
     return kinds
 
 
-def declared_classes(machine_class: type, attribute: Literal["__raises__", "__faults__"]) -> set[type[Exception]]:
+def declared_classes(
+    machine_class: type, attribute: Literal["_aioraft_raises", "_aioraft_faults"]
+) -> set[type[Exception]]:
     """Return the exceptions that a class of state machines and its bases have named with one keyword."""
     return {kind for base in machine_class.__mro__ for kind in vars(base).get(attribute, ())}
 
@@ -406,7 +411,7 @@ def fault_check(machine: StateMachine[Any], data_dir: str | None) -> Callable[[B
     """Return the function that says whether an exception of `machine.apply` is a fault, apart from `LOCAL_ERRORS`; None
     if none can be.
     """
-    if not is_durable(machine) and not declared_classes(type(machine), "__faults__"):
+    if not is_durable(machine) and not declared_classes(type(machine), "_aioraft_faults"):
         return None
     return functools.partial(_is_declared_or_known_fault, machine, data_dir)
 
@@ -414,7 +419,10 @@ def fault_check(machine: StateMachine[Any], data_dir: str | None) -> Callable[[B
 def _is_declared_or_known_fault(
     machine: StateMachine[Any], data_dir: str | os.PathLike[str] | None, error: BaseException
 ) -> bool:
-    faults, refusals = declared_classes(type(machine), "__faults__"), declared_classes(type(machine), "__raises__")
+    faults, refusals = (
+        declared_classes(type(machine), "_aioraft_faults"),
+        declared_classes(type(machine), "_aioraft_raises"),
+    )
     return _local_faults.is_fault(error, faults, refusals, is_durable=is_durable(machine), data_dir=data_dir)
 
 
@@ -426,7 +434,7 @@ def restore_at_once(machine: StateMachine[Any], data: object) -> None:
 
 def is_refusal(machine: StateMachine[Any], error: BaseException) -> bool:
     """Whether the class of `machine`, or one of its bases, has declared `error`."""
-    return isinstance(error, tuple(declared_classes(type(machine), "__raises__")))
+    return isinstance(error, tuple(declared_classes(type(machine), "_aioraft_raises")))
 
 
 # The keys are ids, because a state machine may be unhashable, such as a dataclass.
@@ -556,12 +564,12 @@ def has_make_durable(machine: StateMachine[Any]) -> bool:
 
 
 def has_database(machine: StateMachine[Any]) -> bool:
-    return _overrides(machine, "__embedded_database__")
+    return _overrides(machine, "_aioraft_database")
 
 
 def has_folder(machine: StateMachine[Any]) -> bool:
     """A method `open_folder` would not tell: a class that is older than that name may have one for another purpose."""
-    return machine.__has_folder__
+    return machine._aioraft_has_folder
 
 
 def is_durable(machine: StateMachine[Any]) -> bool:

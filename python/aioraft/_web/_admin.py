@@ -18,6 +18,7 @@ from .._binding._cluster._workers import Worker
 from .._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError, safe_repr
 from .._binding._runtime._cross_loop_calls import on_loop
 from .._binding._runtime._sync_adapter import SyncCalls, post_to, unwrapped
+from ._client_address import is_local, may_be_stranger
 from ._commands import COMMANDS, answer_command, check_token, has_token
 from ._contents import answer_objects
 from ._dashboard_port import DashboardPort
@@ -28,7 +29,6 @@ from ._origins import is_allowed_origin, member_origins, origin
 from ._recorder import Recorder
 from ._relay import relay, serve_workers
 from ._report import report, why_not_ready
-from ._client_address import is_local, may_be_stranger
 
 _log: Final = logging.getLogger("aioraft.web")
 
@@ -232,7 +232,7 @@ class Admin:
             return text_answer(503, "this process is shutting down")
         reason = self._calls._why_down() or await why_not_ready(self._node)
         reason = reason or self._calls._loops.why_not_ready()
-        for check in list(self._given.__readiness_checks__.values()):
+        for check in list(self._given._aioraft_readiness_checks.values()):
             reason = reason or await self._calls._on_own_loop(functools.partial(check, self._calls))
         return text_answer(200, "ready") if reason is None else text_answer(503, reason)
 

@@ -14,8 +14,8 @@ from .._binding._log._log import Log
 from .._binding._replica._compared_machine import remedy_for_objects
 from .._binding._state_machine import StateMachine
 from ._classes._replicated import UNATTACHED, Replicated, check_object_name
-from ._evolution._registry._states import has_data
 from ._compat.snapshots import read_chunks
+from ._evolution._registry._states import has_data
 from ._log._object_log import ObjectLog
 from ._ready_made_bases import ready_made_base
 from ._replica import _applier  # noqa: F401  # pyright: ignore[reportUnusedImport] - it registers itself

@@ -36,7 +36,7 @@ def connect(node: Calls[Any] | SyncCalls, *, migrations: MigrationSource | None 
         raise ConfigError(f"node = {safe_repr(node)}: it must be an aioraft.Node, or a client")
     loaded = load_migrations(migrations)
     if loaded.migrations:
-        node.__readiness_checks__[loaded] = lambda calls: Migrator.of(calls, loaded).why_not_ready()
+        node._aioraft_readiness_checks[loaded] = lambda calls: Migrator.of(calls, loaded).why_not_ready()
     if isinstance(node, Calls):
         return Connection(node, loaded)
     from . import sync  # it loads the replicated objects, which an asynchronous program may not need

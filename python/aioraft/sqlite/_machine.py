@@ -54,9 +54,9 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
     version is a schema migration that runs at the version upgrade, in one transaction; if it fails, the version is
     unchanged. Never edit SQL that has already run: add a version instead."""
 
-    __digested_as__ = UPGRADE_METHODS
+    _aioraft_digested_as = UPGRADE_METHODS
 
-    __isolation_of__: Callable[[bytes], Isolation] | None = None
+    _aioraft_isolation_of: Callable[[bytes], Isolation] | None = None
     """Determines which commands need a separate transaction. Only `Database` has any."""
 
     __store: Store
@@ -85,13 +85,13 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
                 )
         super().__init_subclass__(version=len(cls.schema) or None, **options)
 
-    def __sql_digests__(self) -> Sequence[int]:
+    def _aioraft_sql_digests(self) -> Sequence[int]:
         return [sql_digest(self.schema[version]) for version in sorted(self.schema)]
 
-    def __embedded_database__(self) -> EmbeddedDatabase:
+    def _aioraft_database(self) -> EmbeddedDatabase:
         return self.__store
 
-    def __configure__(self, db: sqlite3.Connection) -> None:
+    def _aioraft_configure(self, db: sqlite3.Connection) -> None:
         self.configure(db)
 
     @property
@@ -136,7 +136,9 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
         _log.info("the state is in %s, with SQLite %s", path, sqlite3.sqlite_version)
 
     def __open(self, path: pathlib.Path) -> None:
-        self.__store = Store(path, self, self.schema, self.__configure__, self.__query_threads, self.__isolation_of__)
+        self.__store = Store(
+            path, self, self.schema, self._aioraft_configure, self.__query_threads, self._aioraft_isolation_of
+        )
         self.__is_open = True
 
     def close_folder(self) -> None:

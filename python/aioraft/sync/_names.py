@@ -41,10 +41,10 @@ from ..objects._classes._replicated import Replicated, find_on, is_declared, mem
 from ..objects._tables._scan import Scan
 from ..objects._transactions._options import check_options
 from ..objects._transactions._run import Keyed, new_run
+from ._async_proxy import ReachedProxy
 from ._background_start import explain_first_timeout, start_soon
 from ._handlers import run_loop
 from ._process import process_state
-from ._async_proxy import ReachedProxy
 from ._servers import before_unsafe_fork, close_with_server, in_each_worker, is_master
 from ._sigterm import close_at_sigterm
 from ._transaction import Transaction, transact

@@ -32,8 +32,8 @@ from .._binding._errors import NodeClosedError, ProposalTimeoutError, RaftError,
 from .._binding._log._log import Log
 from .._binding._runtime import runtime
 from .._binding._runtime._cancel_scope import act_for
-from .._binding._runtime._futures import ignore_failure
 from .._binding._runtime._cross_loop_calls import post_soon
+from .._binding._runtime._futures import ignore_failure
 from .._binding._runtime._tasks import shielded, start_task
 from .._binding._runtime._tracing import tracing
 from .._binding._usage_warnings import WAITING_THREAD

@@ -57,7 +57,7 @@ def own_machine(machine: StateMachine[Any]) -> StateMachine[Any]:
 
 def upgrade_to_known_version(machine: StateMachine[R]) -> StateMachine[R]:
     """Do what a new cluster does before its first command, and return `machine`."""
-    for version in range(2, machine.__known_version__ + 1):
+    for version in range(2, machine._aioraft_version + 1):
         call_upgrade(
             own_machine(machine), Entry(*FOUNDING_POSITION, encode_upgrade(version), kind=UPGRADE, version=version)
         )
@@ -193,7 +193,7 @@ class SimulatedReplica(StateMachine[R]):
         self._clock = clock
         self._apply = machine.apply
         self._has_objects = isinstance(machine, Objects)
-        self._version = machine.__known_version__
+        self._version = machine._aioraft_version
         begin_test_checks(machine)
         self._rng = rng
         self._next_reordering = 0

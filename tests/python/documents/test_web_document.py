@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._web._recorder import Recorder
 from aioraft._web._error_responses import STATUSES
+from aioraft._web._recorder import Recorder
 from aioraft.testing import TEST_CONFIG
 from documents import ROOT, blocks, commands
 from machines import Kept

@@ -30,7 +30,7 @@ def read(machine, sql, parameters=()):
 
 def read_pooled(machine, sql):
     """Read as a query thread does."""
-    pinned = machine.__embedded_database__().pin()
+    pinned = machine._aioraft_database().pin()
     return decode_answer(pinned.run(question(sql)))[0].rows
 
 

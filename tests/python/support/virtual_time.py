@@ -7,8 +7,8 @@ import socket
 import time
 
 from aioraft._binding._runtime import runtime
-from aioraft.testing._world._os_patches import Listening, on_this_thread, simulated
 from aioraft.testing._world._machines import Site
+from aioraft.testing._world._os_patches import Listening, on_this_thread, simulated
 from aioraft.testing._world._scheduler import Scheduler
 
 SEED, LIMIT_S = 1, 300

@@ -76,7 +76,7 @@ class BackupReplay(Iterator[ReplayedEntry[R]]):
 
     def _upgrade(self, entry: Entry) -> None:
         """A backup has only the upgrades that have succeeded."""
-        if entry.version > self._machine.__known_version__:
+        if entry.version > self._machine._aioraft_version:
             raise FatalError(f"at entry {entry.index} {_describe_older_build(self._machine, entry.version)}")
         try:
             call_upgrade(self._machine, entry)
@@ -130,7 +130,7 @@ def replay_backup(
     claim(machine)
     if _objects_layer.is_loaded() and isinstance(machine, _objects_layer.Objects):
         raise ConfigError("replay_backup takes your own state machine: read objects with `aioraft export --from`")
-    if version > machine.__known_version__:
+    if version > machine._aioraft_version:
         raise ConfigError(f"before this backup, {_describe_older_build(machine, version)}")
     folder = open_temporary_folder(machine) if has_folder(machine) else None
     replay = BackupReplay(machine, iter(()) if tail is None else tail, folder)
@@ -151,7 +151,7 @@ def replay_backup(
 
 
 def _describe_older_build(machine: StateMachine[Any], version: int) -> str:
-    known = f"{type(machine).__name__} knows only version {machine.__known_version__}"
+    known = f"{type(machine).__name__} knows only version {machine._aioraft_version}"
     return f"the state machine was upgraded to version {version}, and {known}: use a build whose class has that version"
 
 

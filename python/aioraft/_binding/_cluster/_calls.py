@@ -29,14 +29,14 @@ from .._errors import (
     describe_type,
     safe_repr,
 )
+from .._log._backpressure import as_items
 from .._log._claims import Claims
 from .._log._commits import Commits
 from .._log._fences import Holding
 from .._log._leadership import Leadership, LeadershipChanges, Leading, Term, lead, wait_until_leader_known
-from .._log._backpressure import as_items
+from .._log._query_watch import AnswerWatch
 from .._log._route import Route, before_sending
 from .._log._typed_results import read_or_error, result_reader
-from .._log._query_watch import AnswerWatch
 from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._cross_loop_calls import on_loop

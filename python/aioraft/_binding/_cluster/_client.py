@@ -14,8 +14,8 @@ from .._config import Config, Duration, check_cluster, check_socket_path, check_
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from .._log._claims import check_seconds
 from .._log._route import Route
-from .._runtime._futures import ignore_failure
 from .._runtime._failure_backoff import paced_calls
+from .._runtime._futures import ignore_failure
 from .._session._session import Session
 from .._wire._metrics import Metrics
 from ._calls import Calls

@@ -14,8 +14,8 @@ from typing import Final
 from .._coordination._last_ticks import last_and_next
 from .._replica._replica import Replica
 from .._runtime import runtime
-from .._runtime._futures import ignore_failure
 from .._runtime._cross_loop_calls import post_soon
+from .._runtime._futures import ignore_failure
 from .._runtime._tasks import shielded, start_task
 from .._wire._inventory_rows import Contents, InGroup, ListedBuild, ListedMember
 from ._groups import NodeGroups

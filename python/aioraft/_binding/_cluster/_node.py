@@ -32,13 +32,13 @@ from .._log._route import Route
 from .._memory import Budget, catch_up_entries, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
 from .._replica._checks._replay_check import CheckSchedule
-from .._replica._missing_machine_guard import MachineGuard, MachinePresence
 from .._replica._machine_health import MachineHealth
+from .._replica._missing_machine_guard import MachineGuard, MachinePresence
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._deadline import Deadline
-from .._runtime._futures import wait_uninterrupted
 from .._runtime._failure_backoff import paced_calls
+from .._runtime._futures import wait_uninterrupted
 from .._runtime._tasks import start_task
 from .._state_machine import (
     MachineOrFactory,
@@ -72,10 +72,8 @@ from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_copies
 from ._inventory import Inventory
 from ._moved_directory import check_if_copied, record_location
-from ._state_machine_check import MachineCheck
-from ._split_brain_guard import OneCluster
-from ._voter_policy import PolicySettings, Standing, check_policy
 from ._restored_directory import has_yet_to_serve, note_serving, refuse_other_cluster
+from ._split_brain_guard import OneCluster
 from ._startup import (
     Place,
     Seeds,
@@ -90,6 +88,8 @@ from ._startup import (
     warn_of_missing_members,
 )
 from ._state_folder import StateFolder, open_state_folder
+from ._state_machine_check import MachineCheck
+from ._voter_policy import PolicySettings, Standing, check_policy
 
 if TYPE_CHECKING:
     from ._workers import Defaults, Worker
@@ -296,7 +296,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if machine is not None:
             claim(machine)  # last, so that the state machine stays usable after a wrong argument
         if self._seeds is not None:
-            self._seeds.known_version = self._state_machine.__known_version__
+            self._seeds.known_version = self._state_machine._aioraft_version
         self._begin_log()
 
     @overload

@@ -6,8 +6,8 @@ import logging
 import pathlib
 
 from ..._core import AdminClient
-from .._errors import ConfigError
 from .._compat.errors import says_id_retired
+from .._errors import ConfigError
 from .._system import files
 from .._wire._admin import AdminError
 from ._state_folder import FOLDER_NAME

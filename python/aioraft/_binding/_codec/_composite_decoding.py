@@ -10,11 +10,11 @@ import functools
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias, Union, cast
 
-from ._type_hints import Field, hook_of, msgspec
 from ._lowering import Lowering, as_key, encoder
-from ._utc_offsets import ZONED, Zoned
 from ._records import Codec, Make, maker
 from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ._type_hints import Field, hook_of, msgspec
+from ._utc_offsets import ZONED, Zoned
 
 Read: TypeAlias = Callable[[Any], Any]
 """Decodes bytes, or a `msgspec.Raw`. Raises ValueError."""

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from itertools import filterfalse
 from typing import Any, Final, TypeAlias, cast
 
-from ._type_hints import is_model, msgspec, setter_of
-from ._utc_offsets import Zoned, keep_offset
 from ._scalars import scalar_of
 from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape
+from ._type_hints import is_model, msgspec, setter_of
+from ._utc_offsets import Zoned, keep_offset
 
 Lower: TypeAlias = Callable[[Any], Any]
 

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import Any, Union, cast
 
 from ._composite_decoding import Read, Reading, native_decoder
-from ._type_hints import msgspec
 from ._records import model_setters
 from ._schemas import TAG, UNSET_KEY, Shape, shape_of
+from ._type_hints import msgspec
 
 
 def mirrored_decoder(shape: Shape) -> Read:

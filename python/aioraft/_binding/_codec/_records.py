@@ -12,9 +12,9 @@ import sys
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, TypeAlias
 
-from ._type_hints import hook_of, msgspec, setter_of
 from ._scalars import without_enum
 from ._schemas import Shape
+from ._type_hints import hook_of, msgspec, setter_of
 
 Make: TypeAlias = Callable[[dict[str, Any], Collection[str], dict[str, Any] | None], Any]
 """Takes all fields by their names, the names of those that were not set, and the extra keys of a model."""

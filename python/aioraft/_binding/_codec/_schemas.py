@@ -23,8 +23,8 @@ from typing import Annotated, Any, Final, Literal, NewType, TypeAlias, TypeVar, 
 
 from .._errors import ConfigError
 from .._runtime._freezegun import unfrozen
-from ._type_hints import Field, Style, fields_of, fill_in, hook_of, label_of, msgspec, style_of
 from ._scalars import Scalar, literal_of, scalar_of, without_enum
+from ._type_hints import Field, Style, fields_of, fill_in, hook_of, label_of, msgspec, style_of
 
 Migrations: TypeAlias = Mapping[int, Callable[[Any], Any]]
 """The migrations of a type, by the version that each returns."""

@@ -18,10 +18,10 @@ from typing import Any, Final, Union, cast, get_args, get_origin
 
 from .._errors import ConfigError
 from ._composite_decoding import Reading, native_decoder
-from ._type_hints import hints_of, is_model, msgspec
 from ._lowering import Lower, LoweredKey, Lowering, encoder, lower_untyped, unchanged
 from ._model_decoding import mirrored_decoder
 from ._schemas import Shape, shape_of
+from ._type_hints import hints_of, is_model, msgspec
 from ._validation import Role, Validation
 
 __all__ = [

@@ -23,9 +23,9 @@ from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._futures import failure_of
 from .._runtime._tasks import start_task
-from ._share_joining import joining
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
+from ._share_joining import joining
 
 _log = logging.getLogger("aioraft.locks")
 

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 from ..._core import DriverHandle, Entry
 from .._errors import Compacted, NodeClosedError, ReentrantCallError
-from .._runtime._futures import failure_of, has_succeeded, ignore_failure
 from .._runtime._failure_backoff import paced_call
+from .._runtime._futures import failure_of, has_succeeded, ignore_failure
 from .._runtime._tasks import start_task, until_done
 from .._wire._entries import epoch_of
 from ._leadership import wait_until_leader_known

@@ -24,11 +24,11 @@ from .._wire._entries import APPLICATION, OBJECT, Data, digest_in
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
 from ._backend import Backend
-from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
-from ._slow_path import Detour
-from ._fences import Holding, fence_of, is_term
 from ._backpressure import propose_slices
+from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
+from ._fences import Holding, fence_of, is_term
 from ._route import Plain, Route
+from ._slow_path import Detour
 from ._subscription_start import STARTING, HeldWrites, Start
 
 T = TypeVar("T")

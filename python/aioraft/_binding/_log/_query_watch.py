@@ -9,8 +9,8 @@ from typing import Any, TypeVar
 from .._errors import NodeClosedError, UnreadableValueError
 from .._runtime._failure_backoff import paced_calls
 from .._state_machine import check_version
-from .._wire._query_result import Answer
 from .._wire._outcomes import CopiedResult, decode, is_result, unwrap_result
+from .._wire._query_result import Answer
 from .._wire._result_pickles import new_copy
 from ._commits import read_index
 from ._log import Log

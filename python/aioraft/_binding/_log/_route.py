@@ -21,10 +21,10 @@ from .._config import Config
 from .._errors import ConfigError, FatalError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
 from .._memory import Budget
 from .._runtime._deadline import Deadline
-from .._wire._query_result import Answer
 from .._wire._entries import Data
 from .._wire._idempotency_cache import FirstCall
 from .._wire._moved import CopyMovedError
+from .._wire._query_result import Answer
 from .._wire._versions import VersionReport
 from ._backend import Backend, Outgoing
 from ._claims import Claims, Leftovers, LockCounts

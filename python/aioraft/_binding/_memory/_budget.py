@@ -20,8 +20,8 @@ import weakref
 from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from .._errors import MemoryLimitError, RaftError, format_bytes
 from .._compat.errors import NEVER_FITS
+from .._errors import MemoryLimitError, RaftError, format_bytes
 from .._wire._entries import UNREACHABLE_INDEX
 from .._wire._status import MemoryStatus
 from ._dead_letter_counts import FailedJobs, HasQueues

@@ -5,9 +5,9 @@ from __future__ import annotations
 import copy
 from typing import Final, NamedTuple
 
+from .._compat.errors import IN_PAGES
 from .._config import DEFAULT_SNAPSHOT_TRAIL, Config
 from .._errors import MemoryLimitError, format_bytes
-from .._compat.errors import IN_PAGES
 from .._runtime import runtime
 from .._wire._status import reserve_bytes
 from . import _system

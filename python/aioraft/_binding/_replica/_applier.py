@@ -15,10 +15,10 @@ from .._shortages import DescriptorShortage
 from .._state_machine import StateMachine
 from .._wire._inventory_rows import Contents, InGroup
 from .._wire._outcomes import NO_OBJECTS
-from ._checks._state_comparison import StateComparison
-from ._checks._digests import Digests
 from ._checks._apply_failures import RaisedEntries
+from ._checks._digests import Digests
 from ._checks._replay_check import ReplayCheck
+from ._checks._state_comparison import StateComparison
 from ._replica_context import CopySite
 
 

@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from ..._core import DriverHandle, QueryCaller
-from .._errors import FatalError, MemoryLimitError, NodeClosedError
 from .._compat.errors import to_client
+from .._errors import FatalError, MemoryLimitError, NodeClosedError
 from .._runtime._tasks import start_task
 from .._wire._outcomes import Encoded, of_error, of_result
 

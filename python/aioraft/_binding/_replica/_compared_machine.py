@@ -16,16 +16,16 @@ from .._errors import BuildRefusal
 from .._hooks import is_deferred_work
 from .._log._route import Route
 from .._state_machine import StateMachine, _overrides, has_snapshot, is_durable, is_refusal
-from .._wire._entries import APPLICATION, NOTE, OBJECT, REGISTER_OBJECTS
 from .._wire._digest_reports import decode_report, encode_report
+from .._wire._entries import APPLICATION, NOTE, OBJECT, REGISTER_OBJECTS
 from ._applier import Applier
-from ._checks._state_comparison import StateComparison
-from ._checks._digests import STATE_DIGEST_PART, Digests, value_digest
 from ._checks._apply_failures import RaisedEntries
+from ._checks._digests import STATE_DIGEST_PART, Digests, value_digest
 from ._checks._replay_check import ReplayCheck
+from ._checks._state_comparison import StateComparison
 from ._machine_record import MANUAL_PAGE
-from ._stale_read_guard import hide_machine
 from ._snapshots import OBJECTS_MAGIC, restore_in_thread
+from ._stale_read_guard import hide_machine
 
 _entry_kind = operator.attrgetter("kind")
 

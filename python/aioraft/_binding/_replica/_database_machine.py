@@ -51,7 +51,7 @@ class DatabaseMachine(ComparedMachine):
         return self._is_committing or self.restored is not None
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> ComparedMachine:
-        self._database = self._machine.__embedded_database__()
+        self._database = self._machine._aioraft_database()
         self._checkpoint_warning = ShortageWarning("a checkpoint of the database")
         self.make_durable = self._make_durable
         if raised is not None and route.config.consistency_checks:

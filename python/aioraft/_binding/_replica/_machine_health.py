@@ -49,9 +49,11 @@ class MachineHealth:
     def add_machine(self, machine: StateMachine[Any], group: str | None) -> Callable[[BaseException, int, int], None]:
         """Return the `Replica.on_exception` for a state machine of the application."""
         self._has_machine = True
-        if (migration_status := getattr(type(machine), "__migration_status__", None)) is not None:
+        if (migration_status := getattr(type(machine), "_aioraft_migration_status", None)) is not None:
             self._migration_status = functools.partial(migration_status, machine)
-        return functools.partial(self._count_exception, tuple(declared_classes(type(machine), "__raises__")), group)
+        return functools.partial(
+            self._count_exception, tuple(declared_classes(type(machine), "_aioraft_raises")), group
+        )
 
     def add_database(self, database: EmbeddedDatabase, node_id: int) -> None:
         self._database = database

@@ -17,8 +17,8 @@ from typing import Final
 from ..._core import DriverHandle, Entry
 from .._errors import RaftError
 from .._runtime._futures import ignore_failure
-from .._wire._entries import NOTE, plain_index
 from .._wire._digest_reports import DigestReport, encode_report
+from .._wire._entries import NOTE, plain_index
 from ._checks._digests import RAISED_PART
 from ._machine_record import MANUAL_PAGE, MachineMissing, MachineRecord
 

@@ -29,27 +29,27 @@ from .._state_machine import (
     is_durable,
     is_refusal,
 )
-from .._wire._query_result import Answer
 from .._wire._entries import plain_index
 from .._wire._idempotency_cache import FirstCall, keep
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error
 from .._wire._queries import ABOUT_NODE, FindFirstCall, NodeQuestion, ReportVersion, decode_node_question, decode_wait
+from .._wire._query_result import Answer
 from .._wire._versions import VersionReport
 from ._applier import Applier
-from ._checks._state_comparison import StateComparison
 from ._checks._apply_failures import RaisedEntries
 from ._checks._readiness import Readiness
 from ._checks._replay_check import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
+from ._checks._state_comparison import StateComparison
 from ._client_waits import ClientWaits
 from ._compared_machine import ComparedMachine
 from ._database_machine import DatabaseMachine
 from ._database_queries import DatabaseQueries
-from ._missing_machine_guard import MachineGuard
 from ._machine_health import MachineHealth
-from ._scheduled_commands import Schedule
+from ._missing_machine_guard import MachineGuard
 from ._replica_context import CopySite
+from ._scheduled_commands import Schedule
 from ._upgrades import Upgrades
 from ._watched_queries import WatchedQuestions
 
@@ -159,7 +159,7 @@ class Replica(Route):
                 node.health.readiness = raised.readiness = readiness
                 self.copies.on_report = readiness.receive
             self.is_fault = fault_check(own, node.data_dir)
-            self.keep_outcome = keep if own.__keeps_results__ else None
+            self.keep_outcome = keep if own._aioraft_keeps_results else None
             self.on_exception = node.health.add_machine(own, None if group is None else group.path)
         if node.checks is not None and has_snapshot(machine) and not is_durable(machine):
             snapshot_check = None
@@ -174,7 +174,7 @@ class Replica(Route):
         self.core = core = make_core(for_core, has_batch(machine), has_snapshot(machine))
         if isinstance(applier, DatabaseMachine):
             applier.connect(core)
-            database = machine.__embedded_database__()
+            database = machine._aioraft_database()
             node.health.add_database(database, node.id)
             self.database_queries = DatabaseQueries(self, applier, database)
         if self.machine_guard is not None:
@@ -232,13 +232,13 @@ class Replica(Route):
     @property
     def known_version(self) -> int:
         """The newest version of the state machine that this build knows."""
-        return self.state_machine.__known_version__
+        return self.state_machine._aioraft_version
 
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
         if needed > self.known_version:  # no wait could help: this process would have to start again
             remedy = (
                 "add it to its schema"
-                if self.state_machine.__sql_digests__()
+                if self.state_machine._aioraft_sql_digests()
                 else f"give its class the keyword version={needed}"
             )
             raise ConfigError(

@@ -22,7 +22,7 @@ def hide_machine(machine: object) -> None:
 @functools.cache
 def _outdated(kind: type) -> type:
     def refuse(machine: object, name: str) -> object:
-        if name.startswith("__"):
+        if name.startswith(("__", "_aioraft_")):
             return object.__getattribute__(machine, name)
         raise FatalError(
             f"{kind.__name__}.{name}: this replica of the group's state has moved or was replaced: call the group's "

@@ -57,7 +57,7 @@ class Upgrades:
         """`name` is that of the replica in errors. `kind` is None for the cluster's own log."""
         self._machine, self._name, self._node_id, self._kind = machine, name, node_id, kind
         self._applier = applier
-        self.sql = machine.__sql_digests__()
+        self.sql = machine._aioraft_sql_digests()
         # This replica's last call of `upgrade`.
         self._ran_at = 0
         self._duration_ms = 0
@@ -74,7 +74,7 @@ class Upgrades:
 
     @property
     def known_version(self) -> int:
-        return self._machine.__known_version__
+        return self._machine._aioraft_version
 
     def run(self, entry: Entry) -> None:
         """Call `upgrade`. The core decides as for `apply` whether an exception stops the node."""

@@ -13,12 +13,12 @@ from .._database import UNFINISHED
 from .._errors import RaftError
 from .._runtime._futures import ignore_failure
 from .._runtime._tasks import shielded, start_task
-from .._wire._query_result import Answer
 from .._wire._outcomes import digest_of, outcome_of
+from .._wire._query_result import Answer
 from .._wire._result_pickles import pickle_result
-from ._watch_result_cache import AnswerCache
 from ._database_queries import DatabaseQueries
 from ._watch_refresh import Progress, RefreshRounds
+from ._watch_result_cache import AnswerCache
 
 _LINGER_S: Final = 1.0
 """How long an answer stays without a watcher. Its watchers usually return at once, and then need no new query."""

@@ -50,9 +50,9 @@ def digest_of(make: object, *arguments: object) -> str:
 def digest_of_method(kind: type, name: str) -> str:
     """As `digest_of`, for one method, with the methods and attributes of its class that it names.
 
-    Releases compare this value. So a class of ours lists in `__digested_as__` the methods that it has changed since.
+    Releases compare this value. So a class of ours lists in `_aioraft_digested_as` the methods that it has changed since.
     """
-    spaces = [{**vars(base), **vars(base).get("__digested_as__", {})} for base in kind.__mro__[:-1]]
+    spaces = [{**vars(base), **vars(base).get("_aioraft_digested_as", {})} for base in kind.__mro__[:-1]]
     names, values = [name], list[object]()
     for wanted in names:
         for value in (space[wanted] for space in spaces if wanted in space):

@@ -23,7 +23,7 @@ class SyncObject:
 
 class HasReadinessChecks:
     @functools.cached_property
-    def __readiness_checks__(self) -> dict[object, Callable[[Any], Awaitable[str | None]]]:
+    def _aioraft_readiness_checks(self) -> dict[object, Callable[[Any], Awaitable[str | None]]]:
         """What other packages add to `/readyz`. Each gets the asynchronous node, and returns why it is not ready."""
         return {}
 

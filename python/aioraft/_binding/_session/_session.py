@@ -9,9 +9,9 @@ from typing import Any, Final, Protocol
 
 from ..._core import DriverHandle, Entry
 from .._codec._values import decoder_of
+from .._compat.errors import from_node, says_result_unsendable
 from .._config import Config
 from .._errors import ApplyError, NotCommittedError, RaftError, UnreadableResultError, name_nodes
-from .._compat.errors import from_node, says_result_unsendable
 from .._log._backend import Backend
 from .._log._log import Log
 from .._log._route import Route
@@ -21,11 +21,11 @@ from .._runtime._deadline import Deadline
 from .._runtime._futures import wait_uninterrupted
 from .._runtime._shared_calls import SharedCalls
 from .._wire import _outcomes
-from .._wire._query_result import Answer
 from .._wire._declared_errors import is_declared
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._idempotency_cache import FirstCall
 from .._wire._queries import FindFirstCall, NextAnswer, NodeQuestion, ReportVersion, encode_question, encode_wait
+from .._wire._query_result import Answer
 from .._wire._versions import EncodedReport, VersionReport
 from ._key_lifetime import KeyLifetime
 

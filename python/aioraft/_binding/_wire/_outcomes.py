@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..._core import LongAnswer, import_errors
 from .. import _errors
-from .._codec._type_hints import msgspec
 from .._codec._lowering import lower_untyped
+from .._codec._type_hints import msgspec
 from .._codec._values import raw
+from .._compat.errors import module_on_wire
 from .._database import UNFINISHED
 from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
-from .._compat.errors import module_on_wire
 from ._declared_errors import describe, is_declared, revive_refusal
 from ._entries import APPLICATION
 

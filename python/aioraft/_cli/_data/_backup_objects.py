@@ -10,13 +10,13 @@ from aioraft._binding._codec._values import builtin
 from aioraft._binding._errors import BuildRefusal
 from aioraft.objects import Replicated
 from aioraft.objects._codec._json import to_json
-from aioraft.objects._evolution._custom_classes._methods import Methods
 from aioraft.objects._compat.announcements import lists_class
+from aioraft.objects._evolution._custom_classes._methods import Methods
 
 from .._command import CommandError, ExitStatus
-from ._json_lines import Record
 from ._export_values import ExportedValues
 from ._import_types import exported_types
+from ._json_lines import Record
 from ._kinds import KINDS, Stored
 from ._offline import OfflineReplay, read_snapshot
 

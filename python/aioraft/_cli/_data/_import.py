@@ -41,8 +41,8 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_cluster_arguments, add_group_argument, add_timeout_argument
 from .._files import PIPE, display_name, progress
 from .._output import plural, printable, write_notice
-from ._json_lines import Record, records
 from ._import_types import Choices, TypedLine, check_types, complete_types, convert_lines
+from ._json_lines import Record, records
 from ._kinds import KINDS, Call
 
 _FORMAT: Final = 3

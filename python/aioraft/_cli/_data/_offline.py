@@ -20,8 +20,8 @@ from aioraft._binding._memory import check_read
 from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
 from aioraft._binding._wire._entries import OBJECT, TIME
 from aioraft._core import Entry
-from aioraft.objects._evolution._registry._lookup import name_in
 from aioraft.objects._compat.snapshots import read_chunks, todays_head
+from aioraft.objects._evolution._registry._lookup import name_in
 from aioraft.objects._replica._objects import Objects
 from aioraft.objects._wire._headers import split_header
 from aioraft.objects._wire._registry import REGISTER, RELEASE, Registration

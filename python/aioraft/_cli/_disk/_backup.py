@@ -25,8 +25,8 @@ from .._files import PIPE, as_regular_file, display_name, is_pipe, progress, siz
 from .._output import exact_time, plural, printable, write_notice
 from .._parser import node_id
 from ._data_dir import _format_groups
-from ._point_in_time import add_moment_arguments, check_moment_arguments, write_moment
 from ._file_ownership import keeping_owner
+from ._point_in_time import add_moment_arguments, check_moment_arguments, write_moment
 
 _USE_THAT_BUILD: Final = (
     "a restored node replays the entries since the base backup, and the results of your own code are not verified: "

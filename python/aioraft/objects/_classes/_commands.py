@@ -11,8 +11,8 @@ from ..._binding._config import Timeout
 from ..._binding._errors import ConfigError, safe_repr
 from ..._binding._log._fences import Holding
 from ..._binding._state_machine import Raises
-from ._introspection import HOLDING, STALE, TIMEOUT, as_coroutine_method
 from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
+from ._introspection import HOLDING, STALE, TIMEOUT, as_coroutine_method
 from ._replicated import Declared, Replicated, command_caller, query_caller
 
 P = ParamSpec("P")

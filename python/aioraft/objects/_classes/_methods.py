@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from .._wire._headers import command_header
 from .._wire._feature_levels import is_gated
+from .._wire._headers import command_header
 from .._wire._type_ids import TypeId, version_on_wire
 from ._memory_estimate import SHORT_BYTES, growth_of
 from ._replicated import Replicated

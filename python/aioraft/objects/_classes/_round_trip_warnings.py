@@ -8,8 +8,8 @@ import typing
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias, TypeVar
 
-from ..._binding._codec._type_hints import fill_in, hints_of, parameters, style_of
 from ..._binding._codec._schemas import shape_of
+from ..._binding._codec._type_hints import fill_in, hints_of, parameters, style_of
 from ..._binding._codec._validation import roles_of
 from ..._binding._usage_warnings import warn_of_usage
 from .._codec._round_trip import CONTAINERS, Change, change_of

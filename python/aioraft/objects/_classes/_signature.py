@@ -9,9 +9,9 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
+from ..._binding._codec._schemas import shape_of
 from ..._binding._codec._type_hints import fill_in, hints_of, signature_of
 from ..._binding._codec._utc_offsets import ZONED
-from ..._binding._codec._schemas import shape_of
 from ..._binding._codec._validation import roles_of
 from ..._binding._codec._values import (
     ARGUMENT_LEVELS_MAX,

@@ -17,10 +17,10 @@ from itertools import chain, repeat
 from typing import Any, Final
 
 from ..._binding._codec._composite_decoding import native_decoder
-from ..._binding._codec._type_hints import field_names, hook_of, setter_of, style_of
 from ..._binding._codec._lowering import revealing_encoder
 from ..._binding._codec._records import attempt
 from ..._binding._codec._schemas import Shape
+from ..._binding._codec._type_hints import field_names, hook_of, setter_of, style_of
 from ..._binding._codec._values import decoder, writer
 from ._determinism import have_deterministic_hooks, is_vouched_for
 

@@ -13,8 +13,8 @@ import types
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
-from ..._binding._codec._type_hints import hook_of
 from ..._binding._codec._schemas import Shape
+from ..._binding._codec._type_hints import hook_of
 from ..._binding._errors import ConfigError, safe_repr
 
 F = TypeVar("F", bound=Callable[..., object])

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
 from ..._binding._codec._composite_decoding import MAP_BYTES
-from ..._binding._codec._type_hints import Field
 from ..._binding._codec._lowering import revealing_encoder
 from ..._binding._codec._schemas import Shape, shape_of
+from ..._binding._codec._type_hints import Field
 from ..._core import weigh_msgpack
 
 Surplus: TypeAlias = Callable[[bytes], int]

@@ -7,9 +7,9 @@ import itertools
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from ..._binding._codec._type_hints import field_names, style_of
 from ..._binding._codec._lowering import classes_of
 from ..._binding._codec._schemas import Shape, shape_of
+from ..._binding._codec._type_hints import field_names, style_of
 from ..._binding._codec._values import decoder, writer
 
 CONTAINERS: Final[tuple[type, ...]] = (dict, list, tuple, set, frozenset)

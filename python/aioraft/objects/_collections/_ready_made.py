@@ -9,9 +9,9 @@ import functools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, TypeVar, Unpack, cast
 
+from ..._binding._codec._schemas import shape_of
 from ..._binding._codec._type_hints import fill_in
 from ..._binding._codec._utc_offsets import in_utc
-from ..._binding._codec._schemas import shape_of
 from ..._binding._codec._validation import looks_up
 from ..._binding._codec._values import writer
 from .._classes._memory_estimate import grows, is_no_longer

@@ -11,10 +11,10 @@ import types
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from ..._binding._codec._type_hints import fill_in, hints_of, msgspec
 from ..._binding._codec._lowering import as_key
 from ..._binding._codec._model_decoding import mirrored_check
 from ..._binding._codec._schemas import shape_of
+from ..._binding._codec._type_hints import fill_in, hints_of, msgspec
 from ..._binding._codec._validation import Role, roles_of
 from ..._binding._codec._values import PLAIN, argument_writer, builtin, decoder, decoder_of, encoder, raw
 from ..._binding._errors import Outcome, UnreadableValueError
@@ -22,13 +22,13 @@ from ..._binding._state_machine import check_raises
 from ..._binding._wire._outcomes import ENVELOPE, Envelope
 from .._classes._memory_estimate import check_decodable
 from .._classes._signature import Signature
+from .._compat.classes import with_short_calls
 from .._evolution._convert._history import unpack_history
 from .._evolution._convert._schema_prefix import has_prefix, split_prefix
 from .._evolution._convert._stored_values import unreadable_error
 from .._evolution._convert._translation import Misfit
-from .._evolution._describe._keys import has_members
 from .._evolution._describe._error_hints import WHOLE_VALUE
-from .._compat.classes import with_short_calls
+from .._evolution._describe._keys import has_members
 from .._watching._waiting import Update
 from ._unknown_keys import raise_for_unknown_keys
 

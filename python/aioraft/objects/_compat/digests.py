@@ -11,8 +11,8 @@ import copy
 from typing import Any
 from zlib import crc32
 
-from ..._binding._codec._utc_offsets import HEADER, ZONED, in_utc, row_number
 from ..._binding._codec._schemas import Shape
+from ..._binding._codec._utc_offsets import HEADER, ZONED, in_utc, row_number
 from ..._binding._compat.checks import REVISED
 from ..._core import Rows
 

@@ -21,8 +21,8 @@ from .._classes._options import Reads, Seconds, Writes, command, query
 from .._collections._caller_steps import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills
-from .._evolution._convert._schema_prefix import NIL
 from .._evolution._convert._results import SHAPE_ID_BYTES, bare, parcel_of
+from .._evolution._convert._schema_prefix import NIL
 from .._log._transaction_context import DIRECT_CALLS
 from .._tables._listing import Selection
 from .._watching._waiting import Limit, current, wait_at

@@ -14,11 +14,11 @@ from typing import Any, Final, TypeAlias, cast
 
 from ..._binding._background._loops import is_passing, retry_delay_s
 from ..._binding._background._supervisor import HandlerCall
-from ..._binding._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
 from ..._binding._compat.errors import says_never_fits
-from .._evolution._convert._schema_prefix import NIL
-from .._evolution._convert._results import SHAPE_ID_BYTES, PackedShape, bare, encode_typed
+from ..._binding._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
 from .._compat.queue_errors import says_another_queue_full
+from .._evolution._convert._results import SHAPE_ID_BYTES, PackedShape, bare, encode_typed
+from .._evolution._convert._schema_prefix import NIL
 from .._log._object_log import ObjectLog
 from .._wire._transactions import RESULT_BYTES_MAX
 from ._calls import QueueCalls

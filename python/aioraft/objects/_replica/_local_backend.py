@@ -23,8 +23,8 @@ from .._wire._transactions import Reading, ReadRequest, entry_of
 from .._wire._type_ids import TypeId
 from ._objects import Objects
 from ._running_replica import RunningCopy
-from ._serving._client_queries import Answers
 from ._serving._browsing import browse
+from ._serving._client_queries import Answers
 from ._serving._watched_queries import OWN
 
 T = TypeVar("T")

@@ -13,13 +13,13 @@ from typing import Any, Final, cast
 
 from ..._binding._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from ..._binding._log._route import Route
-from ..._binding._replica._checks._state_comparison import StateComparison
-from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._apply_failures import RaisedEntries
+from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._replay_check import ReplayCheck
+from ..._binding._replica._checks._state_comparison import StateComparison
 from ..._binding._replica._missing_machine_guard import MachineGuard
-from ..._binding._replica._result_copies import ResultCopies
 from ..._binding._replica._replica_context import CopySite
+from ..._binding._replica._result_copies import ResultCopies
 from ..._binding._runtime import runtime
 from ..._binding._state_machine import (
     LOCAL_ERRORS,
@@ -39,12 +39,12 @@ from .._classes._replicated import Replicated, check_objects, check_target
 from .._collections._dict import Dict
 from .._evolution._announcements import Announcements
 from .._evolution._command_gate import CommandGate
-from .._evolution._describe._migrations import TypeChanged
-from .._evolution._handover._switch import OperatorChanges
-from .._evolution._handover._to_custom_class import release
 from .._evolution._custom_classes._initial_fields import InitialFields, read_fields, write_fields
 from .._evolution._custom_classes._member_types import MemberTypes
 from .._evolution._custom_classes._methods import Methods
+from .._evolution._describe._migrations import TypeChanged
+from .._evolution._handover._switch import OperatorChanges
+from .._evolution._handover._to_custom_class import release
 from .._evolution._registry._lookup import Lookup
 from .._evolution._registry._registry import Registry
 from .._evolution._registry._states import has_rows
@@ -55,16 +55,17 @@ from .._log._object_log import ObjectLog
 from .._progress import Progress
 from .._queues._queue import Queue
 from .._replica_context import ObjectSite
-from .._wire._headers import split_header
 from .._wire._feature_levels import OPEN_COMMAND_GATE
+from .._wire._headers import split_header
 from .._wire._registry import DROP, OPEN_TYPE_GATE, REGISTER, RELEASE, Registration, TypeGate
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded
 from ._checks._defects import log_if_defect
 from ._checks._digests import ObjectDigests
 from ._dispatcher import IN_STEPS, Dispatcher, ObjectsMismatch, Step, Wrap
 from ._drafts._undo_log import Past
-from ._memory_gate import MemoryGate
+from ._eviction import Upkeep
 from ._journal import Journal
+from ._memory_gate import MemoryGate
 from ._running_replica import RunningCopy
 from ._serving._client_queries import Answers
 from ._serving._client_waits import ObjectWaits
@@ -73,7 +74,6 @@ from ._shared_watches import WatchAnnouncer, changes_of, restore_watches
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
-from ._eviction import Upkeep
 
 _KEYS_SWEPT_S: Final = 2.0
 """Idempotency keys that expire within this time are removed together, so that an idle log needs few entries."""
@@ -111,7 +111,7 @@ class Objects(StateMachine[Any]):
         self.declared: dict[str, Replicated] = dict(sorted(objects.items()))
         if state_machine is not None:
             _check_state_machine(state_machine)
-            self.__known_version__ = state_machine.__known_version__
+            self._aioraft_version = state_machine._aioraft_version
         self.own = state_machine
         self._result_copies = None if state_machine is None else ResultCopies()
         self._progress = progress = Progress()

@@ -11,12 +11,12 @@ from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _a
 from ..._binding._state_machine import SnapshotData, StateMachine, restore_at_once
 from ..._core import Entry
 from .._classes._replicated import originals_of, tables_of
+from .._compat.snapshots import MIGRATION_BARRIER, REGISTRY_BARRIER, export_barrier, originals_chunk
 from .._evolution._announcements import Announcements
 from .._evolution._command_gate import CommandGate
 from .._evolution._convert._unknown_fields import Originals
 from .._evolution._custom_classes._initial_fields import Fields, check_fields, read_fields, write_fields
 from .._evolution._custom_classes._types import local_types_of
-from .._compat.snapshots import MIGRATION_BARRIER, REGISTRY_BARRIER, export_barrier, originals_chunk
 from ._shared_watches import save_watches
 from ._snapshot_mismatch import SnapshotMismatch, SnapshotNeedsMachine
 from ._staged_snapshot import StagedSnapshot

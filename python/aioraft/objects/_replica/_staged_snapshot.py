@@ -12,17 +12,17 @@ from ..._binding._memory import is_half_used
 from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _is
 from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated, tables_of
+from .._compat.snapshots import read_chunks, todays_head
 from .._evolution._convert._schema_prefix import prefix_of
 from .._evolution._convert._stored_values import StoredValues
-from .._evolution._describe._migrations import TypeChanged
 from .._evolution._custom_classes._build_reader import BuildReader, reader_for
 from .._evolution._custom_classes._classification import keeps_originals
 from .._evolution._custom_classes._initial_fields import Fields, InitialFields, encode_migrated
 from .._evolution._custom_classes._member_types import later_builds
 from .._evolution._custom_classes._types import local_types_of
+from .._evolution._describe._migrations import TypeChanged
 from .._evolution._registry._registered_object import RegisteredObject
 from .._evolution._registry._registry import Registry
-from .._compat.snapshots import read_chunks, todays_head
 from .._tables._table import Table
 from ._snapshot_mismatch import SnapshotMismatch
 from ._transactions._ledger import SavedLedger

@@ -11,8 +11,8 @@ from typing import Any, Final
 from ..._binding._codec._values import encoder
 from ..._binding._errors import ConfigError, RaftError, ReadTimeoutError
 from ..._binding._runtime._deadline import Deadline
-from ..._binding._runtime._futures import failure_of
 from ..._binding._runtime._failure_backoff import paced_call
+from ..._binding._runtime._futures import failure_of
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._outcomes import await_query
 from ..._core import DriverHandle

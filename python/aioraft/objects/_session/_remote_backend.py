@@ -17,6 +17,7 @@ from typing import Any, Final, Literal, Never
 
 from ..._binding._codec._type_hints import parameters
 from ..._binding._codec._values import decoder_of, encoder
+from ..._binding._compat.errors import from_node
 from ..._binding._errors import (
     AppliedWithoutResultError,
     ApplyError,
@@ -29,7 +30,6 @@ from ..._binding._errors import (
     RemoteError,
     UnreadableValueError,
 )
-from ..._binding._compat.errors import from_node
 from ..._binding._log._backend import Outgoing
 from ..._binding._log._log import Log
 from ..._binding._log._route import before_sending
@@ -39,9 +39,9 @@ from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._outcomes import await_query, encode_result
 from ..._core import DriverHandle
-from .._classes._stale_read_guard import hide_state
 from .._classes._methods import Method
 from .._classes._replicated import Replicated, check_object_name, check_objects, check_target
+from .._classes._stale_read_guard import hide_state
 from .._evolution._rollout._session_type_ids import SessionTypeIds
 from .._log._backend import Answering, Backend, Call, Compound, Request, pause_for_admission
 from .._log._object_log import ObjectLog

@@ -7,15 +7,15 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from itertools import islice
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
-from ..._binding._codec._utc_offsets import in_utc, row_number
 from ..._binding._codec._schemas import shape_of
+from ..._binding._codec._utc_offsets import in_utc, row_number
 from ..._binding._codec._values import decoder, has_floats, writer
 from ..._binding._errors import ConfigError
 from ..._core import RowParts, Rows
 from .._codec._derived_fields import Deriver, deriver_of
-from .._evolution._convert._unknown_fields import Originals
-from .._evolution._convert._stored_values import StoredValues, value_in
 from .._compat.digests import UtcDigest, UtcListDigest
+from .._evolution._convert._stored_values import StoredValues, value_in
+from .._evolution._convert._unknown_fields import Originals
 
 K = TypeVar("K", bound=str | int)
 V = TypeVar("V")

@@ -24,8 +24,8 @@ from .._log._backend import Call
 from .._log._object_log import ObjectLog
 from .._watching._prefixes import Prefixes
 from .._watching._waiting import Limit
-from ._subscribers import Listening
 from ._messages import END, Heads, Message, Page
+from ._subscribers import Listening
 
 _INBOX_BYTES: Final = 256 << 10
 """An inbox with more than this gets no further page."""

@@ -22,8 +22,8 @@ from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._classes._traced_commands import as_submit
 from .._log._backend import Call
-from .._log._transaction_context import DIRECT_CALLS
 from .._log._object_log import ObjectLog
+from .._log._transaction_context import DIRECT_CALLS
 from .._queues._queue import Queue
 from .._queues._state import new_lease
 from .._ready_made_bases import ready_made_base, ready_made_methods

@@ -15,9 +15,9 @@ from ..._binding._codec._values import decoder, encoder
 from .._classes._replicated import Schema
 from .._collections._ready_made import Map, Set
 from .._evolution._convert._conversion import Conversion
+from .._evolution._custom_classes._types import local_types_of
 from .._evolution._describe._encoding import first_version_of
 from .._evolution._describe._migrations import TypeChanged
-from .._evolution._custom_classes._types import local_types_of
 from .._tables._history import shortened
 
 

@@ -27,15 +27,15 @@ from ..._binding._runtime._tracing import tracing
 from ..._binding._wire._outcomes import error_of
 from .._classes._guarded_commands import result_of
 from .._log._backend import Compound
-from .._log._transaction_context import DIRECT_CALLS
 from .._log._object_log import ObjectLog
+from .._log._transaction_context import DIRECT_CALLS
 from .._wire._transactions import APPLIED, Age, Commit, Decision, RequestKey, Verdict, digest_key, reads_objects
 from ._attempt import Attempt
 from ._contention import Contention
 from ._direct import DirectCalls
 from ._errors import TransactionErrors
-from ._kept_results import decoder_for, encode_for_repeats
 from ._fingerprints import FunctionDigests, as_read, digest_fingerprint, digests_of_function
+from ._kept_results import decoder_for, encode_for_repeats
 from ._prefetch import EncodedCall
 from ._reads import Conflict
 from ._result_size import is_longer_than

@@ -73,7 +73,7 @@ class SQLError(Exception):
     def __str__(self) -> str:
         return f"{self.kind}: {self.text}"
 
-    def __sql_error_summary__(self) -> str:
+    def _aioraft_log_summary(self) -> str:
         """The core logs this instead of the exception. Even "no such column" can quote a parameter, that of MATCH."""
         if self.text.startswith(("no such function: ", "no such module: ", "no such table: ")):
             return f"{self.kind}: {self.text!r}"

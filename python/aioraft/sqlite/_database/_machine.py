@@ -72,7 +72,7 @@ class Database(
 
     schema: ClassVar[Mapping[int, str]] = {1: SCHEMA}
 
-    __isolation_of__ = staticmethod(isolation_of)
+    _aioraft_isolation_of = staticmethod(isolation_of)
 
     __writer: Writer
     __writes: Writes
@@ -90,11 +90,11 @@ class Database(
                 )
         super().__init_subclass__(**options)
 
-    def __configure__(self, db: sqlite3.Connection) -> None:
+    def _aioraft_configure(self, db: sqlite3.Connection) -> None:
         if isinstance(db, Writer):
             reject_adapters()
             with tuning_only(db):
-                super().__configure__(db)
+                super()._aioraft_configure(db)
             db.why_forbidden = functools.partial(_why_forbidden, db)
             self.__writer = db
             self.__writes = Writes(db)
@@ -103,14 +103,14 @@ class Database(
             self.__slow_writes = SlowLog("write")
             self.__migrations = MigrationTracker()
         else:
-            super().__configure__(db)
+            super()._aioraft_configure(db)
         db.row_factory, db.text_factory = None, str
         for category, limit in SQLITE_LIMITS.items():
             db.setlimit(category, limit)
         for argument_count in (1, 2):
             db.create_function("fts3_tokenizer", argument_count, _reject_pointer)
 
-    def __migration_status__(self, applied_index: int) -> MigrationStatus:
+    def _aioraft_migration_status(self, applied_index: int) -> MigrationStatus:
         """Called by the node with each heartbeat, even while a thread runs `apply`."""
         return self.__migrations.status(lambda: self.db, applied_index)
 

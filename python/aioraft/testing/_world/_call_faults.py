@@ -19,8 +19,8 @@ from ..._binding._log._claims import Claim
 from ..._binding._runtime._futures import ignore_failure
 from ..._binding._runtime._tasks import shielded
 from ...objects._queues._running_job import HELD_JOB, HeldJob
-from ._machines import Machine, Process
 from ._call_sites import Place, describe_place
+from ._machines import Machine, Process
 from ._scheduler import Scheduler
 
 T = TypeVar("T")

@@ -25,11 +25,11 @@ from ...objects._log._backend import Call, Compound, Request
 from ...objects._log._object_log import MovingObjectLog, ObjectLog
 from ...objects._queues._consumer import Consumer
 from ...objects._queues._running_job import HeldJob
-from ._os_patches import on_this_thread
 from ._call_faults import CallFaults, Step
+from ._call_sites import Place, is_called_by_application, place_of_function, place_of_stack
 from ._loop import Loop
 from ._machines import Site
-from ._call_sites import Place, is_called_by_application, place_of_function, place_of_stack
+from ._os_patches import on_this_thread
 
 _Method: TypeAlias = Callable[..., Awaitable[Any]]
 

@@ -23,8 +23,8 @@ from types import BuiltinFunctionType
 from typing import Any, Final
 from unittest import mock
 
-from ..._binding._cluster._node import Node
 from ..._binding._cluster._env_settings import VARIABLE_PREFIX
+from ..._binding._cluster._node import Node
 from ..._binding._cluster._state_folder import StateFolder
 from ..._binding._cluster._workers._environment import CONNECT
 from ..._binding._errors import ConfigError

@@ -14,8 +14,8 @@ from ..._binding._replica._replica import Replica
 from ..._binding._replica._upgrades import Upgrades
 from ..._binding._wire._versions import VersionReport
 from ..._core import Entry
-from ._os_patches import on_this_thread
 from ._machines import Machine, Main, Site
+from ._os_patches import on_this_thread
 
 
 def group_kind(replica: Replica) -> str | None:

@@ -23,8 +23,8 @@ from ..._binding._state_machine import StateMachine, has_folder, has_snapshot, r
 from ..._core import Capture, DriverHandle
 from .._replicas import BYTES_TYPES, chunks_of, state_bytes, state_method
 from .._state_text import format_difference, format_value
-from ._os_patches import on_this_thread
 from ._machines import Site
+from ._os_patches import on_this_thread
 from ._rollbacks import group_kind
 from ._scheduler import Failure
 from ._templates import NotIsolated, Template

@@ -8,8 +8,8 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from ..._binding._errors import ConfigError, RaftError
-from ._os_patches import on_this_thread
 from ._machines import Main, Process, Site
+from ._os_patches import on_this_thread
 
 if TYPE_CHECKING:
     from ...sqlite import Connection

@@ -19,9 +19,9 @@ import msgspec
 
 from ..._binding._cluster._node import Node
 from ..._binding._state_machine import StateMachine, has_folder, is_durable
-from ._os_patches import on_this_thread
 from ._loop import Loop
 from ._machines import Machine, Process
+from ._os_patches import on_this_thread
 
 _CODE: Final = (type, types.FunctionType, types.ModuleType)
 _CODECS: Final = (
@@ -53,7 +53,7 @@ class Template:
     """
 
     def __init__(self, machine: StateMachine[Any], process: Process) -> None:
-        self.version = machine.__known_version__
+        self.version = machine._aioraft_version
         self.name = f"{type(machine).__name__} (version {self.version})"
         self.obstacle: str | None = None
         """Why it cannot make instances."""

@@ -19,17 +19,17 @@ from ..._binding._runtime import runtime
 from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock
 from ._application import App, Application, own_modules
-from ._os_patches import simulated
 from ._call_faults import CALL_FAULTS
 from ._calls import Calls
 from ._faults import FAULTS, BadDay, cut_off
+from ._http_workload import Visitor, Visits, advice_for
 from ._machines import Machine, Main, Site
+from ._os_patches import simulated
 from ._readiness import Readiness
 from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
 from ._snapshot_exchange import SnapshotExchange
 from ._verdict import LIMIT_S, ViolationError, settle, stop_all, wait_for_jobs, waiting_place
-from ._http_workload import Visitor, Visits, advice_for
 from ._web_client import WebClient
 
 _STORY_LINES: Final = 60

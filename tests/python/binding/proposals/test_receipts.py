@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from aioraft.objects._replica._transactions._ledger import SavedLedger
 from aioraft.objects._replica._transactions._idempotency_records import Receipts
+from aioraft.objects._replica._transactions._ledger import SavedLedger
 from aioraft.objects._wire._transactions import Receipt, RequestKey, digest_key
 
 pytestmark = pytest.mark.unit

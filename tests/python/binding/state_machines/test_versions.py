@@ -299,7 +299,7 @@ async def test_wrong_versions_are_refused_at_once():
 def test_an_entry_keeps_its_version_and_that_of_a_subclass_is_inherited():
     entry = aioraft.Entry(1, 1, b"", version=3)
     assert pickle.loads(pickle.dumps(entry)) == entry != aioraft.Entry(1, 1, b"")
-    assert type("Branch", (Stock2,), {}).__known_version__ == 2
+    assert type("Branch", (Stock2,), {})._aioraft_version == 2
 
 
 @pytest.mark.asyncio

@@ -16,7 +16,7 @@ from aiohttp import test_utils
 import aioraft
 import aioraft.aiohttp
 import aioraft.sync
-from aioraft._binding._cluster._workers import _takeover_signal, _node_supervisor, _worker
+from aioraft._binding._cluster._workers import _node_supervisor, _takeover_signal, _worker
 from aioraft._binding._system import serving
 from aioraft.objects import Counter, Dict
 from certificates import Authority

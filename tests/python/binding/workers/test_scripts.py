@@ -8,8 +8,8 @@ from unittest import mock
 import pytest
 
 import aioraft
-from aioraft._binding._replica._missing_machine_guard import MachinePresence
 from aioraft._binding._replica._machine_record import MachineRecord
+from aioraft._binding._replica._missing_machine_guard import MachinePresence
 from aioraft.testing import World
 from aioraft.testing._world._faults import cut_off
 from aioraft.testing._world._machines import Process

@@ -20,8 +20,8 @@ import aioraft
 from aioraft._binding._log._log import Log
 from aioraft._cli import main
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._data._json_lines import records
 from aioraft._cli._data._import import _Line
+from aioraft._cli._data._json_lines import records
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
 from aioraft.testing.plugin import RaftCluster
 from documents import blocks

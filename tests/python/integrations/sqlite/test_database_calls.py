@@ -164,8 +164,8 @@ async def test_an_endless_read_holds_up_no_write():
 
 
 class Older(Database):
-    def __configure__(self, db):
-        super().__configure__(db)
+    def _aioraft_configure(self, db):
+        super()._aioraft_configure(db)
         db.create_function("upper", 1, lambda _: 1 / 0)
 
     def configure(self, db):

@@ -69,7 +69,7 @@ def clock_that_jumps_after(readings):
 
 def apply_as_node(machine, entries):
     """Return the outcomes, and the positions of the entries that a node would have given to a thread."""
-    store = machine.__embedded_database__()
+    store = machine._aioraft_database()
     outcomes, in_thread = [], []
     while rest := entries[len(outcomes) :]:
         if quick_outcomes := store.apply_step(rest):
@@ -138,7 +138,7 @@ def test_only_the_first_of_several_slow_writes_runs_twice(database, caplog):
 def test_the_second_run_connects_its_virtual_tables_again(database):
     machine, traced = database(), []
     write(machine, "INSERT INTO five VALUES ('ant')")
-    machine.__embedded_database__()._writer.set_trace_callback(traced.append)
+    machine._aioraft_database()._writer.set_trace_callback(traced.append)
     slow = command(f"INSERT INTO five SELECT 'bee' FROM {', '.join(['parent'] * 6)}")
     with clock_that_jumps_after(1):
         assert apply_as_node(machine, entries_of([slow]))[1] == [0]
@@ -163,7 +163,7 @@ def test_an_interrupt_just_before_the_commit_applies_all_or_nothing(opened, tmp_
     machine = opened(Database, tmp_path)
     write(machine, SCHEMA)
     [entry] = entries_of([command(statement)], first=2)
-    slow_write = machine.__embedded_database__().begin_slow_write(entry)
+    slow_write = machine._aioraft_database().begin_slow_write(entry)
     slow_write.run(request_commit)
     machine.close_folder()
     machine = opened(Database, tmp_path)

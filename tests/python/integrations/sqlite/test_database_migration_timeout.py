@@ -33,7 +33,7 @@ async def begin(node, call):
 @pytest.mark.parametrize("reports_migrations", [True, False], ids=["this release", "like 0.4.0"])
 async def test_all_processes_wait_for_several_slow_migrations(reports_migrations, monkeypatch):
     if not reports_migrations:
-        monkeypatch.delattr(Database, "__migration_status__")
+        monkeypatch.delattr(Database, "_aioraft_migration_status")
     async with Cluster(3, Database, config=CONFIG) as cluster, cluster.connect(config=CONFIG) as client:
         leader = await cluster.leader()
         await connect(leader, migrations=FIRST).migrate()

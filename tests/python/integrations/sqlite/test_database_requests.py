@@ -108,7 +108,7 @@ def test_the_cache_of_analyses_is_bounded():
 
 
 def test_a_fault_in_the_check_of_the_highest_rowid_is_not_an_outcome(machine):
-    writer = machine.__embedded_database__()._writer
+    writer = machine._aioraft_database()._writer
     run_own = writer.run_own
 
     def fail_lookup(sql, *parameters):

@@ -36,7 +36,7 @@ def test_a_read_sees_a_schema_change(opened, fetch):
 def test_a_read_of_an_older_state_leaves_no_outdated_schema_in_the_pool(opened):
     machine = opened(Database)
     write(machine, PEOPLE)
-    pinned = machine.__embedded_database__().pin()
+    pinned = machine._aioraft_database().pin()
     write(machine, "CREATE INDEX by_id ON team (id)")
     explain = "EXPLAIN QUERY PLAN SELECT * FROM team WHERE id = 1"
     assert b"by_id" not in pinned.run(question(explain))

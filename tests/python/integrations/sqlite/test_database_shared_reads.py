@@ -20,7 +20,7 @@ COUNT = "SELECT count(*) FROM t"
 
 def with_table(machine):
     write(machine, "CREATE TABLE t (a)")
-    return machine, machine.__embedded_database__()
+    return machine, machine._aioraft_database()
 
 
 def is_reading(machine):
@@ -62,7 +62,7 @@ def test_a_restore_ends_the_shared_read(opened):
 def test_closing_ends_the_shared_read(tmp_path):
     machine = Database()
     machine.open_folder(tmp_path)
-    store = machine.__embedded_database__()
+    store = machine._aioraft_database()
     reader = machine.db  # so that the garbage collector cannot end its read
     store.share_read()
     machine.close_folder()
@@ -80,7 +80,7 @@ def test_an_authorizer_may_deny_the_shared_read(opened):
 
 
 def test_the_queries_of_an_application_share_no_read(opened):
-    assert not opened(Statements).__embedded_database__().can_share_reads
+    assert not opened(Statements)._aioraft_database().can_share_reads
 
 
 @pytest.mark.asyncio
@@ -93,7 +93,7 @@ async def test_many_queries_share_a_read_until_the_end_of_their_turn(queries, ha
         await db.migrate()
         await asyncio.sleep(0)
         applier = node._log.route.applier
-        store = node.state_machine.__embedded_database__()
+        store = node.state_machine._aioraft_database()
         with (
             mock.patch.object(runtime.random, "getrandbits", return_value=0),  # no query counts as slow
             mock.patch.object(applier, "checkpoint", asyncio.Future() if has_checkpoint else None),

@@ -447,6 +447,6 @@ def test_a_bom_is_not_an_edit(opened, tmp_path):
     script = "CREATE TRIGGER t AFTER DELETE ON item BEGIN\n  SELECT 'a';\nEND;\n"
     saved = opened(with_versions("\ufeff" + script.replace("\n", "\r\n")), tmp_path)
     saved.upgrade(2, *entries_of([b""]))
-    assert opened(with_versions(script), tmp_path).__sql_digests__() == saved.__sql_digests__()
+    assert opened(with_versions(script), tmp_path)._aioraft_sql_digests() == saved._aioraft_sql_digests()
     with pytest.raises(aioraft.ConfigError, match="is not the SQL"):
         opened(with_versions(script.replace("'a", "'\ufeffa")), tmp_path)

@@ -53,7 +53,7 @@ async def until_found(cluster):
 
 
 def scanner_of(node):
-    return node.state_machine.__embedded_database__().scanner
+    return node.state_machine._aioraft_database().scanner
 
 
 def record_scans(node):

@@ -77,6 +77,6 @@ def test_each_row_may_have_another_kind_of_time_value(opened):
 def test_an_iso_date_needs_no_second_query(opened):
     machine = opened(Database)
     queries = []
-    machine.__embedded_database__()._writer.functions._unchanged.set_trace_callback(queries.append)
+    machine._aioraft_database()._writer.functions._unchanged.set_trace_callback(queries.append)
     assert write(machine, "SELECT date(?)", ["2024-02-29 01:02:03.456789+00:00"]).rows == [["2024-02-29"]]
     assert not queries

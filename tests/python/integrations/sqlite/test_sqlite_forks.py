@@ -46,7 +46,7 @@ def test_a_fork_waits_only_for_a_bounded_time(caplog):
 def test_checkpoints_snapshots_and_restores_pass_through_the_gate(opened):
     source, target, was_inside = opened(), opened(), []
     run(source, fill(10))
-    store = source.__embedded_database__()
+    store = source._aioraft_database()
 
     def record():
         was_inside.append(fork_gate.is_inside())
@@ -64,6 +64,6 @@ def test_a_query_that_can_pause_keeps_the_progress_handler_of_the_application(op
     monkeypatch.setattr(fork_gate, "pause_if_forking", pause)
     handler.reset_mock()
     for _ in range(2):
-        read = machine.__embedded_database__().pin()
+        read = machine._aioraft_database().pin()
         assert read.run(f"{numbers(1000)} SELECT count(*) FROM n".encode()) == [(1000,)]
     assert handler.call_count == pause.call_count > 0

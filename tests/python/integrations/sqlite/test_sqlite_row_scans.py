@@ -13,7 +13,7 @@ from databases import Statements, configured, entries_of, fill, numbers, overwri
 
 
 def scanner_of(machine):
-    return machine.__embedded_database__().scanner
+    return machine._aioraft_database().scanner
 
 
 def scan(machine, start=START, budget_bytes=1 << 30):

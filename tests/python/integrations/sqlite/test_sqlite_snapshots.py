@@ -141,9 +141,9 @@ def test_the_reported_need_includes_the_growth_of_the_wal(opened, volume):
     with pytest.raises(OSError, match="free disk space"):
         next(chunks)
     volume.free = 4 << 20
-    assert machine.__embedded_database__().snapshot_trouble()
+    assert machine._aioraft_database().snapshot_trouble()
     volume.free = 6 << 20
-    assert not machine.__embedded_database__().snapshot_trouble()
+    assert not machine._aioraft_database().snapshot_trouble()
 
 
 def test_a_start_deletes_the_copy_of_a_killed_process(opened, tmp_path):

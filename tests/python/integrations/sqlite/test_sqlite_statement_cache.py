@@ -46,7 +46,7 @@ def in_thread(store, question):
 @pytest.mark.parametrize("run", [on_loop, in_thread])
 def test_an_interrupted_query_is_cached_again(opened, run):
     machine = opened(Interrupted)
-    store = machine.__embedded_database__()
+    store = machine._aioraft_database()
     assert run(store, b"interrupt") is UNFINISHED
     run(store, b"")
     machine.compilations = 0
@@ -56,7 +56,7 @@ def test_an_interrupted_query_is_cached_again(opened, run):
 
 def test_an_interrupted_write_is_cached_again(opened):
     machine = opened(Database)
-    store = machine.__embedded_database__()
+    store = machine._aioraft_database()
     write(machine, "CREATE TABLE t (a)")
     write(machine, "INSERT INTO t VALUES (?)", *[[number] for number in range(1000)])
     entries = entries_of([RequestBuilder(is_write=True).add("SELECT a FROM t", [()]).encode()])

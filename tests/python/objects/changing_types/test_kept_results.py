@@ -16,8 +16,8 @@ from aioraft.objects._evolution._convert._results import (
     parcel_of,
     result_decoder,
 )
-from aioraft.objects._replica._transactions._ledger import SavedLedger
 from aioraft.objects._replica._transactions._idempotency_records import Receipts
+from aioraft.objects._replica._transactions._ledger import SavedLedger
 from aioraft.objects._wire._transactions import Receipt, RequestKey
 from records import BOLT, Item, doubled, migrated, record, renamed
 

@@ -17,9 +17,9 @@ from aioraft._binding._codec._composite_decoding import Reading
 from aioraft._binding._codec._schemas import shape_of
 from aioraft._binding._codec._values import decoder, encoder, writer
 from aioraft.objects import Dict, List, Map, Objects, Table
-from aioraft.objects._evolution._describe._losses import losses
 from aioraft.objects._evolution._custom_classes._methods import Methods
 from aioraft.objects._evolution._custom_classes._types import local_types_of
+from aioraft.objects._evolution._describe._losses import losses
 from aioraft.objects._replica._checks._digests import ObjectDigests
 from replicas import alone, snapshot
 

@@ -10,7 +10,7 @@ import aioraft
 from aioraft import MissedMessagesError, UnreadableValueError
 from aioraft.objects import Counter, Topic
 from aioraft.objects._tables import _scan
-from aioraft.objects._topics import _subscribers, _feed, _topic
+from aioraft.objects._topics import _feed, _subscribers, _topic
 from aioraft.testing import Cluster
 from deployments import Deployment, side_by_side
 from former_logs import founded_before_the_registry

@@ -20,7 +20,10 @@ BUGS = {
         mock.patch("aioraft.objects._queues._running_job._is_lack_of_room", lambda *_: False),
         "set aside",
     ),
-    "ended-jobs-make-no-room": (mock.patch("aioraft.objects._replica._memory_gate._bytes_of_ended_jobs", lambda _: 0), "flow"),
+    "ended-jobs-make-no-room": (
+        mock.patch("aioraft.objects._replica._memory_gate._bytes_of_ended_jobs", lambda _: 0),
+        "flow",
+    ),
     "long-rests": (mock.patch("aioraft.objects._queues._consumer._REST_S", 300), "flow"),
 }
 

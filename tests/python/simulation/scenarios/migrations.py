@@ -18,7 +18,7 @@ from . import Outcomes, config_of, despite_faults
 
 BUGS = {
     "sql-not-stated": (
-        mock.patch.object(SQLiteStateMachine, "__sql_digests__", lambda _: ()),
+        mock.patch.object(SQLiteStateMachine, "_aioraft_sql_digests", lambda _: ()),
         "two outcomes|succeeded in the cluster",
     )
 }

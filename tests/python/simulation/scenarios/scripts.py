@@ -8,8 +8,8 @@ import contextlib
 from unittest import mock
 
 import aioraft
-from aioraft._binding._replica._missing_machine_guard import MachineGuard
 from aioraft._binding._replica._machine_record import MachineRecord
+from aioraft._binding._replica._missing_machine_guard import MachineGuard
 from aioraft.sqlite import Database, connect
 from aioraft.testing import World
 

@@ -30,7 +30,7 @@ def _hide_interruption_of_read(transactions):
 
 
 BUGS = {
-    "rebuild-cascades": (mock.patch.object(Database, "__isolation_of__", None), "from plain sqlite3"),
+    "rebuild-cascades": (mock.patch.object(Database, "_aioraft_isolation_of", None), "from plain sqlite3"),
     "interruption-becomes-outcome": (
         mock.patch.object(Transactions, "_raise_fault_of_callback", _hide_interruption_of_read),
         "from plain sqlite3|diverge|a read is stale",

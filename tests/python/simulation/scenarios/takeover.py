@@ -19,7 +19,10 @@ BUGS = {
         mock.patch("aioraft.objects._replica._transactions._idempotency_records.Receipts.save", lambda _: iter(())),
         "applied twice|differs|replay",
     ),
-    "node-stays-where-it-is": (mock.patch("aioraft._binding._cluster._workers._node_supervisor.chosen", list), "wrong process"),
+    "node-stays-where-it-is": (
+        mock.patch("aioraft._binding._cluster._workers._node_supervisor.chosen", list),
+        "wrong process",
+    ),
 }
 
 

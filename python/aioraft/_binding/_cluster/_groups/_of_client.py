@@ -14,9 +14,9 @@ from ..._errors import (
 from ..._runtime._failure_backoff import paced_calls
 from .._calls import Calls
 from ._group import Group
+from ._group_table import check_group_id, outcome_timeout, remove_group
 from ._remote_group import Connections
 from ._state_factory import StateFactory
-from ._group_table import check_group_id, outcome_timeout, remove_group
 
 S = TypeVar("S")
 

@@ -18,19 +18,19 @@ from ..._log._route import Route
 from ..._replica._checks._replay_check import ReplayCheck
 from ..._replica._replica import Placement, Replica
 from ..._replica._upgrades import upgrade_digest
-from ..._runtime._job_queue import JobQueue
 from ..._runtime._failure_backoff import paced_calls
+from ..._runtime._job_queue import JobQueue
 from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from .._calls import Calls
 from ._arrival import Arrival
 from ._group import Group, display_name
+from ._group_table import check_group_id, outcome_timeout, remove_group
 from ._handle import Handle
 from ._ready_builds import KindOfBuild, ReadyBuilds
 from ._remote_group import Connections, RemoteGroup, close_all
 from ._state_factory import StateFactory, machine_of
-from ._group_table import check_group_id, outcome_timeout, remove_group
 
 S = TypeVar("S")
 
@@ -268,7 +268,7 @@ class Kind(Generic[S]):
 
     def _state_version(self, state: object) -> None:
         """Let the peers know the version of this kind, given one of its states or their class (rule E18)."""
-        if not self._has_stated_version and (version := getattr(state, "__known_version__", 1)) > 1:
+        if not self._has_stated_version and (version := getattr(state, "_aioraft_version", 1)) > 1:
             made_class = state if isinstance(state, type) else type(state)
             self.node_groups.core.state_build(self.name, version, upgrade_digest(made_class))
         self._has_stated_version = True

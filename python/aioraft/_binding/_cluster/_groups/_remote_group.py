@@ -12,8 +12,8 @@ from weakref import WeakValueDictionary
 
 from ...._core import DriverHandle
 from ... import _objects_layer
-from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, RaftError
 from ..._compat.errors import says_copy_stopped
+from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, RaftError
 from ..._runtime import runtime
 from ..._runtime._failure_backoff import paced_calls
 from ..._runtime._tasks import start_task

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 
 from ..._runtime import runtime
 from ..._system import files
-from .._moved_directory import Location
 from .._endpoint_file import FOLDER
+from .._moved_directory import Location
 from ._environment import member_of
 
 

@@ -13,11 +13,11 @@ from ..._errors import ConfigError, safe_repr
 from ..._runtime import runtime
 from ..._runtime._code_digest import digest_of
 from ..._state_machine import StateMachine
+from .._failure_log import LastFailure
 from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
-from .._failure_log import LastFailure
-from ._host_selection import MACHINE
 from ._environment import Defaults, Environment, read_environment
+from ._host_selection import MACHINE
 
 _all: Final[list[weakref.ref[Declaration]]] = []
 

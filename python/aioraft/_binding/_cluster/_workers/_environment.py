@@ -13,7 +13,6 @@ from ..._errors import ConfigError, safe_repr
 from ..._runtime import runtime
 from .._client import _check_addresses
 from .._endpoint_file import DEFAULT_DIR
-from .._voter_policy import PolicySettings
 from .._env_settings import (
     LONG_NAMES,
     SECTIONS,
@@ -28,6 +27,7 @@ from .._env_settings import (
     warn_if_unprocessed,
 )
 from .._startup import founder_count, is_among_founders
+from .._voter_policy import PolicySettings
 from ._socket import socket_path
 
 CONNECT: Final = "AIORAFT_CONNECT"

@@ -22,8 +22,8 @@ from ..._runtime._futures import has_succeeded, ignore_failure
 from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._wire._queries import Operate
-from .._node import Node
 from .._endpoint_file import Notice
+from .._node import Node
 
 _PAUSE_S: Final = 0.02
 _ANSWER_S: Final = 1.0

@@ -21,10 +21,10 @@ from .._endpoint_file import Notice
 from ._admission_record import Admission
 from ._declaration import Build
 from ._environment import member_of
-from ._shared_lifetime import MachineRun
 from ._forwarded_calls import Operations
 from ._host_lock import Seat
 from ._orphaned_sessions import end_sessions_of_killed
+from ._shared_lifetime import MachineRun
 
 _POLL_S: Final = 0.2
 

@@ -15,26 +15,26 @@ from typing import Any, Final
 from ..._errors import BuildRefusal, ConfigError, FatalError, RemovedError
 from ..._replica._machine_record import MachineMissing
 from ..._runtime import runtime
-from ..._runtime._futures import failure_of
 from ..._runtime._cross_loop_calls import post, run_on_thread
+from ..._runtime._futures import failure_of
 from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._shortages import mentions_shortage
 from ..._system.serving import LOOKS_S, listener_of
+from .._failure_log import log_stops_once
 from .._node import Node
 from .._voter_policy import Standing
-from .._failure_log import log_stops_once
-from ._takeover_signal import Bell
-from ._host_selection import MACHINE, Card, chosen
-from ._declaration import Build
 from ._data_directory import is_log_locked, prepare_directory
-from ._host_eligibility import Eligibility, WaitForHost, eligibility_of
+from ._declaration import Build
 from ._environment import Environment
+from ._host_eligibility import Eligibility, WaitForHost, eligibility_of
+from ._host_lock import Seat
+from ._host_selection import MACHINE, Card, chosen
 from ._hosting import Hosting
 from ._shared_lifetime import MachineRun
-from ._startup_errors import Obstacles
-from ._host_lock import Seat
 from ._socket import prepare_socket
+from ._startup_errors import Obstacles
+from ._takeover_signal import Bell
 
 _POLL_S: Final = 0.05
 """The pause between two looks at the lock, while no `Bell` can be awaited."""

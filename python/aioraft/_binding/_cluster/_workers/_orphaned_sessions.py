@@ -14,8 +14,8 @@ from typing import Any, Final
 from .... import _core
 from ..._errors import RaftError
 from ..._log._claims import Claims
-from .._node import Node
 from .._endpoint_file import Notice
+from .._node import Node
 from ._lock_file import HeldFile, file_id, read_all, remove
 
 _SUFFIX: Final = ".sessions"

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ..._errors import ReadTimeoutError
-from ..._runtime._deadline import Deadline
 from ..._runtime._cross_loop_calls import post_soon
+from ..._runtime._deadline import Deadline
 from ..._session._session import Session
 from ..._wire._queries import HasCode, encode_question
 from .._endpoint_file import Notice

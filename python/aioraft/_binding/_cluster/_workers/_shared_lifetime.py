@@ -19,8 +19,8 @@ from ..._runtime._tasks import start_task
 from ..._shortages import is_out_of_descriptors
 from .._endpoint_file import FOLDER, Notice
 from .._voter_policy import Standing
-from ._lock_file import HeldFile, read_all, remove
 from ._host_lock import living_cards
+from ._lock_file import HeldFile, read_all, remove
 
 _DRAINS: Final = ("closes", "leaves")
 _JOINED: Final = "joined"

@@ -25,17 +25,17 @@ from ..._wire._status import GroupInfo, GroupOrder
 from .._calls import Calls
 from .._changes import ChangesMembers, EncodedChange
 from .._client import Client, _check_addresses
+from .._endpoint_file import Notice
 from .._groups import ClientGroups
 from .._groups._arrival import host_has_copies, wait_for_copies
 from .._node import Node
-from .._endpoint_file import Notice
-from ._declaration import Build, Declaration
 from ._data_directory import why_unfit
+from ._declaration import Build, Declaration
 from ._environment import member_of
-from ._node_supervisor import Keeper
 from ._forwarded_calls import operate
-from ._roaming import Roaming, wait_for_own_node
+from ._node_supervisor import Keeper
 from ._orphaned_sessions import SessionMarks
+from ._roaming import Roaming, wait_for_own_node
 
 S = TypeVar("S")
 

@@ -6,8 +6,8 @@ import zlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
-from ..._wire._entries import plain_index
 from ..._wire._digest_reports import DigestReport
+from ..._wire._entries import plain_index
 from ._apply_failures import History, Verdict, judge
 
 Digests: TypeAlias = Mapping[str, tuple[int, ...]]

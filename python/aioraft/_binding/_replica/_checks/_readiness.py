@@ -25,9 +25,9 @@ from ..._runtime import runtime
 from ..._runtime._futures import ignore_failure
 from ..._wire._digest_reports import DigestReport
 from ..._wire._status import Status, from_core
-from ._state_comparison import StateComparison
-from ._digests import DIFFERING_PART, are_in_conflict
 from ._apply_failures import History, RaisedEntries, Verdict, sum_of_digests
+from ._digests import DIFFERING_PART, are_in_conflict
+from ._state_comparison import StateComparison
 
 _FAILURES_MAX: Final = 1024
 _STORED_FAILURES_MAX: Final = 32

@@ -20,14 +20,14 @@ from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
 from ...._core import DriverHandle
-from ..._errors import WrongLoopError
 from ..._compat.checks import parts_for_check, parts_in_check
+from ..._errors import WrongLoopError
 from ..._runtime import runtime
 from ..._runtime._job_queue import JobQueue
 from ..._wire._entries import UNREACHABLE_INDEX
-from ._state_comparison import StateComparison
 from ._digests import Digests
 from ._snapshot_check import SnapshotCheck
+from ._state_comparison import StateComparison
 
 _CHECK_PAUSE_S: Final = 0.5
 """From a change of the state to its check, unless checks take long."""

@@ -23,10 +23,10 @@ from ..._runtime._futures import has_succeeded
 from ..._runtime._timeouts import call_later_weakly
 from ..._wire._entries import plain_index
 from ..._wire._row_checks import REPORT_PART, REQUEST_PART, RangeReport, RangeRequest
-from ._state_comparison import StateComparison
+from ._apply_failures import History, RaisedEntries
 from ._paced_scan import BUDGET_MIN_BYTES, PacedScan
 from ._pass_schedule import RANGE_INTERVAL_S, PassSchedule
-from ._apply_failures import History, RaisedEntries
+from ._state_comparison import StateComparison
 from ._table_differences import ScannedRange, TableDifferences
 
 _MEMO: Final = "tables"

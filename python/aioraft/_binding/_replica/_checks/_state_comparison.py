@@ -22,13 +22,13 @@ from ...._core import DriverHandle, Entry
 from ..._errors import FatalError, NodeClosedError, WrongLoopError
 from ..._runtime._background_proposals import Chores
 from ..._runtime._futures import has_succeeded, ignore_failure
-from ..._wire._entries import NOTE, plain_index
 from ..._wire._digest_reports import ANNOUNCEMENT, DigestReport
+from ..._wire._entries import NOTE, plain_index
 from ..._wire._status import describe_doubt, is_only_doubt
-from ._digests import DIFFERING_PART, RAISED_PART, Digests, differs, has_equal_digest, history_in
-from ._post_migration_check import Doubt
-from ._idle_check import Quiet
 from ._apply_failures import History, RaisedEntries
+from ._digests import DIFFERING_PART, RAISED_PART, Digests, differs, has_equal_digest, history_in
+from ._idle_check import Quiet
+from ._post_migration_check import Doubt
 
 FindKey: TypeAlias = Callable[[str, int], "str | int | None"]
 """Returns the key of a table's row, given the part's name and the row's number in `Table._digest`."""

@@ -14,13 +14,11 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ...._binding._codec._composite_decoding import Reading
-from ...._binding._codec._type_hints import Field
 from ...._binding._codec._lowering import revealing_encoder, unchanged
 from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Origin, Shape, is_labelled, shape_of
+from ...._binding._codec._type_hints import Field
 from ...._binding._codec._values import builtin, checked_decoder, encoder, writer
 from .._describe._encoding import dump, first_version_of, load
-from .._describe._migrations import TypeChanged, base_with_migration
-from .._describe._pairing import counterpart, may_fit, moved_members, paired_parts, present_form
 from .._describe._error_hints import (
     Place,
     change_message,
@@ -29,10 +27,12 @@ from .._describe._error_hints import (
     remedy_for_added,
     swap_message,
 )
+from .._describe._migrations import TypeChanged, base_with_migration
+from .._describe._pairing import counterpart, may_fit, moved_members, paired_parts, present_form
 from .._describe._traits import declared_fields, traits_in
-from ._removed_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields
 from ._migration_call import MigrationCall
 from ._migration_runner import MigrationRunner
+from ._removed_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields
 from ._values import Converter, by_member, first_position, is_map, over_parts, over_records, without
 
 

@@ -11,13 +11,13 @@ from ...._binding._codec._lowering import unchanged
 from ...._binding._codec._schemas import TAG, UNSET_KEY, Origin, Shape, shape_of
 from ...._binding._codec._values import builtin
 from .._describe._encoding import shape_digest
+from .._describe._error_hints import Place, change_message, missing_migration_message, remedy_for
 from .._describe._field_identity import former_names, matching_keys
 from .._describe._migrations import TypeChanged, base_with_migration, retired
 from .._describe._pairing import counterpart, moved_members, paired_parts, present_form
-from .._describe._error_hints import Place, change_message, missing_migration_message, remedy_for
-from ._removed_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields, with_present_keys
 from ._migration_call import MigrationCall
 from ._migration_runner import MigrationRunner
+from ._removed_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields, with_present_keys
 from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation, values_of
 from ._values import Converter, fields_in, is_map, over_records, without
 

@@ -10,16 +10,16 @@ from collections.abc import Callable, Hashable
 from pathlib import Path
 from typing import Any, Final
 
-from ...._binding._codec._type_hints import style_of
 from ...._binding._codec._lowering import revealing_encoder
 from ...._binding._codec._schemas import TAG, Migrations, Shape
+from ...._binding._codec._type_hints import style_of
 from ...._binding._codec._values import builtin, encoder, writer
 from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._state_machine import LOCAL_ERRORS
-from .._describe._migrations import TypeChanged
 from .._describe._error_hints import missing_migration_message
-from ._removed_field_errors import merely_rejects_fields, site_of
+from .._describe._migrations import TypeChanged
 from ._migration_call import MigrationCall
+from ._removed_field_errors import merely_rejects_fields, site_of
 from ._values import is_map
 
 _PACKAGE_FOLDER: Final = Path(__file__).parents[3]

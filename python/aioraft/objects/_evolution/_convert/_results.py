@@ -18,15 +18,15 @@ import zlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias
 
-from ...._binding._codec._type_hints import msgspec, style_of
 from ...._binding._codec._lowering import unchanged
 from ...._binding._codec._schemas import TAG, UNSET_KEY, Shape, shape_of
+from ...._binding._codec._type_hints import msgspec, style_of
 from ...._binding._codec._values import PLAIN, builtin, decoder, encoder, raw, untyped_writer, writer
 from .._describe._encoding import describe, parse_description, shape_digest, with_gate
 from .._describe._error_hints import WHOLE_VALUE, Place
-from ._removed_fields import with_present_keys
 from ._history import Revision, ShapeHistory, history_of
 from ._migrating import Migrating
+from ._removed_fields import with_present_keys
 from ._translation import Mode
 from ._values import Converter, is_map, member_of, parts_in
 

@@ -14,13 +14,10 @@ from collections.abc import Callable, Set
 from typing import Any, Final, TypeAlias
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._utc_offsets import Zoned
 from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape
+from ...._binding._codec._utc_offsets import Zoned
 from ...._binding._codec._values import builtin, decoder, encoder
 from .._describe._encoding import first_version_of, shape_digest
-from .._describe._field_identity import is_removed, matching_keys, unmatched_keys
-from .._describe._losses import SCALARS, losses
-from .._describe._pairing import counterpart, may_fit, moved_members, paired_parts
 from .._describe._error_hints import (
     WHOLE_VALUE,
     Place,
@@ -30,6 +27,9 @@ from .._describe._error_hints import (
     remedy_for_added,
     swap_message,
 )
+from .._describe._field_identity import is_removed, matching_keys, unmatched_keys
+from .._describe._losses import SCALARS, losses
+from .._describe._pairing import counterpart, may_fit, moved_members, paired_parts
 from ._values import Converter, by_member, fields_in, over_parts, record_of, without
 
 DistinctNames: TypeAlias = Set[tuple[str, str]]

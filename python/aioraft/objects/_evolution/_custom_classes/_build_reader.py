@@ -15,9 +15,9 @@ from .._convert._migration_call import MigrationCall
 from .._convert._migration_runner import MigrationRunner
 from .._convert._unknown_fields import drops_fields
 from .._describe._encoding import dump, first_version_of
+from .._describe._error_hints import newer_version_message
 from .._describe._losses import losses
 from .._describe._migrations import TypeChanged
-from .._describe._error_hints import newer_version_message
 from ._types import EncodedTypes, local_types_of, parse_types
 
 

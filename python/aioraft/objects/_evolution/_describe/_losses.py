@@ -13,8 +13,8 @@ import uuid
 from collections.abc import Iterator
 from typing import Annotated, Any, Final, Literal, NamedTuple, cast
 
-from ...._binding._codec._type_hints import msgspec
 from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ...._binding._codec._type_hints import msgspec
 from ...._binding._codec._values import builtin, decoder, encoder
 
 _ANY: Final = Shape("Any")

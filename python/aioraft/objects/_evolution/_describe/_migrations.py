@@ -9,8 +9,8 @@ import typing
 from collections.abc import Callable
 from typing import Annotated, Any, NamedTuple, NewType, NoReturn, TypeVar
 
-from ...._binding._codec._type_hints import field_names, label_of, style_of
 from ...._binding._codec._schemas import MIGRATION_SOURCE, Migrations
+from ...._binding._codec._type_hints import field_names, label_of, style_of
 from ...._binding._errors import BuildRefusal, ConfigError, safe_repr
 
 F = TypeVar("F", bound=Callable[[Any], Any])

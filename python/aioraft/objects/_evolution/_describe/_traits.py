@@ -10,8 +10,8 @@ import enum
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ...._binding._codec._type_hints import Field, constant, hook_of, msgspec
 from ...._binding._codec._schemas import Shape, Traits, shape_of
+from ...._binding._codec._type_hints import Field, constant, hook_of, msgspec
 from ...._binding._codec._values import checked_decoder, writer
 from ...._binding._errors import ConfigError
 from ._migrations import additions_of, removals_of, renames_of

@@ -20,13 +20,13 @@ from .._convert._conversion import Conversion
 from .._convert._schema_prefix import Writers, prefix_of, split_prefix
 from .._convert._stored_values import value_in, with_value
 from .._convert._translation import Misfit
+from .._custom_classes._types import local_types_of
 from .._describe._encoding import load
 from .._describe._migrations import TypeChanged
-from .._custom_classes._types import local_types_of
 from .._registry._declarations import declaration_of
-from .._registry._subclass_queries import revision_for, value_reader
 from .._registry._registered_object import RegisteredObject
 from .._registry._registry import Registry, set_overrides_suspended
+from .._registry._subclass_queries import revision_for, value_reader
 
 # Before the entry is proposed
 

@@ -27,8 +27,8 @@ from .._convert._history import ShapeHistory
 from .._convert._schema_prefix import NIL, has_prefix, prefix_of, split_prefix, with_prefix
 from .._convert._stored_values import TOKEN, unreadable_error
 from .._convert._translation import Misfit, Mode, NeedsReadersCode
-from .._describe._losses import SCALARS, losses
 from .._describe._error_hints import WHOLE_VALUE
+from .._describe._losses import SCALARS, losses
 from ._declarations import declaration_of
 
 

@@ -12,10 +12,10 @@ from ..._classes._replicated import Schema
 from ..._ready_made_bases import READY_MADE_CLASSES, key_hint, ready_made_base, value_hint
 from ..._wire._registry import Declaration
 from ..._wire._type_ids import fingerprint_from
-from .._describe._encoding import describe, dump, load, parse_description, shape_digest
-from .._describe._keys import builtin_hint
 from .._custom_classes._classification import is_registrable, own_queries
 from .._custom_classes._types import local_types_of
+from .._describe._encoding import describe, dump, load, parse_description, shape_digest
+from .._describe._keys import builtin_hint
 
 
 @functools.cache

@@ -10,8 +10,8 @@ import zlib
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from ...._binding._codec._utc_offsets import ZONED, encode_in_utc
 from ...._binding._codec._schemas import shape_of
+from ...._binding._codec._utc_offsets import ZONED, encode_in_utc
 from ...._binding._codec._values import builtin, checked_decoder, encoder, writer
 from ..._ready_made_bases import key_hint, value_hint
 from ..._wire._queries import Converted, Exported

@@ -21,16 +21,16 @@ from ..._wire._registry import NEEDS_REGISTRY, Declaration
 from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, ByMigrations, TypeId, split_version, version_on_wire
 from .._convert._history import ShapeHistory
 from .._convert._unmigrated import unmigrated_fields
-from .._describe._encoding import load
-from .._describe._keys import why_keys_misread
 from .._custom_classes._methods import Methods
 from .._custom_classes._types import local_types_of
+from .._describe._encoding import load
+from .._describe._keys import why_keys_misread
 from ._adapters import AdaptedSignature, ShapeAdapter
 from ._ancestry import path_to
-from ._subclass_queries import check_caller, on_decoded_values
 from ._registered_object import RegisteredObject
 from ._registry import Registry
 from ._states import ObjectState
+from ._subclass_queries import check_caller, on_decoded_values
 
 _CLIENT_SHAPES_MAX: Final = 256
 """A client whose shape is forgotten introduces it again."""

@@ -16,8 +16,8 @@ from typing import Any
 
 from ..._classes._replicated import Replicated
 from ..._wire._announcements import Announcement, BaseMigrations
-from .._describe._migrations import SkippedMigration, skipped_migrations, versions_of_bases
 from .._custom_classes._types import local_types_of
+from .._describe._migrations import SkippedMigration, skipped_migrations, versions_of_bases
 
 
 class SkippedMigrations:

@@ -19,9 +19,9 @@ from .._registry._lookup import Lookup
 from .._registry._registered_object import RegisteredObject
 from .._registry._registry import Registry
 from ._defaults import added_with_other_defaults, lost_declarations
+from ._dry_run import Trial
 from ._members import Members
 from ._node_registries import NodeRegistries
-from ._dry_run import Trial
 
 _log: Final = logging.getLogger("aioraft.objects")
 

@@ -7,16 +7,16 @@ from collections.abc import Mapping
 from typing import Any, Final
 from zlib import crc32
 
-from ...._binding._codec._utc_offsets import in_utc
 from ...._binding._codec._schemas import shape_of
+from ...._binding._codec._utc_offsets import in_utc
 from ...._binding._codec._values import has_floats
 from ...._binding._replica._checks._digests import STATE_DIGEST_PART, Digests, value_digest
 from ...._binding._state_machine import StateMachine
 from ..._classes._replicated import Replicated, Schema
-from ..._evolution._describe._encoding import encoding_digest
+from ..._compat.digests import revision_of
 from ..._evolution._custom_classes._initial_fields import Fields
 from ..._evolution._custom_classes._types import local_types_of
-from ..._compat.digests import revision_of
+from ..._evolution._describe._encoding import encoding_digest
 
 # Longer fields are left out: a digest encodes the whole field, and no entry can be applied meanwhile.
 _COMPARED_BYTES_MAX: Final = 1 << 16

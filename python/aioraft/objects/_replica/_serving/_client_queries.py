@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ...._binding._errors import MemoryLimitError, NodeClosedError
 from ...._binding._compat.errors import to_client
+from ...._binding._errors import MemoryLimitError, NodeClosedError
 from ...._binding._wire._outcomes import of_error
 from ..._classes._memory_estimate import check_decodable
 from ..._classes._replicated import Replicated
@@ -33,10 +33,10 @@ from ..._wire._queries import (
 from ..._wire._transactions import Reading, ReadRequest
 from ..._wire._type_ids import parse_type_number
 from .._drafts._undo_log import Past
+from .._eviction import Upkeep
 from .._running_replica import RunningCopy
 from .._transactions._ledger import Ledger
 from .._transactions._reader import Reader
-from .._eviction import Upkeep
 from ._admission import Admission, known_versions
 from ._browsing import browse
 

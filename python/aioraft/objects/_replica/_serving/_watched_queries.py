@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
-from ...._binding._replica._watch_result_cache import AnswerCache
 from ...._binding._replica._watch_refresh import RefreshRounds
+from ...._binding._replica._watch_result_cache import AnswerCache
 from ...._binding._wire._outcomes import digest_of
 from ..._classes._replicated import Replicated
 from ..._collections._ready_made import Map

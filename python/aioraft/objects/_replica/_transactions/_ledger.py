@@ -44,8 +44,8 @@ from .._checks._defects import log_if_defect
 from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
 from .._journal import Journal
-from ._priorities import Priorities, Priority, WrittenKeys
 from ._idempotency_records import RESULT_SHAPES, Receipts
+from ._priorities import Priorities, Priority, WrittenKeys
 
 _CONSUMERS_WAIT_MAX_S: Final = 0.5
 """How long a read of a whole queue with priority holds up the calls about one job. Verdicts depend on this value."""

@@ -164,7 +164,7 @@ impl DriverHandle {
         }
         let index = applied.index;
         // Only SQL errors have this method. Their full text may quote a parameter, so only the summary is logged.
-        if let Ok(summary) = error.get_type(py).call_method1("__sql_error_summary__", (error.value(py),)) {
+        if let Ok(summary) = error.get_type(py).call_method1("_aioraft_log_summary", (error.value(py),)) {
             let message = "the SQL of the entry at index %d has failed (%s), and has changed nothing: `aioraft log \
                            --sql` shows it";
             return self.logs.loggers.error(py, "apply", (message, index, summary), ("index", index), None);
