@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft import _core
-from aioraft._binding._cluster._endpoint_file import Notice
+from aioraft._binding._cluster._endpoint_file import EndpointFile
 from aioraft.objects import Dict, Queue
 from processes import DEADLINE_S, reserved_addresses
 from releases import FORMER, FORMER_FORMAT, THIS, environment_of
@@ -195,7 +195,9 @@ async def check_orders(workers):
     """The copy of each node has every acknowledged order, once."""
     sold = [details for step, _, *details in workers.ledger() if step == "sold"]
     for number in workers.members:
-        address = "unix:" + Notice.read(str(workers.folder / str(number))).socket  # over TCP, it would go to the leader
+        address = (
+            "unix:" + EndpointFile.read(str(workers.folder / str(number))).socket
+        )  # over TCP, it would go to the leader
         async with aioraft.connect([address]) as client:
             shop = {name: kind.on(client, name) for name, kind in SHOP.items()}
             orders, numbered, history = [await shop[name].items() for name in ("orders", "numbered", "history")]

@@ -69,8 +69,8 @@ COMMANDS = (_BENCH,)
 
 
 def _report_sections(report: BenchReport) -> Iterator[tuple[str, list[str]]]:
-    shape = f"{report['in_flight']} in flight, {report['value_bytes']} bytes each, for {report['seconds']:g} s"
-    yield "load", [f"{plural(report['nodes'], 'node')}, {shape}"]
+    schema = f"{report['in_flight']} in flight, {report['value_bytes']} bytes each, for {report['seconds']:g} s"
+    yield "load", [f"{plural(report['nodes'], 'node')}, {schema}"]
     yield (
         "disk",
         [f"append + fdatasync takes {report['fdatasync_ms']['p50']:.2f} ms (median of an otherwise idle disk)"],

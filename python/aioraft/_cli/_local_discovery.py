@@ -7,11 +7,11 @@ import glob
 import os
 from collections.abc import Iterable, Iterator
 
-from aioraft._binding._cluster._endpoint_file import DEFAULT_DIR, LOCK_FILE, Notice
+from aioraft._binding._cluster._endpoint_file import DEFAULT_DIR, LOCK_FILE, EndpointFile
 from aioraft._binding._cluster._env_settings import node_variable, unquote
 
 
-def nearby_node() -> Notice | None:
+def nearby_node() -> EndpointFile | None:
     """Return None unless exactly one runs: a command must not guess."""
     if given := unquote(node_variable(os.environ, "data_dir") or ""):
         for key in ("id", "name"):
@@ -20,9 +20,9 @@ def nearby_node() -> Notice | None:
     return _only_running([DEFAULT_DIR, *glob.glob(f"*{os.sep}"), *_of_processes_here()])
 
 
-def _only_running(folders: Iterable[str]) -> Notice | None:
+def _only_running(folders: Iterable[str]) -> EndpointFile | None:
     distinct = set(map(os.path.realpath, folders))
-    found = [notice for it in distinct if (notice := Notice.read(it)) and notice.is_current(it)]
+    found = [notice for it in distinct if (notice := EndpointFile.read(it)) and notice.is_current(it)]
     return found[0] if len(found) == 1 else None
 
 

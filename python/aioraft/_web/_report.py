@@ -12,7 +12,7 @@ from .._binding._cluster._groups._arrival import CopiesMissingError
 from .._binding._cluster._node import Node
 from .._binding._cluster._workers._roaming import AwayError
 from .._binding._errors import RaftError, ReadTimeoutError
-from .._binding._log._claims import LockHolder, holder_from_core
+from .._binding._log._claims import LockHolder, holder_from_driver
 from .._binding._wire._status import PeerStatus, Status, describe_disconnected_peers, impairments_of, why_no_leader
 
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
@@ -86,8 +86,8 @@ async def all_holders(node: Calls[Any], limit: int) -> tuple[list[tuple[str | No
     held: list[tuple[str | None, LockHolder]] = [(None, it) for it in own]
     lacks_reported = False
     if isinstance(node, Node):
-        rows, _, lacks_reported = await node._on_own_loop(lambda: node._groups.core.locks(limit - len(held)))
-        held += [(group, holder_from_core(row)) for group, _, row in rows]
+        rows, _, lacks_reported = await node._on_own_loop(lambda: node._groups.driver.locks(limit - len(held)))
+        held += [(group, holder_from_driver(row)) for group, _, row in rows]
     return held, lacks_reported or len(held) == limit
 
 

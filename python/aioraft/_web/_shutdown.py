@@ -178,7 +178,7 @@ def _expect_disconnects(client: Client, disk_watch: asyncio.Task[None]) -> None:
     """
     if disk_watch.cancelled():
         for route in client._routes():
-            route.started_core().prepare_to_close()
+            route.started_driver().prepare_to_close()
 
 
 def _runs_already(given: Calls[Any] | SyncCalls) -> bool:

@@ -19,7 +19,7 @@ from ._evolution._registry._states import has_data
 from ._log._object_log import ObjectLog
 from ._ready_made_bases import ready_made_base
 from ._replica import _applier  # noqa: F401  # pyright: ignore[reportUnusedImport] - it registers itself
-from ._replica._object_factory import Blueprint
+from ._replica._object_factory import ObjectFactory
 from ._replica._objects import Objects
 from ._replica._snapshot_mismatch import SnapshotMismatch
 from ._session._remote_backend import RemoteBackend
@@ -28,7 +28,7 @@ from ._transactions._run import Keyed, new_run, transact
 from ._transactions._transaction import Transaction
 
 __all__ = [
-    "Blueprint",
+    "ObjectFactory",
     "Objects",
     "RemoteBackend",
     "Replicated",

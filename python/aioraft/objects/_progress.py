@@ -8,17 +8,17 @@ from .._core import DriverHandle, Entry
 class Progress:
     """`Objects` advances it. Its parts and its objects only read it."""
 
-    __slots__ = ("core", "entry", "is_midway")
+    __slots__ = ("driver", "entry", "is_midway")
 
     def __init__(self) -> None:
         self.entry = Entry(0, 0, b"")
         """The entry that is being applied, or was applied last."""
         self.is_midway = False
         """Whether `entry` is applied only in part, so that the state must not be shown (rule C8)."""
-        self.core: DriverHandle | None = None
+        self.driver: DriverHandle | None = None
         """That of the replica, once it runs."""
 
     async def entry_ended(self) -> None:
         """Wait until no entry is applied only in part. Raises `NodeClosedError` and `FatalError`."""
-        while self.is_midway and self.core is not None:
-            await self.core.wait_applied(self.core.applied)
+        while self.is_midway and self.driver is not None:
+            await self.driver.wait_applied(self.driver.applied)

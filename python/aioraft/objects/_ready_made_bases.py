@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from .._binding._codec._type_hints import fill_in, parameters
-from ._classes._replicated import Replicated, Schema, members_of
+from ._classes._replicated import ClassSchema, Replicated, members_of
 from ._collections._collection import Collection
 from ._collections._dict import Dict
 from ._collections._ready_made import Counter, List, Map, Set
@@ -42,16 +42,16 @@ def _methods_of(cls: Any) -> frozenset[str]:
 ready_made_methods: Callable[[Any], frozenset[str]] = functools.cache(_methods_of)
 
 
-def value_hint(schema: Schema) -> Any:
+def value_hint(class_schema: ClassSchema) -> Any:
     """Return the type of an object's values. None for a `Counter` or `Set`, and for a class without such a base."""
-    return fill_in(V, parameters(schema.kind)) if Collection in schema.cls.__mro__ else None
+    return fill_in(V, parameters(class_schema.kind)) if Collection in class_schema.cls.__mro__ else None
 
 
-def key_hint(schema: Schema) -> Any:
+def key_hint(class_schema: ClassSchema) -> Any:
     """Return the type of the keys of a `Map`, or of the elements of a `Set`. None for other classes."""
-    base = ready_made_base(schema.cls)
+    base = ready_made_base(class_schema.cls)
     if base is Map:
-        return fill_in(K, parameters(schema.kind))
+        return fill_in(K, parameters(class_schema.kind))
     if base is Set:
-        return schema.keys["elements"]
+        return class_schema.keys["elements"]
     return None

@@ -1,4 +1,4 @@
-"""`ObjectSite`: what the objects of a running copy know of their node, and of the other members."""
+"""`ObjectContext`: what the objects of a running copy know of their node, and of the other members."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from collections.abc import Callable, Container
 from typing import Any
 
 from .._binding._errors import RaftError
-from .._binding._replica._replica_context import CopySite
+from .._binding._replica._replica_context import ReplicaContext
 from .._binding._runtime._futures import ignore_failure
 
 
 @dataclasses.dataclass(slots=True)
-class ObjectSite(CopySite):
+class ObjectContext(ReplicaContext):
     @classmethod
-    def of(cls, site: CopySite) -> ObjectSite:
-        return cls(**{field.name: getattr(site, field.name) for field in dataclasses.fields(CopySite)})
+    def of(cls, context: ReplicaContext) -> ObjectContext:
+        return cls(**{field.name: getattr(context, field.name) for field in dataclasses.fields(ReplicaContext)})
 
     @property
     def knows_leader(self) -> bool:
-        _, _, leader, _ = self.core.leadership
+        _, _, leader, _ = self.driver.leadership
         return leader is not None
 
     def unawaited(self, begin: Callable[[], asyncio.Future[Any]]) -> None:
@@ -35,7 +35,7 @@ class ObjectSite(CopySite):
 
     def next_entry(self) -> asyncio.Future[None]:
         """Return a future that ends once this copy has applied a further entry, and fails when the copy ends."""
-        return self.core.wait_applied(self.core.applied)
+        return self.driver.wait_applied(self.driver.applied)
 
     def unreachable_nodes(self) -> Container[int]:
         """Return the nodes that are not connected or whose event loop or disk hangs; none unless this is a group.
@@ -47,7 +47,7 @@ class ObjectSite(CopySite):
             return ()
         peers = self.node_status().peers
         cannot_write = {peer.id for peer in peers if not peer.connected or peer.impairment == "hung disk"}
-        return cannot_write.union(self.node_core.hung_peers())
+        return cannot_write.union(self.node_driver.hung_peers())
 
     def failed_states(self) -> str | None:
         """Return a sentence that names the groups whose state has failed on any node, if there are some."""
@@ -56,4 +56,4 @@ class ObjectSite(CopySite):
 
     def nodes_below(self, level: int) -> list[int]:
         """Return the other members of the cluster that are not known to run a release of this level (rule R1)."""
-        return self.node_core.peers_below(level)
+        return self.node_driver.peers_below(level)

@@ -904,7 +904,7 @@ def without_blocking(kind: Any) -> Any:
     bases = vars(origin).get("__orig_bases__", origin.__bases__)  # `getattr` could return those of a base class
     base = next(base for base in bases if issubclass(typing.get_origin(base) or base, Replicated))
     if kind is origin and typing.get_args(base) and typing.get_args(base) == getattr(origin, "__parameters__", ()):
-        return without_blocking(typing.get_origin(base))  # no type is not the same as `Any`: see `FirstPuts`
+        return without_blocking(typing.get_origin(base))  # no type is not the same as `Any`: see `RoundTripWarnings`
     type_arguments = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(kind), strict=False))
     return without_blocking(fill_in(base, type_arguments))
 

@@ -178,9 +178,9 @@ class Cluster(Generic[R]):
         with contextlib.suppress(TimeoutError, FatalError):
             async with asyncio.timeout(_FORMATION_TIMEOUT_S):
                 for node in self._nodes.values():
-                    core, applier = node._core, node._copy("the formation").applier
-                    while not core.applied or applier.awaits_verdict:
-                        await core.wait_applied(core.applied)
+                    driver, applier = node._core, node._copy("the formation").applier
+                    while not driver.applied or applier.awaits_verdict:
+                        await driver.wait_applied(driver.applied)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -204,10 +204,12 @@ class Cluster(Generic[R]):
         for node in self._running_nodes():
             if node._copy("a comparison").is_midway:
                 continue
-            core = node._core
-            first = first_at.setdefault(core.applied, node)
+            driver = node._core
+            first = first_at.setdefault(driver.applied, node)
             if first is not node and (difference := describe_difference(first.state_machine, node.state_machine)):
-                raise AssertionError(f"node {first.id} and node {node.id} differ at entry {core.applied}: {difference}")
+                raise AssertionError(
+                    f"node {first.id} and node {node.id} differ at entry {driver.applied}: {difference}"
+                )
 
     async def aclose(self) -> None:
         """Close all nodes that are not closed yet. Raises `LockLostError` if the calling task holds a lock."""
@@ -343,17 +345,17 @@ class Cluster(Generic[R]):
         locks are not released immediately, as `Config.release_locks_on_exit` would do after a real kill.
         """
         node = self._nodes[self._check_id(number)]
-        core = node._running
-        if core is not None and core.stopped is None:
+        driver = node._running
+        if driver is not None and driver.stopped is None:
             for group in node._groups:
                 if group.is_remote:
                     self._time.dead_sessions.setdefault(group.log_id.group, []).append(
-                        group.started_core().status()["id"]
+                        group.started_driver().status()["id"]
                     )
             self._faults.crash(number)
             with contextlib.suppress(FatalError, NodeClosedError):
                 while True:
-                    await core.wait_leadership(core.leadership[0])
+                    await driver.wait_leadership(driver.leadership[0])
             for worker in node._loops.workers:
                 worker.work = None  # a killed process finishes nothing
         await node.aclose()

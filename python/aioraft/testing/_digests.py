@@ -23,7 +23,7 @@ def replicas_by_log(nodes: Iterable[Node[Any]]) -> dict[str, list[Replica]]:
     for node in nodes:
         logs.setdefault("the cluster's log", []).append(node._copy("a comparison"))
         for group in node._groups:
-            if isinstance(group, Replica) and group.started_core().stopped is None:
+            if isinstance(group, Replica) and group.started_driver().stopped is None:
                 logs.setdefault(group.name, []).append(group)
     return logs
 
@@ -59,9 +59,9 @@ def _has(replica: Replica, method: str) -> bool:
 
 async def _catch_up(replicas: Sequence[Replica], are_in_touch: Callable[[int, int], bool]) -> None:
     while True:
-        ahead = max(replicas, key=lambda replica: replica.started_core().applied)
-        reached = [replica.started_core() for replica in replicas if are_in_touch(ahead.node.id, replica.node.id)]
-        behind = [core for core in reached if core.applied < ahead.started_core().applied]
+        ahead = max(replicas, key=lambda replica: replica.started_driver().applied)
+        reached = [replica.started_driver() for replica in replicas if are_in_touch(ahead.node.id, replica.node.id)]
+        behind = [driver for driver in reached if driver.applied < ahead.started_driver().applied]
         if not behind:
             return
         await behind[0].wait_applied(behind[0].applied)
@@ -75,7 +75,7 @@ def _digests_by_index(replicas: Sequence[Replica]) -> dict[int, dict[int, object
             continue
         with contextlib.suppress(Exception):  # as on a running node, that does not fail the program
             if _comparable(digest := replica.state_machine.state_digest()) is not None:
-                found.setdefault(replica.started_core().applied, {})[replica.node.id] = digest
+                found.setdefault(replica.started_driver().applied, {})[replica.node.id] = digest
     return found
 
 

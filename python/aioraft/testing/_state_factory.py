@@ -7,7 +7,7 @@ from typing import TypeAlias, TypeVar
 
 from .._binding._state_machine import StateMachine, check_factory, claim
 from ..objects._classes._replicated import Replicated
-from ..objects._replica._object_factory import Blueprint
+from ..objects._replica._object_factory import ObjectFactory
 from ..objects._replica._objects import Objects
 
 R = TypeVar("R")
@@ -23,7 +23,7 @@ def state_factory(
         check_factory(factory)
         if objects is None:
             return factory
-    make_objects = objects if callable(objects) else Blueprint(objects or {}).make
+    make_objects = objects if callable(objects) else ObjectFactory(objects or {}).make
 
     def make() -> StateMachine[R]:
         own = None if factory is None else factory()

@@ -28,7 +28,7 @@ from .._binding._runtime import runtime
 from .._binding._runtime._cross_loop_calls import on_loop
 from .._binding._runtime._sync_adapter import unwrapped
 from ..objects._replica._objects import Objects
-from ._time_listeners import POLL_S, Followers
+from ._time_listeners import POLL_S, TimeListeners
 
 if TYPE_CHECKING:
     from .. import sync
@@ -121,7 +121,7 @@ class ClusterTime:
 
     async def _advance(self, seconds: float) -> None:
         await self._catch_up(0)
-        followers = Followers(self.covers, self._is_absent)
+        followers = TimeListeners(self.covers, self._is_absent)
         await followers.settle()  # a task that the test has just created begins at the former time
         try:
             await followers.lengthen_leases(seconds)
@@ -148,17 +148,19 @@ class ClusterTime:
     def _copies(self, group: int) -> list[Replica]:
         copies = (node._groups.copy_of(group) if group else node._copy("advance") for node in self._live_nodes())
         return [
-            copy for copy in copies if copy is not None and copy.budget is not None and copy.site.core.stopped is None
+            copy
+            for copy in copies
+            if copy is not None and copy.budget is not None and copy.context.driver.stopped is None
         ]
 
     def _leader(self, group: int) -> Replica | None:
         """Return the leader of a log, if it is in touch with a majority."""
         copies = self._copies(group)
-        for copy in sorted(copies, key=lambda copy: -copy.site.core.leadership[1]):
-            if copy.site.core.leadership[2] == copy.site.id:
-                voters = {number for number, member in copy.site.members().items() if member.votes}
+        for copy in sorted(copies, key=lambda copy: -copy.context.driver.leadership[1]):
+            if copy.context.driver.leadership[2] == copy.site.id:
+                voters = {number for number, member in copy.context.members().items() if member.votes}
                 if 2 * sum(
-                    it.site.id in voters and self._are_in_touch(copy.site.id, it.site.id) for it in copies
+                    it.context.id in voters and self._are_in_touch(copy.site.id, it.site.id) for it in copies
                 ) > len(voters):
                     return copy
         return None
@@ -168,18 +170,18 @@ class ClusterTime:
             return False  # a client
         node = next((node for node in self._live_nodes() if node._loops is home), None)
         leader = self._leader(group)
-        return node is None or (leader is not None and not self._are_in_touch(leader.site.id, node.id))
+        return node is None or (leader is not None and not self._are_in_touch(leader.context.id, node.id))
 
     async def _catch_up(self, group: int) -> Replica:
         """Wait until a log has a leader, and the copies in touch with it have applied all entries; return it."""
         while (leader := self._leader(group)) is None:
             # A resting group elects a leader only when it has a call.
             await asyncio.gather(
-                *(it.site.core.read_barrier(0.02) for it in self._copies(group)), return_exceptions=True
+                *(it.context.driver.read_barrier(0.02) for it in self._copies(group)), return_exceptions=True
             )
             await asyncio.sleep(POLL_S)
-        reached = [copy for copy in self._copies(group) if self._are_in_touch(leader.site.id, copy.site.id)]
-        await asyncio.gather(*(copy.site.core.read_barrier(None) for copy in reached), return_exceptions=True)
+        reached = [copy for copy in self._copies(group) if self._are_in_touch(leader.context.id, copy.site.id)]
+        await asyncio.gather(*(copy.context.driver.read_barrier(None) for copy in reached), return_exceptions=True)
         return leader
 
     async def _skip(self, group: int, seconds: float) -> None:
@@ -203,12 +205,14 @@ class ClusterTime:
     async def _propose_skip(self, leader: Replica, group: int, seconds: float) -> None:
         live: list[int] = []
         for copy in self._copies(group):
-            if self._are_in_touch(leader.site.id, copy.site.id):
-                live.append(copy.site.id)
+            if self._are_in_touch(leader.context.id, copy.site.id):
+                live.append(copy.context.id)
             elif copy.held is not None:  # rule L1: it must give up its locks before others get them
                 copy.held._leases.renewed_at -= seconds
                 copy.held._check()
-        await _core.Claims(leader.site.core).skip_time(round(seconds * 1e9), live, self.dead_sessions.get(group, []))
+        await _core.Claims(leader.context.driver).skip_time(
+            round(seconds * 1e9), live, self.dead_sessions.get(group, [])
+        )
 
 
 def _endpoint(address: str) -> str:

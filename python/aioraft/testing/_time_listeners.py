@@ -1,4 +1,4 @@
-"""`Followers`: the timers and consumers of a cluster under test, which must act when its time has moved."""
+"""`TimeListeners`: the timers and consumers of a cluster under test, which must act when its time has moved."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class _Activity(NamedTuple):
     """Changes with each tick or job."""
 
 
-class Followers:
+class TimeListeners:
     def __init__(self, covers: Callable[[Loops], bool], is_absent: Callable[[Loops, int], bool]) -> None:
         self._covers = covers
         self._is_absent = is_absent
@@ -120,7 +120,7 @@ async def _of_timer(timer: Timer, timers: list[Timer]) -> _Activity:
         claims, name = timer._log.claims(), f"{timer._schedule.kind}:{timer.name}"
         holders = await claims.wait_holders(name, None)
         held = {record.claim.token for other in timers for record in other._records[:1]}
-        own_id = claims.core.status()["id"]
+        own_id = claims.driver.status()["id"]
         return _Activity(is_calling=all(holder == own_id and token not in held for holder, token in holders))
     is_calling = timer._is_finishing or (timer._has_waiter and (timer._sleep is None or timer._is_time_stale))
     is_handling = timer._body is not None and not timer._body.is_current_task

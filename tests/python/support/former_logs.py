@@ -4,7 +4,7 @@ from unittest import mock
 
 from aioraft.objects._evolution._rollout._node_registries import NodeRegistries, Permission
 from aioraft.objects._evolution._rollout._registrar import Registrar
-from aioraft.objects._replica_context import ObjectSite
+from aioraft.objects._replica_context import ObjectContext
 
 
 def founded_before_the_registry(*, is_so=True):
@@ -18,7 +18,7 @@ def founded_before_the_registry(*, is_so=True):
 
 def keep_gates_closed(monkeypatch, is_held=lambda: True, *, member=9):
     """Rule R2: while `is_held()`, commands do what they did in format 6, and `member` lacks those of format 7."""
-    open_gates_for, nodes_below = Registrar.open_gates_for, ObjectSite.nodes_below
+    open_gates_for, nodes_below = Registrar.open_gates_for, ObjectContext.nodes_below
 
     def request_unless_held(registrar, method):
         return not is_held() and open_gates_for(registrar, method)
@@ -27,4 +27,4 @@ def keep_gates_closed(monkeypatch, is_held=lambda: True, *, member=9):
         return [member] if is_held() and level > 6 else nodes_below(site, level)
 
     monkeypatch.setattr(Registrar, "open_gates_for", request_unless_held)
-    monkeypatch.setattr(ObjectSite, "nodes_below", below)
+    monkeypatch.setattr(ObjectContext, "nodes_below", below)

@@ -19,7 +19,7 @@ async def main():
         async with worker.lock(str(os.getpid()), ttl=30):
             while await asyncio.to_thread(sys.stdin.readline):
                 totals = await asyncio.gather(hits.add(), lobby.state.add())
-                at_home = [it._log.core().has_local_host for it in (worker, lobby)]
+                at_home = [it._log.driver().has_local_host for it in (worker, lobby)]
                 os.write(1, f"{json.dumps([totals, at_home])}\n".encode())
 
 

@@ -121,5 +121,5 @@ async def settle() -> None:
 def log_over(core: DriverHandle) -> Log:
     """Return a log whose route has this core."""
     replica = Replica(Adder(), "the node", aioraft.Config())
-    replica.core = core
+    replica.driver = core
     return replica.log

@@ -34,11 +34,11 @@ class Rejoining:
     def is_under_way(self) -> bool:
         return self._task is not None and not self._task.done()
 
-    def watch(self, core: DriverHandle, join: Callable[[], Awaitable[DriverHandle]]) -> None:
-        """Call `join` when `core` is removed. It returns the next core, which has caught up."""
-        self._watched = core, join
+    def watch(self, driver: DriverHandle, join: Callable[[], Awaitable[DriverHandle]]) -> None:
+        """Call `join` when `driver` is removed. It returns the next core, which has caught up."""
+        self._watched = driver, join
         try:
-            core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._on_end)
+            driver.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._on_end)
         except RaftError:
             self._begin_if_removed()
 
@@ -87,10 +87,10 @@ class Rejoining:
 
     async def _run(self, join: Callable[[], Awaitable[DriverHandle]]) -> None:
         try:
-            core = await join()
+            driver = await join()
         except Exception as error:
             _log.exception("this node was removed, and cannot join as a new member: restart its process")
             self._watched, self.failure = None, error
         else:
             self._task, self.count = None, self.count + 1
-            self.watch(core, join)
+            self.watch(driver, join)

@@ -22,7 +22,7 @@ from .._config import Duration, as_seconds
 from .._errors import ConfigError, describe_type, safe_repr
 from .._hooks import takes_arguments
 from .._runtime import runtime
-from .._runtime._cancel_scope import Body, act_for
+from .._runtime._cancel_scope import CancelScope, act_for
 from .._runtime._tasks import start_task
 from .._runtime._timeouts import Timeouts
 from .._runtime._tracing import Delivery, tracing
@@ -108,7 +108,7 @@ class HandlerCall:
         self._counts, self._what, self._handler, self._is_lost = counts, what, handler, is_lost
         self._timeouts, self._loop = timeouts, timeouts.loop
         self._ended: asyncio.Future[None] = self._loop.create_future()
-        self._body: Body | None = None
+        self._body: CancelScope | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._stopped_at: float | None = None
         self._repeats = 0
@@ -159,7 +159,7 @@ class HandlerCall:
         if self._stopped_at is not None:
             return asyncio.CancelledError()
         act_for([supervisor], self._loop)
-        self._body = Body("a handler", _CLEAN_GRACE_S, self._loop)
+        self._body = CancelScope("a handler", _CLEAN_GRACE_S, self._loop)
         try:
             span = tracing.tracer.handler(self._what, self.delivery, is_endless=self._handler.hangs_after is None)
             with span, own_connections() if has_databases() else contextlib.nullcontext():
@@ -214,7 +214,7 @@ class HandlerCall:
                     self._body.cancel(reason)
                 self._timer = self._loop.call_later(_GRACE_S, self._insist, self._body, self._stopped_at)
 
-    def _insist(self, body: Body, stopped_at: float) -> None:
+    def _insist(self, body: CancelScope, stopped_at: float) -> None:
         """Cancel the handler again and again. It may have caught its cancellation, or an error may have replaced it."""
         if body.task.done():
             return

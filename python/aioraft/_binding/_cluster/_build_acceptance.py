@@ -16,16 +16,16 @@ from ._groups import NodeGroups
 _POLL_S: Final = 0.05
 
 
-def report_when_accepted(groups: NodeGroups, core: DriverHandle) -> None:
-    """Call this once `core` has passed the checks of its start. It keeps no node alive that its program has dropped."""
-    _check(weakref.ref(groups), weakref.ref(core))
+def report_when_accepted(groups: NodeGroups, driver: DriverHandle) -> None:
+    """Call this once `driver` has passed the checks of its start. It keeps no node alive that its program has dropped."""
+    _check(weakref.ref(groups), weakref.ref(driver))
 
 
-def _check(groups_reference: weakref.ref[NodeGroups], core_reference: weakref.ref[DriverHandle]) -> None:
-    groups, core = groups_reference(), core_reference()
-    if groups is None or core is None or core.stopped is not None:
+def _check(groups_reference: weakref.ref[NodeGroups], driver_reference: weakref.ref[DriverHandle]) -> None:
+    groups, driver = groups_reference(), driver_reference()
+    if groups is None or driver is None or driver.stopped is not None:
         return
     if groups.first.applier.awaits_verdict or any(copy.applier.awaits_verdict for _, copy in groups.copies()):
-        asyncio.get_running_loop().call_later(_POLL_S, _check, groups_reference, core_reference)
+        asyncio.get_running_loop().call_later(_POLL_S, _check, groups_reference, driver_reference)
     else:
-        core.set_accepted()
+        driver.set_accepted()

@@ -40,14 +40,19 @@ from .._log._typed_results import read_or_error, result_reader
 from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._cross_loop_calls import on_loop
-from .._runtime._failure_backoff import paced_calls, paced_iterator, paces_itself, pause_after_failures
+from .._runtime._failure_backoff import (
+    back_off_after_failures,
+    iterator_with_failure_backoff,
+    methods_with_failure_backoff,
+    paces_itself,
+)
 from .._runtime._sync_adapter import HasReadinessChecks
 from .._runtime._tracing import tracing
 from .._state_machine import StateMachine, check_version
 from .._wire._entries import Data
 from .._wire._metrics import LockMetrics, Metrics
-from .._wire._metrics import from_core as metrics_from_core
-from .._wire._status import Status, from_core, why_no_leader
+from .._wire._metrics import from_driver as metrics_from_driver
+from .._wire._status import Status, from_driver, why_no_leader
 
 Args = TypeVarTuple("Args")
 V = TypeVar("V")
@@ -82,7 +87,7 @@ def _copy_of(call: str, data: object) -> bytes:
     return bytes(cast("bytes", data))
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     """The API shared by cluster members (`Node`) and clients (`Client`).
 
@@ -155,10 +160,10 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         rejoining = self._loops.rejoining
         if rejoining.failure is not None:
             return f"{self._display_name} was removed, and cannot rejoin: see its log"
-        core = self._running
-        if core is None or core.status()["role"] != "stopped" or rejoining.is_under_way:
+        driver = self._running
+        if driver is None or driver.status()["role"] != "stopped" or rejoining.is_under_way:
             return None
-        if isinstance(core.stopped, RemovedError):
+        if isinstance(driver.stopped, RemovedError):
             return f"{self._display_name} was removed from its cluster: stop this process"
         # The error's own text may quote a command, and anybody may ask a probe.
         return f"{self._display_name} is stopped permanently: see its log, and restart the process"
@@ -200,17 +205,17 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Enter the task group first: otherwise it would wait for the node to close, and the node would close only after
         the group. Cancellation only stops the wait. Raises `NodeClosedError` if the node is not started.
         """
-        self._log.core()
+        self._log.driver()
         with contextlib.suppress(NodeClosedError):
             await self._log.wait(self._wait_for_end_of_core)
 
     async def _wait_for_end_of_core(self) -> None:
-        core = self._log.core()
+        driver = self._log.driver()
         try:
             while True:
-                await core.wait_leadership(core.leadership[0])
+                await driver.wait_leadership(driver.leadership[0])
         except NodeClosedError:
-            await core.close(self._config.close_timeout)  # it is closing: wait until it is closed
+            await driver.close(self._config.close_timeout)  # it is closing: wait until it is closed
             raise
 
     def _routes(self) -> list[Route]:
@@ -362,7 +367,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
                     timeout = await self._wait_to_propose(needs, resolve_timeout(timeout, self._config.propose_timeout))
                 return read(await self._log.propose(data, timeout, key, holding, result is not None))
         except Exception:
-            await pause_after_failures()
+            await back_off_after_failures()
             raise
 
     async def _wait_to_propose(self, needs: int, seconds: float | None) -> float | None:
@@ -507,13 +512,13 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         """
         try:
             if self._log.route.backend is None:
-                self._log.running_core()
+                self._log.running_driver()
                 raise self._log.route.no_backend_error()
             result: V = await _objects_layer.begin_transaction(
                 self._log, function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name
             )
         except Exception:
-            await pause_after_failures()
+            await back_off_after_failures()
             raise
         return result
 
@@ -568,7 +573,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
                 seconds = self._config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
                 return await log.route.query_machine(data, stale, seconds)
             except Exception:
-                await pause_after_failures()
+                await back_off_after_failures()
                 raise
         return await self._query_in_steps(data, stale, timeout, result, needs)
 
@@ -593,7 +598,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     def watch(self, question: Data, *, result: type[V], needs: int | None = ...) -> AsyncIterator[V]: ...
     @overload
     def watch(self, question: Data, *, result: object, needs: int | None = ...) -> AsyncIterator[Any]: ...
-    @paced_iterator
+    @iterator_with_failure_backoff
     def watch(self, question: Data, *, result: object = None, needs: int | None = None) -> AsyncIterator[Any]:
         """Iterate over the results of `query` for `question`: first the current result, then each changed result.
 
@@ -655,7 +660,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
                 return await self._log.barrier(seconds)
         return await self._log.barrier(seconds)
 
-    @paced_iterator
+    @iterator_with_failure_backoff
     def commits(self, after: int | None = None) -> Commits:
         """Iterate over the entries that this node applies, in order: `async for entry in node.commits()`.
 
@@ -672,7 +677,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Raises `NodeClosedError` or `FatalError` immediately if the node is not running. If it is closed later, the
         iteration ends.
         """
-        self._log.running_core()
+        self._log.running_driver()
         if after is not None and not is_whole(after, 0, 2**64 - 1):
             raise ConfigError(
                 f"commits(after={safe_repr(after)}): it must be an index (0 for the beginning), or None for now"
@@ -687,7 +692,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
 
     # Who leads
 
-    @paced_iterator
+    @iterator_with_failure_backoff
     def leadership(self) -> LeadershipChanges:
         """Iterate over the current leader, then each leader change. A slow consumer receives only the latest value.
 
@@ -719,8 +724,8 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Use it before a call that would block a server, so that requests fail fast during an outage instead of waiting
         for their deadline. Never blocks, and may be called from any thread.
         """
-        core = self._log.nearest.of_first_group.core
-        if core is None or (absence := core.leader_absence) is None:
+        driver = self._log.nearest.of_main_log.driver
+        if driver is None or (absence := driver.leader_absence) is None:
             return
         seconds, is_first = absence
         patience_s = _OUTAGE_ELECTIONS * self._config.election_timeout
@@ -738,7 +743,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         The values may be slightly stale. After the node has shut down, the role is "closed", or "stopped" if it stopped
         on a fatal error.
         """
-        return from_core(self._core.status())
+        return from_driver(self._core.status())
 
     def metrics(self) -> Metrics:
         """Return counters and measurements since startup, and the current queue lengths. Never blocks.
@@ -746,7 +751,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Can be called from any thread, and after the node has shut down. `aioraft.prometheus` exports all of these
         metrics.
         """
-        return metrics_from_core(
+        return metrics_from_driver(
             self._core.metrics(), self._lock_metrics(), self._loops.metrics(), self._loops.transactions
         )
 
@@ -783,11 +788,11 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     @property
     def _core(self) -> DriverHandle:
         """The core. Raises if the node is not started. After the node has ended, the core's own methods raise."""
-        return self._log.nearest.started_core()
+        return self._log.nearest.started_driver()
 
     @property
     def _running(self) -> DriverHandle | None:
-        return self._log.nearest.core
+        return self._log.nearest.driver
 
     @property
     def _closing(self) -> bool:
@@ -798,7 +803,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         self._log.nearest.is_closing = is_closing
 
 
-@paced_calls
+@methods_with_failure_backoff
 class ReplicaCalls(Calls[R]):
     """`Calls`, plus the methods that need a local replica. Available on a `Node`, or a `Group` with a local replica."""
 
@@ -821,7 +826,7 @@ class ReplicaCalls(Calls[R]):
 
     def _snapshot(self, seconds: float | None) -> Awaitable[int]:
         if self._log.nearest.is_remote:
-            self._log.running_core()
+            self._log.running_driver()
             raise SnapshotError(
                 f"this process has no replica of {self._display_name}: call snapshot() on a node that has one"
             )
@@ -875,7 +880,7 @@ class ReplicaCalls(Calls[R]):
         """
         await lead(self._log, self.leading(), Handler(work, "the term", None))
 
-    @paced_iterator
+    @iterator_with_failure_backoff
     def leading(self) -> Leading:
         """Iterate over the terms in which this node is the leader and has caught up.
 

@@ -11,7 +11,7 @@ from ..._core import DriverHandle
 from .._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_reachable, is_utf8, resolve_timeout
 from .._errors import ConfigError, MembershipError, MembershipTimeoutError, ReadTimeoutError, safe_repr
 from .._runtime._deadline import Deadline
-from .._runtime._failure_backoff import paced_calls
+from .._runtime._failure_backoff import methods_with_failure_backoff
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status
 
@@ -129,7 +129,7 @@ def check_metadata(metadata: Mapping[str, str] | None) -> dict[str, str] | None:
     return checked
 
 
-@paced_calls
+@methods_with_failure_backoff
 class ChangesMembers(abc.ABC):
     """The membership change methods of `Node`. They can be called on any node, not only on the leader.
 

@@ -14,7 +14,7 @@ from .._config import Config, Duration, check_cluster, check_socket_path, check_
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from .._log._claims import check_seconds
 from .._log._route import Route
-from .._runtime._failure_backoff import paced_calls
+from .._runtime._failure_backoff import methods_with_failure_backoff
 from .._runtime._futures import ignore_failure
 from .._session._session import Session
 from .._wire._metrics import Metrics
@@ -80,7 +80,7 @@ def connect(
     return Client(addresses, objects=objects, session_ttl=session_ttl, cluster=cluster, config=config, timeout=timeout)
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Client(Calls[Any]):
     """A cluster client for a process that is not a node. Returned by `connect`; see `Calls` for its methods.
 
@@ -137,9 +137,9 @@ class Client(Calls[Any]):
             raise NodeClosedError(f"{self._display_name} is closed: call connect() to create a new client")
         if self._running is not None:
             raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
-        core = self._session.make_core(self._addresses, self._cluster)
+        driver = self._session.make_driver(self._addresses, self._cluster)
         try:
-            await self._connect(core)
+            await self._connect(driver)
             self._session.attach()
             self._address = ", ".join(self._addresses)
         except BaseException:
@@ -166,20 +166,20 @@ class Client(Calls[Any]):
 
         The returned future ends when the client has a session, or cannot get one.
         """
-        core = self._session.make_core(self._addresses, self._cluster, keeps_host=keeps_host)
-        started = core.start()
+        driver = self._session.make_driver(self._addresses, self._cluster, keeps_host=keeps_host)
+        started = driver.start()
         ignore_failure(started)
         self._session.attach()
         return started
 
-    async def _connect(self, core: _core.DriverHandle) -> None:
+    async def _connect(self, driver: _core.DriverHandle) -> None:
         try:
             async with asyncio.timeout(self._timeout):
-                await core.start()
+                await driver.start()
         except TimeoutError as error:
             raise ReadTimeoutError(
                 f"{self._display_name} was not connected within {self._timeout:g} s: "
-                f"{core.obstacle or 'no node has answered'}"
+                f"{driver.obstacle or 'no node has answered'}"
             ) from error
 
     async def aclose(self) -> None:

@@ -1,4 +1,4 @@
-"""`Notice`: what the process that runs the node of `Node.from_env` publishes, for other workers and for `aioraft`."""
+"""`EndpointFile`: what the process that runs the node of `Node.from_env` publishes, for other workers and for `aioraft`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FOLDER: Final = "processes"
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Notice:
+class EndpointFile:
     card: str
     """The file in `FOLDER` that the publishing process keeps locked."""
     cluster: str
@@ -47,7 +47,7 @@ class Notice:
     """The numbers and answers of workers' operations that have ended with the node's removal. It cannot send them."""
 
     @classmethod
-    def read(cls, data_dir: str) -> Notice | None:
+    def read(cls, data_dir: str) -> EndpointFile | None:
         """Return the last notice, whose node may have ended."""
         try:
             with open(_path(data_dir), "rb") as file:

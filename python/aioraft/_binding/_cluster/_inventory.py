@@ -85,11 +85,11 @@ def _is_recent(contents: Contents, least_s: float) -> bool:
 
 class _Listing:
     def __init__(self, groups: NodeGroups) -> None:
-        self._groups, self._core, site = groups, groups.core, groups.first.site
-        known = site.members()
+        self._groups, self._core, context = groups, groups.driver, groups.first.context
+        known = context.members()
         members = [ListedMember(id=id, address=it.address, connected=it.connected) for id, it in known.items()]
         self.found = Contents(
-            node=site.id,
+            node=context.id,
             at=runtime.wall_ns() / 1e9,
             members=members,
             led=[],
@@ -137,7 +137,7 @@ class _Listing:
 
     async def _add_copy(self, copy: Replica, place: InGroup) -> None:
         await self.pace()
-        if copy.site.core.leads:
+        if copy.context.driver.leads:
             self.found["led"].append(place["group"])
         await copy.applier.describe(self, place)
 

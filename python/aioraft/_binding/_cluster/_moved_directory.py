@@ -102,7 +102,7 @@ def _read(data_dir: str) -> _LastRun | None:
 
 
 def _read_of_former_release(data_dir: str) -> _LastRun | None:
-    """Under `from_env`, 0.2.0 has left the same facts in the files of `Admission` and `Notice`."""
+    """Under `from_env`, 0.2.0 has left the same facts in the files of `Admission` and `EndpointFile`."""
     with contextlib.suppress(OSError, ValueError, TypeError, KeyError):
         admitted, notice = _load(data_dir, FOLDER, "admitted"), _load(data_dir, FOLDER, "node.json")
         path, inode = admitted["place"]["directory"]

@@ -33,11 +33,11 @@ from .._memory import Budget, catch_up_entries, fit_to_memory, retention_memory_
 from .._replica._applier import begin_test_checks
 from .._replica._checks._replay_check import CheckSchedule
 from .._replica._machine_health import MachineHealth
-from .._replica._missing_machine_guard import MachineGuard, MachinePresence
+from .._replica._missing_machine_guard import MachinePresence, MissingMachineGuard
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._deadline import Deadline
-from .._runtime._failure_backoff import paced_calls
+from .._runtime._failure_backoff import methods_with_failure_backoff
 from .._runtime._futures import wait_uninterrupted
 from .._runtime._tasks import start_task
 from .._state_machine import (
@@ -59,7 +59,7 @@ from .._wire._queries import (
     HasGroup,
     LifetimeOfKeys,
     ListContents,
-    NodeQuestion,
+    NodeQuery,
     Operate,
     ProbeReadiness,
     WhyStopped,
@@ -69,11 +69,11 @@ from ._build_acceptance import report_when_accepted
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
-from ._groups._arrival import wait_for_copies
+from ._groups._arrival import wait_for_replicas
 from ._inventory import Inventory
 from ._moved_directory import check_if_copied, record_location
 from ._restored_directory import has_yet_to_serve, note_serving, refuse_other_cluster
-from ._split_brain_guard import OneCluster
+from ._split_brain_guard import SplitBrainGuard
 from ._startup import (
     Place,
     Seeds,
@@ -144,10 +144,10 @@ class Host(Protocol):
     """The worker that runs a node of `Node.from_env`."""
 
     def answer(self, question: Operate | HasCode) -> object: ...
-    def on_core(self, core: DriverHandle, *, has_joined: bool) -> None: ...
+    def on_driver(self, driver: DriverHandle, *, has_joined: bool) -> None: ...
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Node(ReplicaCalls[R], ChangesMembers):
     """A cluster member that runs inside this process. `R` is the return type of its state machine's `apply`.
 
@@ -286,7 +286,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._faults: Faults | None = None
         self._host: Host | None = None
         machine = None if state_machine is None else instantiate(state_machine)
-        self._blueprint = _objects_layer.Blueprint(objects or {}) if machine is None else None
+        self._blueprint = _objects_layer.ObjectFactory(objects or {}) if machine is None else None
         if objects is None and machine is not None:
             self._state_machine: StateMachine[R] = machine
         else:
@@ -381,7 +381,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """Until the start, its route is a replica without a core."""
         self._log = Replica(self._state_machine, self._display_name, self._config).log
 
-    def _reset_state(self, blueprint: _objects_layer.Blueprint) -> None:
+    def _reset_state(self, blueprint: _objects_layer.ObjectFactory) -> None:
         self._state_machine = _objects_layer.Objects(blueprint.reset())
         former, self._groups = self._groups, NodeGroups(self)
         self._inventory = Inventory(self._groups)
@@ -461,7 +461,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         is_outside = is_durable(self._state_machine) and not has_folder(self._state_machine)
         return self._joins_anew and self._seeds is not None and not is_outside
 
-    async def _join_anew(self, seeds: Seeds, blueprint: _objects_layer.Blueprint) -> DriverHandle:
+    async def _join_anew(self, seeds: Seeds, blueprint: _objects_layer.ObjectFactory) -> DriverHandle:
         """Continue as a new member, with the objects, groups and loops that the application holds."""
         handles: list[Any] = []
         while True:
@@ -495,7 +495,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         deadline = Deadline(check_timeout(timeout))
         await super().ready(timeout=timeout)
-        await wait_for_copies(self._display_name, has_copies, deadline)
+        await wait_for_replicas(self._display_name, has_copies, deadline)
 
     async def wait_stopped(self) -> None:
         """Like `Calls.wait_stopped`. A removed node that rejoins (docs/operations/scaling.md) has not stopped."""
@@ -583,7 +583,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         durable_applied = read_durable_applied(self._state_machine)
         durable_index = 0 if durable_applied is None else plain_index(durable_applied[0])
 
-        def make_core(machine: object, has_batch: bool, has_snapshot: bool) -> DriverHandle:
+        def make_driver(machine: object, has_batch: bool, has_snapshot: bool) -> DriverHandle:
             return DriverHandle(
                 loop=runtime.running_loop(),
                 node_id=self._id,
@@ -628,23 +628,23 @@ class Node(ReplicaCalls[R], ChangesMembers):
         )
         replica.on_end = None if folder is None else functools.partial(replica.close_state, folder.close)
         if presence is MachinePresence.ABSENT:
-            replica.machine_guard = MachineGuard(self._id, self._data_dir, may_be_script=self._host is not None)
-        core = replica.open(parts, make_core, durable_index)
+            replica.machine_guard = MissingMachineGuard(self._id, self._data_dir, may_be_script=self._host is not None)
+        driver = replica.open(parts, make_driver, durable_index)
         if not is_restored:
             self._log.replace(replica)
         self._event_loop = asyncio.get_running_loop()
         try:
-            started = core.start()
-            self._groups.offer_kinds(core)
+            started = driver.start()
+            self._groups.offer_kinds(driver)
             self._address = await started
             if self._data_dir is not None and is_restored:
-                await self._admit_restored_directory(core, self._data_dir)
+                await self._admit_restored_directory(driver, self._data_dir)
                 self._log.replace(replica)  # only now do the application's calls reach the core
             if self._data_dir is not None and runtime.has_sockets:
-                status = core.status()
+                status = driver.status()
                 record_location(self._data_dir, status["address"], status["identity"])
             if self._host is not None:
-                self._host.on_core(core, has_joined=place is not None and place.is_new and place.is_final)
+                self._host.on_driver(driver, has_joined=place is not None and place.is_new and place.is_final)
             replica.attach()
             self._groups.attach(replica)
             self._inventory.attach()
@@ -652,12 +652,12 @@ class Node(ReplicaCalls[R], ChangesMembers):
             await replica.applier.check_build()
             if machine_check is not None:
                 machine_check.record_start()
-            report_when_accepted(self._groups, core)
+            report_when_accepted(self._groups, driver)
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
             self._closing = True
-            await wait_uninterrupted(core.close(0))
-            replica.core = None
+            await wait_uninterrupted(driver.close(0))
+            replica.driver = None
             raise
 
     def _machine_presence(self) -> MachinePresence:
@@ -666,17 +666,17 @@ class Node(ReplicaCalls[R], ChangesMembers):
             return MachinePresence.ALONE
         return MachinePresence.ABSENT if state.own is None else MachinePresence.WITH_OBJECTS
 
-    async def _admit_restored_directory(self, core: DriverHandle, data_dir: str) -> None:
+    async def _admit_restored_directory(self, driver: DriverHandle, data_dir: str) -> None:
         """Call this once the core listens. A node with a name has asked its seeds before that (rule M6)."""
         if self._seeds is None:
-            own = core.status()["address"]
+            own = driver.status()["address"]
             others = {id: at for id, at in self._members.items() if id != self._id and not is_same_address(at, own)}
-            await refuse_other_cluster(data_dir, others, OneCluster(self._cluster, self._config.tls, own))
+            await refuse_other_cluster(data_dir, others, SplitBrainGuard(self._cluster, self._config.tls, own))
         if self._closing:
             raise self._closed_during_start_error()
         note_serving(data_dir)
 
-    def _answer(self, question: NodeQuestion) -> object:
+    def _answer(self, question: NodeQuery) -> object:
         match question:
             case HasCode():
                 return self._host is not None and self._host.answer(question)
@@ -696,9 +696,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 return self._answer_probe()
 
     def _answer_probe(self) -> tuple[str | None, bool]:
-        core = self._log.core()
+        driver = self._log.driver()
         readiness = self._copy("a readiness probe").node.health.readiness
-        return (None, False) if readiness is None else readiness.answer_probe(core)
+        return (None, False) if readiness is None else readiness.answer_probe(driver)
 
     async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
         return self._answer_probe()

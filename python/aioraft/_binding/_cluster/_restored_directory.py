@@ -16,7 +16,7 @@ from ..._core import recorded
 from .._errors import ConfigError
 from .._runtime import runtime
 from .._system import files
-from ._split_brain_guard import OneCluster
+from ._split_brain_guard import SplitBrainGuard
 
 _MARK: Final = "RESTORED"
 """See src/io/storage/disk/restore_mark.rs."""
@@ -65,7 +65,7 @@ def note_serving(data_dir: str) -> None:
     pathlib.Path(data_dir, _MARK).unlink(missing_ok=True)
 
 
-async def refuse_other_cluster(data_dir: str, others: Mapping[int, str], asker: OneCluster) -> None:
+async def refuse_other_cluster(data_dir: str, others: Mapping[int, str], asker: SplitBrainGuard) -> None:
     """Raise `ConfigError` if one of the `others` has a cluster. This node has met no peer, so it is another one."""
     answers = await asyncio.gather(*map(asker.has_cluster, others.values()))
     for (member, address), has_cluster in zip(others.items(), answers, strict=True):

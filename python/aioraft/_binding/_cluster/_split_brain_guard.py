@@ -23,7 +23,7 @@ _RETRY_S: Final = 0.5
 _WARN_EVERY_S: Final = 10.0
 
 
-class OneCluster:
+class SplitBrainGuard:
     def __init__(self, cluster: str, tls: TLS | None, advertise: str) -> None:
         self._cluster, self._tls, self._advertise = cluster, tls, advertise
 

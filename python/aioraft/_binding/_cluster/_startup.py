@@ -29,7 +29,7 @@ from .._runtime._tasks import start_task
 from .._wire._admin import AdminError, Kind
 from .._wire._status import Status
 from ._removed_node import finish_setting_aside, is_retired, set_aside
-from ._split_brain_guard import OneCluster, lone_directory_error
+from ._split_brain_guard import SplitBrainGuard, lone_directory_error
 
 _log = logging.getLogger("aioraft.node")
 
@@ -161,14 +161,14 @@ def log_no_compaction(node_id: int) -> None:
 
 
 async def warn_of_missing_members(
-    core: DriverHandle, node_id: int, listed: Mapping[int, str], members: Callable[[], Collection[int]]
+    driver: DriverHandle, node_id: int, listed: Mapping[int, str], members: Callable[[], Collection[int]]
 ) -> None:
     """Log a warning if `listed`, the node's `members=`, has new nodes that its cluster lacks. `members=` cannot add
     them: the cluster would stay as small as it is, while its operator counts on more copies.
     """
     with contextlib.suppress(RaftError):  # the node has ended
-        await wait_until_leader_known(core)
-        await core.read_barrier(None)  # the log may have changes of the members that are not applied yet
+        await wait_until_leader_known(driver)
+        await driver.read_barrier(None)  # the log may have changes of the members that are not applied yet
         found = members()
         # A lower id than that of a member is most likely one of a removed node.
         missing = {it: listed[it] for it in sorted(listed) if it not in found and (len(found) == 1 or it > max(found))}
@@ -237,7 +237,7 @@ class Seeds:
         self._cluster = cluster
         self._config = config
         self._tls = config.tls
-        self._one_cluster = OneCluster(cluster, config.tls, advertise)
+        self._one_cluster = SplitBrainGuard(cluster, config.tls, advertise)
         self._founders = dict(enumerate(seeds[:expect], start=1))
         self._other_seeds = [seed for seed in seeds if not is_same_address(seed, advertise)]
         self.is_seed = len(self._other_seeds) < len(seeds)
@@ -270,14 +270,14 @@ class Seeds:
         is_recorded = stored is not None and stored.id == place.id
         return dataclasses.replace(place, is_new=not is_recorded)
 
-    async def wait_for_leader_or_new_place(self, core: DriverHandle, place: Place) -> Place | None:
-        """Wait until `core`, which was started with `place`, knows a leader, and return None. If an existing cluster
+    async def wait_for_leader_or_new_place(self, driver: DriverHandle, place: Place) -> Place | None:
+        """Wait until `driver`, which was started with `place`, knows a leader, and return None. If an existing cluster
         first gives the node another id, return that place instead.
         """
         if place.is_final:
-            await wait_until_leader_known(core)
+            await wait_until_leader_known(driver)
             return None
-        leader_wait = start_task(wait_until_leader_known(core))
+        leader_wait = start_task(wait_until_leader_known(driver))
         joining = start_task(self._join(place.identity, is_listening=True))
         try:
             await asyncio.wait([leader_wait, joining], return_when=asyncio.FIRST_COMPLETED)

@@ -94,12 +94,12 @@ class Standing:
         elif _DRAIN_KEY in metadata:
             self.metadata = {key: value for key, value in metadata.items() if key != _DRAIN_KEY} or None
 
-    async def hand_over(self, core: DriverHandle, node_id: int, timeout: float) -> None:
+    async def hand_over(self, driver: DriverHandle, node_id: int, timeout: float) -> None:
         """Wait until other members have taken the votes. The node closes in any case, so a failure is only logged."""
         what = "may still be a member" if self.leaves else ("may still be a voter")
         try:
             if self.leaves or self.lends_vote or self.hands_over:
-                await core.hand_over(self.leaves, self.lends_vote, timeout)
+                await driver.hand_over(self.leaves, self.lends_vote, timeout)
         except WrongLoopError:
             raise
         except (NodeClosedError, FatalError):

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias, Union, cast
 
 from ._lowering import Lowering, as_key, encoder
 from ._records import Codec, Make, maker
-from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
 from ._type_hints import Field, hook_of, msgspec
 from ._utc_offsets import ZONED, Zoned
 
@@ -60,35 +60,35 @@ class Reading:
     def __init__(self, *, sets_defaults: bool = False) -> None:
         """`sets_defaults`: a dataclass that lacked a field is encoded with it afterwards. msgspec leaves it out."""
         self._sets_defaults = sets_defaults
-        self._records: dict[Shape, Read] = {}
+        self._records: dict[Schema, Read] = {}
         raw = msgspec().Raw
         self._as_list, self._as_map = native_decoder(list[raw]), native_decoder(dict[str, raw])  # type: ignore[valid-type]
         self._as_builtin = native_decoder(Any)
 
-    def of(self, shape: Shape) -> Read:
+    def of(self, schema: Schema) -> Read:
         """Return the decoder for a type. Raises TypeError if values of the type could not be decoded."""
-        if self._is_left_to_msgspec(shape):
-            return native_decoder(shape.hint)
-        if shape.style is not None:
-            return self._records.get(shape) or self._record(shape)
-        if shape.scalar is not None:
-            decode, make = native_decoder(shape.scalar.stored), shape.scalar.make
+        if self._is_left_to_msgspec(schema):
+            return native_decoder(schema.hint)
+        if schema.style is not None:
+            return self._records.get(schema) or self._record(schema)
+        if schema.scalar is not None:
+            decode, make = native_decoder(schema.scalar.stored), schema.scalar.make
             return lambda data: make(decode(data))
-        return {"union": self._union, "list": self._list, "tuple": self._tuple, "dict": self._dict}[shape.kind](shape)
+        return {"union": self._union, "list": self._list, "tuple": self._tuple, "dict": self._dict}[schema.kind](schema)
 
-    def _is_left_to_msgspec(self, shape: Shape) -> bool:
-        if not (shape.parts or shape.style):
-            return shape.scalar is None
-        lacks_defaults = self._sets_defaults and any(part.style == "dataclass" for part in shape.walk())
-        return shape.is_native and not (shape.has_hooks or shape.has_fresh_defaults or lacks_defaults)
+    def _is_left_to_msgspec(self, schema: Schema) -> bool:
+        if not (schema.parts or schema.style):
+            return schema.scalar is None
+        lacks_defaults = self._sets_defaults and any(part.style == "dataclass" for part in schema.walk())
+        return schema.is_native and not (schema.has_hooks or schema.has_fresh_defaults or lacks_defaults)
 
-    def _list(self, shape: Shape) -> Read:
-        read = self.of(shape.parts["0"])
-        kind = shape.collection
+    def _list(self, schema: Schema) -> Read:
+        read = self.of(schema.parts["0"])
+        kind = schema.collection
         return lambda data: kind([at_step(read, it, f"[{place}]") for place, it in enumerate(self._as_list(data))])
 
-    def _tuple(self, shape: Shape) -> Read:
-        reads = [(self.of(part), f"[{place}]") for place, part in shape.parts.items()]
+    def _tuple(self, schema: Schema) -> Read:
+        reads = [(self.of(part), f"[{place}]") for place, part in schema.parts.items()]
 
         def read_tuple(data: Any) -> Any:
             items = self._as_list(data)
@@ -98,8 +98,8 @@ class Reading:
 
         return read_tuple
 
-    def _dict(self, shape: Shape) -> Read:
-        read_key, read_value = map(self.of, shape.parts.values())
+    def _dict(self, schema: Schema) -> Read:
+        read_key, read_value = map(self.of, schema.parts.values())
 
         def read_dict(data: Any) -> Any:
             pairs = self._pairs(data)
@@ -130,36 +130,38 @@ class Reading:
             return [*map(self.builtin, self._as_list(data))]
         return {as_key(self.builtin(key)): self.builtin(value) for key, value in self._pairs(data)}
 
-    def _field(self, record: Shape, field: Field) -> Shape:
+    def _field(self, record: Schema, field: Field) -> Schema:
         """Return the shape to decode a field by. A hook of the record does not lift the field's `msgspec.Meta`."""
         part = record.parts[field.key]
         if record.is_native_but_for_hooks and record.style != "typed dict" and self._is_left_to_msgspec(part):
-            return Shape("other", hint=field.hint)
+            return Schema("other", hint=field.hint)
         return part
 
-    def _maker(self, shape: Shape) -> Make:
+    def _maker(self, schema: Schema) -> Make:
         mutable = {
-            field.name: self._codec(shape.parts[field.key])
-            for field in (shape.fields if hook_of(shape.cls) else ())
-            if any(it.parts or it.cls in (Any, bytearray) for it in shape.parts[field.key].members)
+            field.name: self._codec(schema.parts[field.key])
+            for field in (schema.fields if hook_of(schema.cls) else ())
+            if any(it.parts or it.cls in (Any, bytearray) for it in schema.parts[field.key].members)
         }
-        return maker(shape, mutable, (encoder(), self._as_builtin))
+        return maker(schema, mutable, (encoder(), self._as_builtin))
 
-    def _codec(self, shape: Shape) -> Codec:
-        lower, encode = Lowering(keeps_unset=True).of(shape), encoder()
-        return lambda value: encode(lower(value)), self.of(shape)
+    def _codec(self, schema: Schema) -> Codec:
+        lower, encode = Lowering(keeps_unset=True).of(schema), encoder()
+        return lambda value: encode(lower(value)), self.of(schema)
 
-    def _record(self, shape: Shape) -> Read:
+    def _record(self, schema: Schema) -> Read:
         fields: list[tuple[Any, Read, str, bool]] = []
-        keys = [*shape.detail.get("tag", ())[:1], *shape.parts]
+        keys = [*schema.detail.get("tag", ())[:1], *schema.parts]
         in_class = set[str]()  # msgspec leaves such defaults there, and then does not encode them
-        if shape.style == "dataclass" and shape.is_native_but_for_hooks and not self._sets_defaults:
+        if schema.style == "dataclass" and schema.is_native_but_for_hooks and not self._sets_defaults:
             in_class = {
-                it.name for it in dataclasses.fields(shape.cls) if getattr(shape.cls, it.name, it) is it.default
+                it.name for it in dataclasses.fields(schema.cls) if getattr(schema.cls, it.name, it) is it.default
             }
 
         def read_record(data: Any) -> Any:
-            found = self._as_map(data) if shape.kind == "record" else dict(zip(keys, self._as_list(data), strict=False))
+            found = (
+                self._as_map(data) if schema.kind == "record" else dict(zip(keys, self._as_list(data), strict=False))
+            )
             values, unset = dict[str, Any](), list[str]()
             for field, read, step, is_fresh in fields:
                 if field.key in found:
@@ -172,45 +174,45 @@ class Reading:
                     if field.name not in in_class:
                         values[field.name] = field.default()
                     unset.append(field.name)
-            if shape.style != "model":
+            if schema.style != "model":
                 return make(values, unset, None)
             found.pop(TAG, None)
             unset += _read_names()(found.pop(UNSET_KEY)) if UNSET_KEY in found else ()
-            extra = {key: self._as_builtin(value) for key, value in found.items()} if shape.has_extra else None
+            extra = {key: self._as_builtin(value) for key, value in found.items()} if schema.has_extra else None
             return make(values, unset, extra)
 
-        self._records[shape] = read_record  # before its fields, which may contain it
-        fields += [(it, self.of(self._field(shape, it)), f".{it.key}", it.is_fresh) for it in shape.fields]
-        make = self._maker(shape)
+        self._records[schema] = read_record  # before its fields, which may contain it
+        fields += [(it, self.of(self._field(schema, it)), f".{it.key}", it.is_fresh) for it in schema.fields]
+        make = self._maker(schema)
         return read_record
 
-    def _union(self, shape: Shape) -> Read:
-        maps = [it for it in shape.members if it.kind in ("record", "dict")]
-        arrays = [it for it in shape.members if it.kind in ("list", "tuple", "row")]
-        others = [it for it in shape.members if it not in maps and it not in arrays]
+    def _union(self, schema: Schema) -> Read:
+        maps = [it for it in schema.members if it.kind in ("record", "dict")]
+        arrays = [it for it in schema.members if it.kind in ("list", "tuple", "row")]
+        others = [it for it in schema.members if it not in maps and it not in arrays]
         has_tagged_rows = len(arrays) > 1 and all("tag" in it.detail for it in arrays)
         if (len(arrays) > 1 and not has_tagged_rows) or (
             len(maps) > 1 and any(it.style in (None, "typed dict") for it in maps)
         ):
-            raise TypeError(f"the members of {shape} cannot be told apart once they are encoded: use dataclasses")
+            raise TypeError(f"the members of {schema} cannot be told apart once they are encoded: use dataclasses")
         if len({it.name for it in maps}) < len(maps):
-            raise TypeError(f"two members of {shape} have the same name: rename one")
-        read_other = self._scalars(shape, others) if others else None
+            raise TypeError(f"two members of {schema} have the same name: rename one")
+        read_other = self._scalars(schema, others) if others else None
         read_map = self._one_of(maps) if len(maps) > 1 else self.of(maps[0]) if maps else None
-        if shape.labels:
-            read_map = self._labelled(shape, read_map)
-        read_array = self._row_by_tag(shape, arrays) if has_tagged_rows else self.of(arrays[0]) if arrays else None
+        if schema.labels:
+            read_map = self._labelled(schema, read_map)
+        read_array = self._row_by_tag(schema, arrays) if has_tagged_rows else self.of(arrays[0]) if arrays else None
 
         def read_union(data: Any) -> Any:
             first = memoryview(data)[0]
             read = read_map if first in MAP_BYTES else read_array if first in _ARRAY_BYTES else read_other
             if read is None:
-                raise ValueError(f"Expected `{shape}`, got `{type(self._as_builtin(data)).__name__}`")
+                raise ValueError(f"Expected `{schema}`, got `{type(self._as_builtin(data)).__name__}`")
             return read(data)
 
         return read_union
 
-    def _scalars(self, union: Shape, members: list[Shape]) -> Read:
+    def _scalars(self, union: Schema, members: list[Schema]) -> Read:
         if not union.is_foreign and not any(it.scalar for it in members):
             return native_decoder(cast("Any", Union)[tuple(it.hint for it in members)])
         # A float or Decimal also takes other numbers, and a UUID takes bytes.
@@ -219,7 +221,7 @@ class Reading:
         )
         return _first_that_fits([*map(self.of, ordered)], union)
 
-    def _labelled(self, union: Shape, read_map: Read | None) -> Read:
+    def _labelled(self, union: Schema, read_map: Read | None) -> Read:
         reads = {
             encoder()(label): _first_that_fits([self.of(it) for it in union.labels if union.labels[it] == label], union)
             for label in union.labels.values()
@@ -236,7 +238,7 @@ class Reading:
 
         return read_labelled
 
-    def _row_by_tag(self, union: Shape, rows: list[Shape]) -> Read:
+    def _row_by_tag(self, union: Schema, rows: list[Schema]) -> Read:
         reads = {encoder()(row.detail["tag"][1]): self.of(row) for row in rows}
 
         def read_row(data: Any) -> Any:
@@ -247,7 +249,7 @@ class Reading:
 
         return read_row
 
-    def _one_of(self, records: list[Shape]) -> Read:
+    def _one_of(self, records: list[Schema]) -> Read:
         reads = {record.name: self.of(record) for record in records}
         names = " | ".join(reads)
 
@@ -273,7 +275,7 @@ class Reading:
 
         return read_one
 
-    def _may_be(self, record: Shape, found: Mapping[str, Any]) -> bool:
+    def _may_be(self, record: Schema, found: Mapping[str, Any]) -> bool:
         if "tag" not in record.detail:
             return found.keys() <= {*record.parts, UNSET_KEY}
         key, tag = record.detail["tag"]
@@ -285,7 +287,7 @@ def _read_names() -> Read:
     return native_decoder(list[str])
 
 
-def _first_that_fits(reads: list[Read], union: Shape) -> Read:
+def _first_that_fits(reads: list[Read], union: Schema) -> Read:
     def read_first(data: Any) -> Any:
         for read in reads:
             try:

@@ -12,7 +12,7 @@ from itertools import filterfalse
 from typing import Any, Final, TypeAlias, cast
 
 from ._scalars import scalar_of
-from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape
+from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema
 from ._type_hints import is_model, msgspec, setter_of
 from ._utc_offsets import Zoned, keep_offset
 
@@ -74,34 +74,34 @@ class Lowering:
     def __init__(self, *, keeps_unset: bool) -> None:
         """With `keeps_unset`, a model keeps its `model_fields_set`."""
         self._keeps_unset = keeps_unset
-        self._records: dict[tuple[Shape, bool], Lower] = {}
+        self._records: dict[tuple[Schema, bool], Lower] = {}
 
-    def of(self, shape: Shape) -> Lower:
-        if not any(map(self._has_work, shape.walk())):
+    def of(self, schema: Schema) -> Lower:
+        if not any(map(self._has_work, schema.walk())):
             return unchanged
-        if shape.style is not None:
-            return self._record(shape, as_builtin=not shape.is_native or shape.has_hidden_fields)
-        if shape.scalar is not None:
-            classes, lower = shape.scalar.classes, shape.scalar.lower
+        if schema.style is not None:
+            return self._record(schema, as_builtin=not schema.is_native or schema.has_hidden_fields)
+        if schema.scalar is not None:
+            classes, lower = schema.scalar.classes, schema.scalar.lower
             return lambda value: lower(value) if isinstance(value, classes) else value
-        make = {"union": self._union, "list": self._list, "tuple": self._tuple, "dict": self._dict}.get(shape.kind)
-        return make(shape) if make is not None else keep_offset if shape.kind == "datetime" else unchanged
+        make = {"union": self._union, "list": self._list, "tuple": self._tuple, "dict": self._dict}.get(schema.kind)
+        return make(schema) if make is not None else keep_offset if schema.kind == "datetime" else unchanged
 
-    def _has_work(self, shape: Shape) -> bool:
+    def _has_work(self, schema: Schema) -> bool:
         return (
-            (shape.is_foreign and bool(shape.scalar or shape.parts or shape.style))
-            or (shape.style is not None and not shape.is_native)
-            or shape.is_tagged
-            or shape.is_set
-            or shape.kind == "datetime"
-            or shape.has_hidden_fields
+            (schema.is_foreign and bool(schema.scalar or schema.parts or schema.style))
+            or (schema.style is not None and not schema.is_native)
+            or schema.is_tagged
+            or schema.is_set
+            or schema.kind == "datetime"
+            or schema.has_hidden_fields
         )
 
-    def _part(self, shape: Shape, key: str) -> Lower:
-        return self.of(shape.parts[key])
+    def _part(self, schema: Schema, key: str) -> Lower:
+        return self.of(schema.parts[key])
 
-    def _list(self, shape: Shape) -> Lower:
-        lower, encode = self._part(shape, "0"), encoder()
+    def _list(self, schema: Schema) -> Lower:
+        lower, encode = self._part(schema, "0"), encoder()
 
         def lower_list(value: Any) -> Any:
             return tuple([lower(item) for item in value]) if issubclass(value.__class__, _COLLECTIONS) else value
@@ -109,10 +109,10 @@ class Lowering:
         def lower_set(value: Any) -> Any:  # its order depends on the process
             return tuple(sorted(map(lower, value), key=encode)) if issubclass(value.__class__, _COLLECTIONS) else value
 
-        return lower_set if shape.is_set else lower_list
+        return lower_set if schema.is_set else lower_list
 
-    def _tuple(self, shape: Shape) -> Lower:
-        parts = [self._part(shape, key) for key in shape.parts]
+    def _tuple(self, schema: Schema) -> Lower:
+        parts = [self._part(schema, key) for key in schema.parts]
         busy = [(place, lower) for place, lower in enumerate(parts) if lower is not unchanged]
 
         def lower_tuple(value: Any) -> Any:
@@ -125,8 +125,8 @@ class Lowering:
 
         return lower_tuple
 
-    def _dict(self, shape: Shape) -> Lower:
-        lower_key, lower = self._part(shape, "0"), self._part(shape, "1")
+    def _dict(self, schema: Schema) -> Lower:
+        lower_key, lower = self._part(schema, "0"), self._part(schema, "1")
 
         def lower_dict(value: Any) -> Any:
             if not issubclass(value.__class__, dict):
@@ -137,22 +137,22 @@ class Lowering:
 
         return lower_dict
 
-    def _record(self, shape: Shape, *, as_builtin: bool) -> Lower:
+    def _record(self, schema: Schema, *, as_builtin: bool) -> Lower:
         """Unless `as_builtin`, the record keeps its class, and msgspec decides how its fields are written."""
-        if (shape, as_builtin) not in self._records:
+        if (schema, as_builtin) not in self._records:
             busy: dict[str, Lower] = {}
-            if shape.style == "model":
-                lower = self._model(shape, busy)
+            if schema.style == "model":
+                lower = self._model(schema, busy)
             else:
-                lower = _as_builtin(shape, busy) if as_builtin else _as_copy(shape, busy)
-            self._records[shape, as_builtin] = lower  # before its fields, which may contain it
-            busy |= {it.name: part for it in shape.fields if (part := self._part(shape, it.key)) is not unchanged}
-        return self._records[shape, as_builtin]
+                lower = _as_builtin(schema, busy) if as_builtin else _as_copy(schema, busy)
+            self._records[schema, as_builtin] = lower  # before its fields, which may contain it
+            busy |= {it.name: part for it in schema.fields if (part := self._part(schema, it.key)) is not unchanged}
+        return self._records[schema, as_builtin]
 
-    def _model(self, shape: Shape, busy: dict[str, Lower]) -> Lower:
-        names, classes, keeps_unset = [*shape.parts], classes_of(shape), self._keeps_unset
-        usual, admit = None if shape.has_extra else shape.cls, self._admission(shape)
-        lower_fields, all_names, steps = _as_builtin(shape, busy), set(names), busy.items()
+    def _model(self, schema: Schema, busy: dict[str, Lower]) -> Lower:
+        names, classes, keeps_unset = [*schema.parts], classes_of(schema), self._keeps_unset
+        usual, admit = None if schema.has_extra else schema.cls, self._admission(schema)
+        lower_fields, all_names, steps = _as_builtin(schema, busy), set(names), busy.items()
 
         def lower_model(model: Any) -> Any:
             # A cached property adds a key.
@@ -171,19 +171,19 @@ class Lowering:
 
         return lower_model
 
-    def _admission(self, record: Shape) -> Callable[[Any], Any]:
+    def _admission(self, record: Schema) -> Callable[[Any], Any]:
         """Return what a value passes through first, unless it is a plain instance of the record's own class."""
         return unchanged
 
-    def _union(self, shape: Shape) -> Lower:
-        others = [member for member in shape.members if member.kind != "None"]
+    def _union(self, schema: Schema) -> Lower:
+        others = [member for member in schema.members if member.kind != "None"]
         if len(others) == 1:
             lower = self.of(others[0])
             return lambda value: None if value is None else lower(value)
         members: dict[Any, Lower] = {}
         for member in others:
-            members |= dict.fromkeys(classes_of(member), self._member(shape, member))
-        lower_other = self._no_member(shape)
+            members |= dict.fromkeys(classes_of(member), self._member(schema, member))
+        lower_other = self._no_member(schema)
 
         def lower_union(value: object) -> Any:
             if (lower := members.get(type(value))) is not None:
@@ -195,44 +195,44 @@ class Lowering:
 
         return lower_union
 
-    def _member(self, union: Shape, member: Shape) -> Lower:
+    def _member(self, union: Schema, member: Schema) -> Lower:
         if union.is_tagged and member.kind == "record":
             lower_record = self._record(member, as_builtin=True)
             return lambda value: {TAG: member.name, **lower_record(value)}
         lower, label = self.of(member), union.labels.get(member)
         return lower if label is None else lambda value: {TAG: label, VALUE_KEY: lower(value)}
 
-    def _no_member(self, union: Shape) -> Lower:
+    def _no_member(self, union: Schema) -> Lower:
         """Return what lowers a value whose class is not in the union."""
         return unchanged
 
 
-def _as_builtin(shape: Shape, busy: dict[str, Lower]) -> Lower:
-    tag, unset = dict([shape.detail["tag"]] if "tag" in shape.detail else []), msgspec().UNSET
-    classes, keys = classes_of(shape), [(field.name, field.key) for field in shape.fields]
+def _as_builtin(schema: Schema, busy: dict[str, Lower]) -> Lower:
+    tag, unset = dict([schema.detail["tag"]] if "tag" in schema.detail else []), msgspec().UNSET
+    classes, keys = classes_of(schema), [(field.name, field.key) for field in schema.fields]
 
     def lower_record(record: Any) -> Any:
         if not issubclass(record.__class__, classes):
             return record
         lowered = dict(tag)
         for name, key in keys:
-            item = record.get(name, unset) if shape.style == "typed dict" else getattr(record, name, unset)
+            item = record.get(name, unset) if schema.style == "typed dict" else getattr(record, name, unset)
             if item is not unset:
                 lowered[key] = busy[name](item) if name in busy else item
-        return lowered if shape.kind == "record" else tuple(lowered.values())
+        return lowered if schema.kind == "record" else tuple(lowered.values())
 
     return lower_record
 
 
-def _as_copy(shape: Shape, busy: dict[str, Lower]) -> Lower:
-    if shape.style == "named tuple":
-        return _as_builtin(shape, busy)
-    classes, unset, set_field = classes_of(shape), msgspec().UNSET, setter_of(shape.cls)
+def _as_copy(schema: Schema, busy: dict[str, Lower]) -> Lower:
+    if schema.style == "named tuple":
+        return _as_builtin(schema, busy)
+    classes, unset, set_field = classes_of(schema), msgspec().UNSET, setter_of(schema.cls)
 
     def lower_record(record: Any) -> Any:
         if not busy or not issubclass(record.__class__, classes):
             return record
-        if shape.style == "typed dict":
+        if schema.style == "typed dict":
             return {key: busy.get(key, unchanged)(item) for key, item in record.items()}
         lowered = record
         for name, lower in busy.items():
@@ -252,15 +252,15 @@ def _is_same(lowered: Any, value: Any) -> bool:
     return lowered is value or (value.__class__ is dict and not value and not lowered)
 
 
-def classes_of(shape: Shape) -> tuple[Any, ...]:
+def classes_of(schema: Schema) -> tuple[Any, ...]:
     """Return the classes that the values of a type have."""
-    if shape.scalar is not None:
-        return shape.scalar.classes
-    if shape.style == "model":
-        return (shape.cls.__pydantic_generic_metadata__["origin"] or shape.cls,)
-    if shape.style == "typed dict" or shape.kind == "dict":
+    if schema.scalar is not None:
+        return schema.scalar.classes
+    if schema.style == "model":
+        return (schema.cls.__pydantic_generic_metadata__["origin"] or schema.cls,)
+    if schema.style == "typed dict" or schema.kind == "dict":
         return (dict,)
-    return _COLLECTIONS if shape.kind in ("list", "tuple") else (shape.cls,)
+    return _COLLECTIONS if schema.kind in ("list", "tuple") else (schema.cls,)
 
 
 class LoweredKey:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, TypeAlias
 
 from ._scalars import without_enum
-from ._schemas import Shape
+from ._schemas import Schema
 from ._type_hints import hook_of, msgspec, setter_of
 
 Make: TypeAlias = Callable[[dict[str, Any], Collection[str], dict[str, Any] | None], Any]
@@ -22,12 +22,12 @@ Make: TypeAlias = Callable[[dict[str, Any], Collection[str], dict[str, Any] | No
 Codec: TypeAlias = tuple[Callable[[Any], bytes], Callable[[bytes], Any]]
 
 
-def maker(shape: Shape, mutable: Mapping[str, Codec], any_value: Codec) -> Make:
+def maker(schema: Schema, mutable: Mapping[str, Codec], any_value: Codec) -> Make:
     """`mutable` has the fields that a hook could change in place."""
-    make, hook, is_model = bare_maker(shape), hook_of(shape.cls), shape.style == "model"
+    make, hook, is_model = bare_maker(schema), hook_of(schema.cls), schema.style == "model"
     if hook is None:
         return make
-    (write_any, read_any), set_field = any_value, setter_of(shape.cls)
+    (write_any, read_any), set_field = any_value, setter_of(schema.cls)
 
     def make_and_hook(values: dict[str, Any], unset: Collection[str], extra: dict[str, Any] | None) -> Any:
         record = make(values, unset, extra)
@@ -49,7 +49,7 @@ def maker(shape: Shape, mutable: Mapping[str, Codec], any_value: Codec) -> Make:
         else:
             for name, value in stored.items():
                 # The hook may derive a field that was added after the value was stored.
-                if name not in unset or "defaults" in shape.detail:
+                if name not in unset or "defaults" in schema.detail:
                     set_field(record, name, value)
         return record
 
@@ -70,17 +70,17 @@ def attempt(function: Callable[[Any], Any], value: object) -> Any:
         return None
 
 
-def bare_maker(shape: Shape) -> Make:
+def bare_maker(schema: Schema) -> Make:
     """As `maker`, without the hook."""
-    cls, absent = shape.cls, msgspec().UNSET
-    if shape.style == "model":
+    cls, absent = schema.cls, msgspec().UNSET
+    if schema.style == "model":
         return _model_maker(cls)
-    if shape.style == "struct":
+    if schema.style == "struct":
         return _struct_maker(cls)
-    if shape.style == "named tuple":
+    if schema.style == "named tuple":
         new: Any = vars(tuple)["__new__"]
         return lambda values, _, __: new(cls, values.values())
-    if shape.style == "typed dict":
+    if schema.style == "typed dict":
         return lambda values, _, __: {name: value for name, value in values.items() if value is not absent}
 
     def make(values: dict[str, Any], _: object, __: object) -> Any:

@@ -1,4 +1,4 @@
-"""`Shape`: the structure of a type, as far as it decides how values are encoded.
+"""`Schema`: the structure of a type, as far as it decides how values are encoded.
 
 They are derived from annotations alone, so they are the same in all versions of Python, msgspec and pydantic.
 
@@ -69,7 +69,7 @@ class Origin(typing.NamedTuple):
     first_key: str
     """It identifies the field through renames."""
     default: bytes | None
-    default_shape: Shape
+    default_schema: Schema
 
 
 class FieldHistory(typing.NamedTuple):
@@ -90,7 +90,7 @@ class FieldHistory(typing.NamedTuple):
 
 
 @dataclasses.dataclass(eq=False, repr=False)
-class Shape:
+class Schema:
     """A type. Shapes can contain each other."""
 
     kind: str
@@ -99,7 +99,7 @@ class Shape:
     name: str = ""
     """The name of a record or enum, or of a builtin type that has migrations."""
     version: int = 1
-    parts: dict[str, Shape] = dataclasses.field(default_factory=dict[str, "Shape"])
+    parts: dict[str, Schema] = dataclasses.field(default_factory=dict[str, "Schema"])
     """The fields of a record by their keys. Other parts by their positions."""
     detail: dict[str, Any] = dataclasses.field(default_factory=dict[str, Any])
     """The "values" of an enum or literal, the "tag" of a Struct, and the "defaults" that it leaves out."""
@@ -107,11 +107,11 @@ class Shape:
     traits: Traits = dataclasses.field(default_factory=Traits)
     """Only shapes that were loaded have them: see `_traits`."""
     origins: dict[str, Origin] = dataclasses.field(default_factory=dict[str, Origin])
-    """Those of a record's fields. Only the shapes of a `ShapeHistory` have this, and the next three."""
+    """Those of a record's fields. Only the shapes of a `SchemaHistory` have this, and the next three."""
     field_history: FieldHistory = dataclasses.field(default_factory=FieldHistory)
     lost_first_keys: frozenset[str] = frozenset()
     """The first keys of the fields that a record has lost since its latest migration."""
-    before_migration: Shape | None = None
+    before_migration: Schema | None = None
     """The last shape of this type before its latest migration."""
 
     # The rest is not stored. Only the shapes of this build's own types have it.
@@ -154,7 +154,7 @@ class Shape:
     @functools.cached_property
     def has_hooks(self) -> bool:
         """Whether msgspec would run the application's code when it decodes a record in this type."""
-        classes = [shape.cls for shape in self.walk() if shape.style not in (None, "model")]
+        classes = [schema.cls for schema in self.walk() if schema.style not in (None, "model")]
         return any(hook_of(cls) or any(it.validator for it in getattr(cls, "__attrs_attrs__", ())) for cls in classes)
 
     @property
@@ -164,19 +164,19 @@ class Shape:
 
     @functools.cached_property
     def has_datetimes(self) -> bool:
-        return any(shape.kind == "datetime" for shape in self.walk())
+        return any(schema.kind == "datetime" for schema in self.walk())
 
     @functools.cached_property
     def has_secrets(self) -> bool:
-        return any(shape.scalar is not None and shape.scalar.is_secret for shape in self.walk())
+        return any(schema.scalar is not None and schema.scalar.is_secret for schema in self.walk())
 
     @functools.cached_property
-    def labels(self) -> dict[Shape, str]:
+    def labels(self) -> dict[Schema, str]:
         """The members of a union that are written with a label, because another member is encoded alike."""
         return {self.parts[place]: label for place, label in self.detail.get("labels", {}).items()}
 
     @property
-    def members(self) -> list[Shape]:
+    def members(self) -> list[Schema]:
         """The members of a union; for other types, the type itself."""
         return list(self.parts.values()) if self.kind == "union" else [self]
 
@@ -185,7 +185,7 @@ class Shape:
         return self.kind in ("record", "row")
 
     @property
-    def records(self) -> list[Shape]:
+    def records(self) -> list[Schema]:
         return [member for member in self.members if member.kind == "record"]
 
     @functools.cached_property
@@ -193,14 +193,14 @@ class Shape:
         """Whether this is a union whose records are told apart by `TAG`."""
         return len(self.records) > 1 and not all("tag" in record.detail for record in self.records)
 
-    def walk(self) -> Iterator[Shape]:
+    def walk(self) -> Iterator[Schema]:
         """Yield this shape and all that it contains, each once."""
-        stack: list[Shape] = [self]
+        stack: list[Schema] = [self]
         seen = set(stack)
         while stack:
-            shape = stack.pop()
-            yield shape
-            for part in shape.parts.values():
+            schema = stack.pop()
+            yield schema
+            for part in schema.parts.values():
                 if part not in seen:
                     seen.add(part)
                     stack.append(part)
@@ -208,11 +208,11 @@ class Shape:
     @functools.cached_property
     def is_native(self) -> bool:
         """Whether msgspec handles the whole type. Otherwise `_composite_decoding` does."""
-        return not any(shape.is_foreign or shape.is_tagged for shape in self.walk())
+        return not any(schema.is_foreign or schema.is_tagged for schema in self.walk())
 
     @functools.cached_property
     def has_fresh_defaults(self) -> bool:
-        return any(field.is_fresh for shape in self.walk() for field in shape.fields)
+        return any(field.is_fresh for schema in self.walk() for field in schema.fields)
 
     def __str__(self) -> str:
         if self.name:
@@ -288,25 +288,25 @@ class MigrationSource:
 MIGRATION_SOURCE: Final = MigrationSource()
 
 
-def shape_of(hint: Any) -> Shape:
+def schema_of(hint: Any) -> Schema:
     """Return the shape of a type. A class that the codec does not know has the kind "other"."""
     try:
         hash(hint)
     except TypeError:
         return _Reader().read(hint)
-    return _cached_shape_of(hint)
+    return _cached_schema_of(hint)
 
 
 @functools.cache
-def _cached_shape_of(hint: Any) -> Shape:
+def _cached_schema_of(hint: Any) -> Schema:
     return _Reader().read(hint)
 
 
 class _Reader:
     def __init__(self) -> None:
-        self._records: list[Shape] = []
+        self._records: list[Schema] = []
 
-    def read(self, hint: Any) -> Shape:
+    def read(self, hint: Any) -> Schema:
         origin: Any = typing.get_origin(hint) or hint
         arguments = typing.get_args(hint)
         if isinstance(hint, NewType):
@@ -317,7 +317,7 @@ class _Reader:
             return self.read(arguments[0])
         if type(origin).__name__ == "TypeAliasType":  # made by the statement `type`
             if (origin.__module__, origin.__name__) == ("pydantic.types", "JsonValue"):
-                return Shape("Any", is_foreign=True, validated_as=hint)
+                return Schema("Any", is_foreign=True, validated_as=hint)
             return self.read(fill_in(origin.__value__, dict(zip(origin.__type_params__, arguments, strict=False))))
         if isinstance(hint, TypeVar):
             return self.read(fill_in(hint, {}))
@@ -325,30 +325,32 @@ class _Reader:
             return self._read_union(hint)
         if origin is Literal:
             values, scalar = sorted(repr(without_enum(it)) for it in arguments), literal_of(arguments)
-            return Shape("literal", detail={"values": values}, hint=hint, is_foreign=bool(scalar), scalar=scalar)
+            return Schema("literal", detail={"values": values}, hint=hint, is_foreign=bool(scalar), scalar=scalar)
         if origin in _SCALARS:
-            return Shape(_SCALARS[origin], hint=hint)
+            return Schema(_SCALARS[origin], hint=hint)
         if origin in _CONTAINERS:
             return self._read_container(hint, _CONTAINERS[origin], arguments)
-        return self._read_class(hint, origin) if isinstance(origin, type) else Shape("other", hint=hint)
+        return self._read_class(hint, origin) if isinstance(origin, type) else Schema("other", hint=hint)
 
-    def _read_alias(self, alias: Any, hint: Any, name: str) -> Shape:
-        shape = self.read(hint)
+    def _read_alias(self, alias: Any, hint: Any, name: str) -> Schema:
+        schema = self.read(hint)
         marks = [type(it).__module__.partition(".")[0] for it in getattr(alias, "__metadata__", ())]
         is_marked = "pydantic" in sys.modules and not {"pydantic", "annotated_types"}.isdisjoint(marks)
-        if is_marked and not all(it.style or it.kind == "None" for it in shape.members):
-            shape.validated_as = alias
-        if shape.style is None and shape.kind != "union":  # the shape of a record is shared
-            shape.hint = shape.hint if shape.parts or shape.is_foreign or shape.name else alias  # keeps `msgspec.Meta`
+        if is_marked and not all(it.style or it.kind == "None" for it in schema.members):
+            schema.validated_as = alias
+        if schema.style is None and schema.kind != "union":  # the shape of a record is shared
+            schema.hint = (
+                schema.hint if schema.parts or schema.is_foreign or schema.name else alias
+            )  # keeps `msgspec.Meta`
             if migrations := MIGRATION_SOURCE.of(alias):
-                shape.name, shape.version, shape.migrations = name, max(migrations), migrations
-        return shape
+                schema.name, schema.version, schema.migrations = name, max(migrations), migrations
+        return schema
 
-    def _read_union(self, hint: Any) -> Shape:
+    def _read_union(self, hint: Any) -> Schema:
         declared = [self.read(member) for member in typing.get_args(hint) if member is not msgspec().UnsetType]
         members = dict.fromkeys(member for it in declared for member in it.members)
         ordered = sorted(members, key=lambda member: (member.kind, member.name, _label(member)))
-        union = Shape("union", parts={str(place): member for place, member in enumerate(ordered)}, hint=hint)
+        union = Schema("union", parts={str(place): member for place, member in enumerate(ordered)}, hint=hint)
         if any(it.kind == "union" and it.validated_as is not None for it in declared):
             union.validated_as = hint
         for builtin in (str, int, bytes):
@@ -359,32 +361,32 @@ class _Reader:
         union.is_foreign = bool(union.detail) or encodings >= {str, bytes}
         return union
 
-    def _read_container(self, hint: Any, kind: str, arguments: tuple[Any, ...]) -> Shape:
+    def _read_container(self, hint: Any, kind: str, arguments: tuple[Any, ...]) -> Schema:
         if kind == "tuple" and (... in arguments or not hasattr(hint, "__args__")):
             kind, arguments = "list", arguments[:1]
         elif kind == "dict":
             arguments = arguments or (Any, Any)
         if kind == "list":
             arguments = arguments or (Any,)
-        return Shape(kind, parts={str(place): self.read(it) for place, it in enumerate(arguments)}, hint=hint)
+        return Schema(kind, parts={str(place): self.read(it) for place, it in enumerate(arguments)}, hint=hint)
 
-    def _read_class(self, hint: Any, cls: Any) -> Shape:
+    def _read_class(self, hint: Any, cls: Any) -> Schema:
         if enum.Enum in cls.__mro__:
             values = {member.name: repr(member.value) for member in cls}
-            return _named(Shape("enum", detail={"values": values}, hint=hint), cls)
+            return _named(Schema("enum", detail={"values": values}, hint=hint), cls)
         if cls.__module__.startswith("pydantic.") and cls.__name__ in _PYDANTIC_MARKERS:
             actual = _PYDANTIC_MARKERS[cls.__name__]
-            return Shape(_SCALARS[actual], hint=actual, is_foreign=True, validated_as=hint)
+            return Schema(_SCALARS[actual], hint=actual, is_foreign=True, validated_as=hint)
         if (scalar := scalar_of(cls)) is not None:
             kind = "text" if scalar.stored is str else _SCALARS[scalar.stored]
             validated_as = hint if cls.__module__.startswith("pydantic.") else None
-            return Shape(kind, hint=hint, is_foreign=True, scalar=scalar, validated_as=validated_as)
+            return Schema(kind, hint=hint, is_foreign=True, scalar=scalar, validated_as=validated_as)
         style = style_of(cls)
         if style is None:
-            return Shape("other", hint=hint)
+            return Schema("other", hint=hint)
         return next((it for it in self._records if it.hint == hint), None) or self._read_record(hint, cls, style)
 
-    def _read_record(self, hint: Any, cls: Any, style: Style) -> Shape:
+    def _read_record(self, hint: Any, cls: Any, style: Style) -> Schema:
         config = cls.__struct_config__ if style == "struct" else None
         is_row = style == "named tuple" or (config is not None and config.array_like)
         try:
@@ -392,32 +394,34 @@ class _Reader:
         except ConfigError:
             if style == "model":
                 raise
-            return Shape("other", hint=hint)  # msgspec may still resolve the annotations; if not, it says so
-        shape = Shape("row" if is_row else "record", hint=hint, style=style, fields=fields, is_foreign=style == "model")
-        self._records.append(_named(shape, cls))
+            return Schema("other", hint=hint)  # msgspec may still resolve the annotations; if not, it says so
+        schema = Schema(
+            "row" if is_row else "record", hint=hint, style=style, fields=fields, is_foreign=style == "model"
+        )
+        self._records.append(_named(schema, cls))
         if config is not None and config.tag is not None:
-            shape.detail["tag"] = [config.tag_field, config.tag]
+            schema.detail["tag"] = [config.tag_field, config.tag]
         if config is not None and config.omit_defaults:
             constant = [(it.key, it.default()) for it in fields if it.default is not None and not it.is_fresh]
-            shape.detail["defaults"] = {key: _text_of(value) for key, value in constant}
-        shape.parts.update({field.key: self.read(field.hint) for field in fields})
-        return shape
+            schema.detail["defaults"] = {key: _text_of(value) for key, value in constant}
+        schema.parts.update({field.key: self.read(field.hint) for field in fields})
+        return schema
 
 
-def _encodings(shape: Shape) -> set[type]:
+def _encodings(schema: Schema) -> set[type]:
     """Return which of `str`, `int` and `bytes` stand for the values of a type."""
-    if shape.kind in ("enum", "literal"):
-        return {{"'": str, '"': str}.get(it[0], int) for it in _reprs(shape) if it[0] in "'\"-0123456789"}
-    if shape.kind in ("str", "text", "UUID", "Decimal", "datetime", "date", "time", "timedelta"):
+    if schema.kind in ("enum", "literal"):
+        return {{"'": str, '"': str}.get(it[0], int) for it in _reprs(schema) if it[0] in "'\"-0123456789"}
+    if schema.kind in ("str", "text", "UUID", "Decimal", "datetime", "date", "time", "timedelta"):
         return {str}
-    return {int} if shape.kind == "int" else {bytes} if shape.kind == "bytes" else set()
+    return {int} if schema.kind == "int" else {bytes} if schema.kind == "bytes" else set()
 
 
-def _reprs(shape: Shape) -> list[str]:
-    return [repr(member.value) for member in shape.cls] if shape.kind == "enum" else shape.detail["values"]
+def _reprs(schema: Schema) -> list[str]:
+    return [repr(member.value) for member in schema.cls] if schema.kind == "enum" else schema.detail["values"]
 
 
-def _label(member: Shape) -> str:
+def _label(member: Schema) -> str:
     """Return what tells a member of a union from those that are encoded alike. The builtin type itself has none."""
     if member.scalar is not None and member.scalar.classes:
         return str((member.scalar.classes[0] if member.kind == "literal" else member.cls).__name__)
@@ -438,8 +442,8 @@ def _text_of(value: object) -> str:
     return text
 
 
-def _named(shape: Shape, cls: type) -> Shape:
-    shape.name = cls.__name__.partition("[")[0]  # pydantic names a generic model with its parameters
-    shape.migrations = MIGRATION_SOURCE.of(cls)
-    shape.version = max(shape.migrations, default=1)
-    return shape
+def _named(schema: Schema, cls: type) -> Schema:
+    schema.name = cls.__name__.partition("[")[0]  # pydantic names a generic model with its parameters
+    schema.migrations = MIGRATION_SOURCE.of(cls)
+    schema.version = max(schema.migrations, default=1)
+    return schema

@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, TypeAlias, TypeVar
 from ._composite_decoding import Reading, at_step, placed
 from ._lowering import Lower, Lowering, classes_of, encoder, unchanged
 from ._records import bare_maker
-from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
 from ._type_hints import field_names, hook_of, style_of
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -45,25 +45,25 @@ def roles_of(function: Callable[..., Any]) -> dict[str, Role]:
 class Validation(Lowering):
     """Its functions raise ValueError with the place of the fault, or whatever the application's validators raise."""
 
-    def __init__(self, root: Shape, roles: Sequence[Role | None], *, keeps_unset: bool) -> None:
+    def __init__(self, root: Schema, roles: Sequence[Role | None], *, keeps_unset: bool) -> None:
         """`roles` are those of the parts of `root`, if that is a tuple of arguments."""
         super().__init__(keeps_unset=keeps_unset)
         self._roles = {part: role for it, role in zip(root.parts.values(), roles, strict=False) for part in it.walk()}
         self._covered = {part for record in root.walk() if record.style is not None for part in record.walk()}
         """The types that are validated as a part of another one."""
 
-    def of(self, shape: Shape) -> Lower:
-        if shape.kind == "enum":
-            return functools.partial(_check_enum, shape)
-        if not self._has_validator(shape):
-            return super().of(shape)
+    def of(self, schema: Schema) -> Lower:
+        if schema.kind == "enum":
+            return functools.partial(_check_enum, schema)
+        if not self._has_validator(schema):
+            return super().of(schema)
         try:
-            validate = _validator(shape.validated_as)
+            validate = _validator(schema.validated_as)
         except importlib.import_module("pydantic").PydanticUserError:  # it contains a class that pydantic does not know
-            return super().of(shape)
-        self._covered |= {*shape.walk()} - {shape}
-        lower, is_key = super().of(shape), self._roles.get(shape) == "key"
-        instances = tuple(cls for it in shape.members if it.scalar or it.style for cls in classes_of(it))
+            return super().of(schema)
+        self._covered |= {*schema.walk()} - {schema}
+        lower, is_key = super().of(schema), self._roles.get(schema) == "key"
+        instances = tuple(cls for it in schema.members if it.scalar or it.style for cls in classes_of(it))
 
         def validate_and_lower(value: Any) -> Any:
             try:
@@ -75,17 +75,17 @@ class Validation(Lowering):
 
         return validate_and_lower
 
-    def _has_validator(self, shape: Shape) -> bool:
+    def _has_validator(self, schema: Schema) -> bool:
         # Text for a URL was not read.
-        is_as_read = self._roles.get(shape) in ("expected", "stored") and shape.scalar is None
-        return shape.validated_as is not None and shape not in self._covered and not is_as_read
+        is_as_read = self._roles.get(schema) in ("expected", "stored") and schema.scalar is None
+        return schema.validated_as is not None and schema not in self._covered and not is_as_read
 
-    def _has_work(self, shape: Shape) -> bool:
-        return bool(shape.style) or shape.kind == "enum" or self._has_validator(shape) or super()._has_work(shape)
+    def _has_work(self, schema: Schema) -> bool:
+        return bool(schema.style) or schema.kind == "enum" or self._has_validator(schema) or super()._has_work(schema)
 
-    def _part(self, shape: Shape, key: str) -> Lower:
-        lower = super()._part(shape, key)
-        step = f".{key}" if shape.style else f"[{key}]"
+    def _part(self, schema: Schema, key: str) -> Lower:
+        lower = super()._part(schema, key)
+        step = f".{key}" if schema.style else f"[{key}]"
 
         def lower_part(value: Any) -> Any:
             try:
@@ -93,17 +93,17 @@ class Validation(Lowering):
             except ValueError as error:
                 raise placed(error, step) from None
 
-        return lower if lower is unchanged or shape.kind in ("list", "dict") else lower_part
+        return lower if lower is unchanged or schema.kind in ("list", "dict") else lower_part
 
-    def _record(self, shape: Shape, *, as_builtin: bool) -> Lower:
-        lower, cls, admit = super()._record(shape, as_builtin=as_builtin), shape.cls, self._admission(shape)
-        if shape.style == "model":  # it asks `_admission` itself
+    def _record(self, schema: Schema, *, as_builtin: bool) -> Lower:
+        lower, cls, admit = super()._record(schema, as_builtin=as_builtin), schema.cls, self._admission(schema)
+        if schema.style == "model":  # it asks `_admission` itself
             return lower
-        if shape.style == "typed dict":  # `admit` refuses every other record
+        if schema.style == "typed dict":  # `admit` refuses every other record
             return lambda value: lower(value if style_of(value.__class__) is None else admit(value))
         return lambda value: lower(value if type(value) is cls else admit(value))
 
-    def _admission(self, record: Shape) -> Callable[[Any], Any]:
+    def _admission(self, record: Schema) -> Callable[[Any], Any]:
         # Made when it is first needed, so after the functions for the record's fields.
         creator = functools.cache(lambda: self._creator(record))
 
@@ -114,24 +114,24 @@ class Validation(Lowering):
 
         return admit
 
-    def _creator(self, shape: Shape) -> Callable[[Any], Any]:
+    def _creator(self, schema: Schema) -> Callable[[Any], Any]:
         """Return the function that makes a record from builtin types, with its validators, hook and factories."""
-        if hasattr(shape.cls, "__pydantic_validator__"):
-            validate, is_root = _validator(shape.hint), getattr(shape.cls, "__pydantic_root_model__", False)
+        if hasattr(schema.cls, "__pydantic_validator__"):
+            validate, is_root = _validator(schema.hint), getattr(schema.cls, "__pydantic_root_model__", False)
 
             def create_by_pydantic(value: Any) -> Any:
-                if value.__class__ is dict and value.get(TAG) == shape.name:
+                if value.__class__ is dict and value.get(TAG) == schema.name:
                     value = {key: item for key, item in value.items() if key != TAG}
                 is_wrapped = is_root and value.__class__ is dict and [*value] == ["root"]
                 return validate(value["root"] if is_wrapped else value)
 
             return create_by_pydantic
-        parts = {key: (self._part(shape, key), Reading().of(part)) for key, part in shape.parts.items()}
-        make, hook = bare_maker(shape), hook_of(shape.cls)
+        parts = {key: (self._part(schema, key), Reading().of(part)) for key, part in schema.parts.items()}
+        make, hook = bare_maker(schema), hook_of(schema.cls)
 
         def create(value: Any) -> Any:
-            given, values = _given_fields(shape, value), dict[str, Any]()
-            for field in shape.fields:
+            given, values = _given_fields(schema, value), dict[str, Any]()
+            for field in schema.fields:
                 if field.key in given:
                     lower, read = parts[field.key]
                     values[field.name] = at_step(read, encoder()(lower(given[field.key])), f".{field.key}")
@@ -140,7 +140,7 @@ class Validation(Lowering):
                 else:
                     raise ValueError(f"Object missing required field `{field.key}`")
             record = make(values, (), None)
-            if shape.style == "attrs":
+            if schema.style == "attrs":
                 importlib.import_module("attr").validate(record)
             if hook is not None:
                 hook(record)
@@ -148,7 +148,7 @@ class Validation(Lowering):
 
         return create
 
-    def _member(self, union: Shape, member: Shape) -> Lower:
+    def _member(self, union: Schema, member: Schema) -> Lower:
         lower = super()._member(union, member)
         if not union.labels or classes_of(member) != (dict,):
             return lower
@@ -160,7 +160,7 @@ class Validation(Lowering):
 
         return lower_dict
 
-    def _no_member(self, union: Shape) -> Lower:
+    def _no_member(self, union: Schema) -> Lower:
         records = {member: self._member(union, member) for member in union.members if member.style is not None}
         takes_all = any(member.kind == "Any" for member in union.members)
 
@@ -190,7 +190,7 @@ class Validation(Lowering):
         return lower_builtin
 
 
-def _may_be(record: Shape, value: Any) -> bool:
+def _may_be(record: Schema, value: Any) -> bool:
     if record.kind == "row":
         return True
     if TAG in value:
@@ -201,40 +201,40 @@ def _may_be(record: Shape, value: Any) -> bool:
     return all(key in record.parts or key in aliases for key in value)
 
 
-def _given_fields(shape: Shape, value: Any) -> dict[str, Any]:
+def _given_fields(schema: Schema, value: Any) -> dict[str, Any]:
     """Return the fields in the dict or list that stands for a record, by their keys."""
-    tag = dict([shape.detail["tag"]] if "tag" in shape.detail else [])
-    keys, is_map = [*tag, *shape.parts], shape.kind == "record"
+    tag = dict([schema.detail["tag"]] if "tag" in schema.detail else [])
+    keys, is_map = [*tag, *schema.parts], schema.kind == "record"
     if not issubclass(value.__class__, dict if is_map else (list, tuple)):
         raise ValueError(f"Expected `{'object' if is_map else 'array'}`, got `{value.__class__.__name__}`")
     if not is_map and len(value) > len(keys):
         raise ValueError(f"Expected `array` of at most length {len(keys)}, got {len(value)}")
     given: dict[str, Any] = value if is_map else dict(zip(keys, value, strict=False))
     if any(given.get(key, name) != name for key, name in tag.items()):
-        raise ValueError(f"Expected `{shape}`, got the tag of another class")
-    is_closed = shape.style == "struct" and shape.cls.__struct_config__.forbid_unknown_fields
+        raise ValueError(f"Expected `{schema}`, got the tag of another class")
+    is_closed = schema.style == "struct" and schema.cls.__struct_config__.forbid_unknown_fields
     if is_closed and (unknown := [key for key in given if key not in keys]):
         raise ValueError(f"Object contains unknown field `{unknown[0]}`")
     return given
 
 
-def _check_enum(shape: Shape, value: Any) -> Any:
-    if type(value) is not shape.cls and isinstance(value, enum.Enum):
-        raise ValueError(f"Expected `{shape}`, got `{type(value).__name__}`")
+def _check_enum(schema: Schema, value: Any) -> Any:
+    if type(value) is not schema.cls and isinstance(value, enum.Enum):
+        raise ValueError(f"Expected `{schema}`, got `{type(value).__name__}`")
     return value
 
 
-def _check_instance(shape: Shape, value: Any) -> None:
+def _check_instance(schema: Schema, value: Any) -> None:
     cls = value.__class__
-    if not issubclass(cls, classes_of(shape)):
-        raise ValueError(f"Expected `{shape}`, got `{cls.__name__}`")
-    declared, extra = field_names(shape.cls), getattr(value, "__pydantic_extra__", None) or ()
-    for name in (*field_names(cls), *(() if shape.has_extra else extra)):
+    if not issubclass(cls, classes_of(schema)):
+        raise ValueError(f"Expected `{schema}`, got `{cls.__name__}`")
+    declared, extra = field_names(schema.cls), getattr(value, "__pydantic_extra__", None) or ()
+    for name in (*field_names(cls), *(() if schema.has_extra else extra)):
         if name not in declared:
-            raise ValueError(f"{cls.__name__}.{name} would be lost in `{shape}`: declare `{shape} | {cls.__name__}`")
+            raise ValueError(f"{cls.__name__}.{name} would be lost in `{schema}`: declare `{schema} | {cls.__name__}`")
     for key in extra:
         if key in declared or key in _RESERVED_KEYS:
-            raise ValueError(f"the extra key `{key}` of {shape} is the name of a field, or reserved: remove it")
+            raise ValueError(f"the extra key `{key}` of {schema} is the name of a field, or reserved: remove it")
 
 
 def _validator(hint: Any) -> Callable[[Any], Any]:

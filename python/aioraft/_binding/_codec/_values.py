@@ -20,7 +20,7 @@ from .._errors import ConfigError
 from ._composite_decoding import Reading, native_decoder
 from ._lowering import Lower, LoweredKey, Lowering, encoder, lower_untyped, unchanged
 from ._model_decoding import mirrored_decoder
-from ._schemas import Shape, shape_of
+from ._schemas import Schema, schema_of
 from ._type_hints import hints_of, is_model, msgspec
 from ._validation import Role, Validation
 
@@ -51,8 +51,8 @@ def decoder(hint: Any) -> Callable[[bytes], Any]:
     """Return the function that decodes a value of the type `hint`. It raises ValueError if the value has another
     type.
     """
-    shape = shape_of(hint)
-    return native_decoder(hint) if shape.is_native and not shape.has_hooks else _mirrored_decoder(shape)
+    schema = schema_of(hint)
+    return native_decoder(hint) if schema.is_native and not schema.has_hooks else _mirrored_decoder(schema)
 
 
 decoder_of: Callable[[Any], Callable[[bytes], Any]] = functools.cache(decoder)
@@ -76,7 +76,7 @@ def checked_decoder(hint: Any) -> Callable[[bytes], Any]:
     """As `decoder`, but the function also refuses a value that lacks a field whose default would differ between nodes.
     Other missing fields are encoded with their defaults afterwards. It is slower.
     """
-    return Reading(sets_defaults=True).of(shape_of(hint))
+    return Reading(sets_defaults=True).of(schema_of(hint))
 
 
 @functools.cache
@@ -90,7 +90,7 @@ def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
     """Raise `ConfigError`, about `what`, if the codec cannot encode a type, or if it contains a set, whose order
     differs between nodes. `sets` allows sets. The fields of records may always have them.
     """
-    root = shape_of(hint)
+    root = schema_of(hint)
     try:
         _check_supported(hint, what)
     except ConfigError:
@@ -107,24 +107,24 @@ def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
         )
 
 
-def _check_no_init_var(shape: Shape) -> None:
-    for name, hint in hints_of(shape.cls, shape.name).items() if shape.style == "dataclass" else ():
+def _check_no_init_var(schema: Schema) -> None:
+    for name, hint in hints_of(schema.cls, schema.name).items() if schema.style == "dataclass" else ():
         if dataclasses.InitVar in (hint, hint.__class__):
             raise ConfigError(
-                f"{shape}.{name} is an InitVar, which is not stored: make it a field, or an argument of a classmethod"
+                f"{schema}.{name} is an InitVar, which is not stored: make it a field, or an argument of a classmethod"
             ) from None
 
 
-def _has_bare_set(shape: Shape) -> bool:
-    return shape.style is None and (shape.is_set or any(map(_has_bare_set, shape.parts.values())))
+def _has_bare_set(schema: Schema) -> bool:
+    return schema.style is None and (schema.is_set or any(map(_has_bare_set, schema.parts.values())))
 
 
-_supported: Final = weakref.WeakSet[Shape]()
+_supported: Final = weakref.WeakSet[Schema]()
 """The methods of an object repeat a few types, and checking each anew takes a third of its creation."""
 
 
 def _check_supported(hint: Any, what: str) -> None:
-    inspect, root = msgspec().inspect, shape_of(hint)
+    inspect, root = msgspec().inspect, schema_of(hint)
     if root in _supported:
         return
     try:
@@ -150,8 +150,8 @@ def has_floats(hint: Any) -> bool:
 
 def _native_parts(hint: Any) -> Iterator[Any]:
     """Yield msgspec's description of each part of a type that it handles."""
-    inspect, root = msgspec().inspect, shape_of(hint)
-    for native in [hint] if root.is_native else [shape.hint for shape in root.walk() if shape.is_native]:
+    inspect, root = msgspec().inspect, schema_of(hint)
+    for native in [hint] if root.is_native else [schema.hint for schema in root.walk() if schema.is_native]:
         yield from _type_parts(inspect.type_info(native), inspect)
 
 
@@ -194,7 +194,7 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = Fals
 
     With `keeps_unset`, a pydantic model keeps its `model_fields_set`. Otherwise equal models are encoded alike.
     """
-    return _writer(hint, Lowering(keeps_unset=keeps_unset).of(shape_of(hint)), levels_max)
+    return _writer(hint, Lowering(keeps_unset=keeps_unset).of(schema_of(hint)), levels_max)
 
 
 @functools.cache
@@ -204,7 +204,7 @@ def untyped_writer() -> Callable[[object], bytes]:
 
 def trusting_writer(hint: Any) -> Callable[[object], bytes]:
     """As `writer`, for values whose levels a caller has counted."""
-    lower, encode = Lowering(keeps_unset=False).of(shape_of(hint)), encoder()
+    lower, encode = Lowering(keeps_unset=False).of(schema_of(hint)), encoder()
     return encode if lower is unchanged else lambda value: encode(lower(value))
 
 
@@ -212,17 +212,17 @@ def argument_writer(
     hint: Any, roles: Sequence[Role | None] = (), *, keeps_unset: bool = True
 ) -> Callable[[object], bytes]:
     """As `writer`, for what the application passes to a call: see `_validation`."""
-    shape = shape_of(hint)
-    return _writer(hint, Validation(shape, roles, keeps_unset=keeps_unset).of(shape), ARGUMENT_LEVELS_MAX)
+    schema = schema_of(hint)
+    return _writer(hint, Validation(schema, roles, keeps_unset=keeps_unset).of(schema), ARGUMENT_LEVELS_MAX)
 
 
-def _has_fixed_depth(root: Shape) -> bool:
+def _has_fixed_depth(root: Schema) -> bool:
     """Whether a type has no class that msgspec encodes itself, and neither contains itself nor takes any value."""
     level = {root}
     for _ in range(ARGUMENT_LEVELS_MAX // 2):
         if any(it.kind in ("Any", "other") or it.has_extra or (it.style and it.is_native) for it in level):
             return False
-        level = {part for shape in level for part in shape.parts.values()}
+        level = {part for schema in level for part in schema.parts.values()}
         if not level:
             return True
     return False
@@ -230,7 +230,7 @@ def _has_fixed_depth(root: Shape) -> bool:
 
 def _writer(hint: Any, lower: Lower, levels_max: int) -> Callable[[object], bytes]:
     encode = encoder()
-    if _has_fixed_depth(shape_of(hint)):
+    if _has_fixed_depth(schema_of(hint)):
         return encode if lower is unchanged else lambda value: encode(lower(value))
     probe = _nested_lists(2 * levels_max)  # twice as deep as the limit: tests whether enough stack is left
 

@@ -57,6 +57,6 @@ def says_id_retired(refusal: RaftError) -> bool:
     return "this id is retired" in str(refusal)
 
 
-def says_copy_stopped(obstacle: str | None) -> bool:
+def says_replica_stopped(obstacle: str | None) -> bool:
     """`GROUP_STOPPED_REASON` in src/core/node/clients/group_routing.rs."""
     return "has stopped" in (obstacle or "")

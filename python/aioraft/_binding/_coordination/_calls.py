@@ -11,7 +11,7 @@ from .._config import Duration, is_whole
 from .._errors import ConfigError, safe_repr
 from .._log._claims import DEFAULT_TTL, LISTED_MAX, LockHolder, check_name, check_seconds, check_ttl
 from .._log._log import Log
-from .._runtime._failure_backoff import paced_calls, paced_iterator
+from .._runtime._failure_backoff import iterator_with_failure_backoff, methods_with_failure_backoff
 from ._lock import Election, Lock
 from ._presence import Attendance, Presence
 from ._schedules import Cron, Interval, Schedule
@@ -19,7 +19,7 @@ from ._shards import Owner, Shard, Share, find_owner
 from ._timer import Missed, Timer
 
 
-@paced_calls
+@methods_with_failure_backoff
 class CoordinationCalls:
     """Replicated locks, elections and timers. Available on every `Node`, leader or not, and on every `Client`.
 
@@ -117,7 +117,7 @@ class CoordinationCalls:
         """
         return Election(self._running_log, name, ttl=ttl, note=note)
 
-    @paced_iterator
+    @iterator_with_failure_backoff
     def every(self, interval: Duration, *, name: str, missed: Missed = "skip", ttl: Duration = DEFAULT_TTL) -> Timer:
         """Tick every `interval` seconds, on one node of the cluster.
 
@@ -151,7 +151,7 @@ class CoordinationCalls:
         seconds = check_seconds("interval", interval, least=0.001, most=1e9)
         return self._timer(name, Interval(seconds), missed, ttl)
 
-    @paced_iterator
+    @iterator_with_failure_backoff
     def cron(
         self,
         expression: str,
@@ -280,7 +280,7 @@ class CoordinationCalls:
 
     def _running_log(self) -> Log:
         """Raises if the node or client has stopped, is closed or is closing."""
-        self._log.running_core()
+        self._log.running_driver()
         return self._log
 
     @property

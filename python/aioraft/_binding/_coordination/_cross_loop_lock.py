@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from typing import Any
 
-from .._runtime._cancel_scope import Body
+from .._runtime._cancel_scope import CancelScope
 from .._runtime._futures import ignore_failure
 from .._runtime._sync_adapter import SyncCalls, post_to
 from .._runtime._tasks import start_task
@@ -19,7 +19,7 @@ class Holder:
     def __init__(self, node: SyncCalls, lock: Lock) -> None:
         """Begin to wait for the lock. Call this in the task of the body."""
         self._node, self._lock = node, lock
-        self.body = Body(f"the lock {lock.name!r}")
+        self.body = CancelScope(f"the lock {lock.name!r}")
         self._loop = asyncio.get_running_loop()
         self._granted: asyncio.Future[Grant] = self._loop.create_future()
         self._lost: asyncio.Future[str] = self._loop.create_future()

@@ -14,15 +14,15 @@ from .._config import Duration, check_timeout
 from .._errors import LockLostError, NodeClosedError
 from .._log._claims import Claim, check_name, check_note, check_permits, check_ttl
 from .._log._log import Log
-from .._runtime._cancel_scope import Body
-from .._runtime._failure_backoff import paced_calls, paced_iterator
+from .._runtime._cancel_scope import CancelScope
+from .._runtime._failure_backoff import iterator_with_failure_backoff, methods_with_failure_backoff
 from .._runtime._tracing import tracing
 
 
 class Grant:
     """A held lock, as `async with` returns it: its fencing token, and whether it was lost."""
 
-    def __init__(self, name: str, claim: Claim, body: Body) -> None:
+    def __init__(self, name: str, claim: Claim, body: CancelScope) -> None:
         """`claim` must hold the lock."""
         self._name = name
         self._claim = claim
@@ -73,7 +73,7 @@ class Grant:
         self._body.cancel(f"{self._claim.what} was given up")
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Lock:
     """A cluster-wide lock, or a semaphore with several permits. Returned by `Node.lock` and `semaphore`.
 
@@ -127,7 +127,7 @@ class Lock:
                 self._timeout,
                 self._note,
             )
-        grant = self._grant(self._name, claim, Body(claim.what, loop=claim.claims.loop))
+        grant = self._grant(self._name, claim, CancelScope(claim.what, loop=claim.claims.loop))
         self._grants.append(grant)
         return grant
 
@@ -168,7 +168,7 @@ class Leader:
     """The fencing token under which it leads; every later leader has a greater one."""
 
 
-@paced_calls
+@methods_with_failure_backoff
 class LeaderChanges(AsyncIterator["Leader | None"]):
     """The iterator returned by `Election.leaders`. Yields the currently known leader, then each new leader, and None
     while there is no leader.
@@ -195,7 +195,7 @@ class LeaderChanges(AsyncIterator["Leader | None"]):
         return Leader(*holders[0]) if holders else None
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Election:
     """An election: the body of its `async with` runs while this node is elected.
 
@@ -280,7 +280,7 @@ class Election:
             self._has_left.clear()
             await self._has_left.wait()
 
-    @paced_iterator
+    @iterator_with_failure_backoff
     def leaders(self) -> LeaderChanges:
         """Iterate over the leaders: first the currently known leader, then each change. This also works on nodes that
         do not participate in the election.

@@ -15,7 +15,7 @@ from .._config import Duration, check_timeout
 from .._errors import ConfigError, FatalError, NodeClosedError, ProposalError, ReentrantCallError, describe_type
 from .._log._claims import Claim, LockHolder, check_name, check_ttl, default_note
 from .._log._log import Log
-from .._runtime._failure_backoff import paced_calls, paced_iterator
+from .._runtime._failure_backoff import iterator_with_failure_backoff, methods_with_failure_backoff
 from .._runtime._tasks import start_task
 
 _log = logging.getLogger("aioraft.locks")
@@ -71,7 +71,7 @@ async def announce(
     return claim, is_over
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Attendance:
     """Keeps this process present during an `async with`. Returned by `Node.present`."""
 
@@ -128,7 +128,7 @@ class Attendance:
                 former.claims.drop(former)  # when a copy moves, the process stays present throughout
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Presence:
     """The processes that are present under a name. Returned by `Node.presence`."""
 
@@ -150,7 +150,7 @@ class Presence:
         """
         return _present(await self._holders(f"{_KIND}:{self._name}"))
 
-    @paced_iterator
+    @iterator_with_failure_backoff
     def watch(self) -> PresenceChanges:
         """Iterate over the list of present processes: first this node's current view, then the list after each change.
 
@@ -159,7 +159,7 @@ class Presence:
         return PresenceChanges(self._get_log(), f"{_KIND}:{self._name}")
 
 
-@paced_calls
+@methods_with_failure_backoff
 class PresenceChanges(AsyncIterator[list[Present]]):
     """The iterator of `Presence.watch`. A slow consumer receives only the latest list. It ends when the node closes."""
 

@@ -18,7 +18,7 @@ from .._background._loops import LoopTask, retry_delay_s
 from .._background._supervisor import Handler
 from .._config import Duration
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
-from .._log._claims import Claim, LockHolder, Tokens, check_name, check_ttl, holder_from_core
+from .._log._claims import Claim, LockHolder, Tokens, check_name, check_ttl, holder_from_driver
 from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._futures import failure_of
@@ -270,7 +270,7 @@ class Share:
 
     async def _is_count_in_use(self) -> bool:
         """If this is true after a grant, a process with another count will find that shard held, and wait for it."""
-        eldest = map(holder_from_core, await self._get_log().claims().core.locks(1, self._members))
+        eldest = map(holder_from_driver, await self._get_log().claims().driver.locks(1, self._members))
         return any(_terms(member).get("shards", self._count) == self._count for member in eldest)
 
     async def _hold(self, worker: LoopTask, number: int) -> None:

@@ -26,8 +26,8 @@ from .._errors import (
 from .._log._claims import CLAIM_ENDED, Claim, default_note
 from .._log._log import Log
 from .._runtime import runtime
-from .._runtime._cancel_scope import Body
-from .._runtime._failure_backoff import paced_calls
+from .._runtime._cancel_scope import CancelScope
+from .._runtime._failure_backoff import methods_with_failure_backoff
 from ._last_ticks import interval_ns, keep_ns, mark_of
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
 
@@ -108,7 +108,7 @@ class Tick:
         if self._is_entered:
             raise RuntimeError("a tick can be entered once: iterate over its timer for the next one")
         self._is_entered = True
-        self._timer._begin(self._claim, Body("a tick"))
+        self._timer._begin(self._claim, CancelScope("a tick"))
         return self
 
     async def __aexit__(
@@ -118,7 +118,7 @@ class Tick:
         return await self._timer._end(self._claim, self._at, kind)
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Timer(AsyncIterator[Tick]):
     """Iterates over the ticks that this node claims. Each node creates the same timer with `Node.every` or `Node.cron`.
 
@@ -140,7 +140,7 @@ class Timer(AsyncIterator[Tick]):
         self._records: list[_Record] = []
         self._is_lost = asyncio.Event()
         self._has_waiter = False
-        self._body: Body | None = None
+        self._body: CancelScope | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
         self._now = (0, 0)  # replicated time, and this machine's clock at that moment
         # Set by `_record_run`: the tick since which this node has run all ticks, and wall-clock time minus `steady_ns`.
@@ -374,7 +374,7 @@ class Timer(AsyncIterator[Tick]):
 
     # The work at a tick
 
-    def _begin(self, claim: Claim, body: Body) -> None:
+    def _begin(self, claim: Claim, body: CancelScope) -> None:
         self._set_idle_timeout(None)
         self._body = body
         claim.is_idle = False

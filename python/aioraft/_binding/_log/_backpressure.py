@@ -49,12 +49,12 @@ def as_items(items: Iterable[Data]) -> list[Data]:
     return listed
 
 
-async def wait_for_room(core: DriverHandle, deadline: Deadline) -> None:
+async def wait_for_room(driver: DriverHandle, deadline: Deadline) -> None:
     """Wait until there is room for a proposal. Raises `ProposalTimeoutError`."""
     try:
         async with asyncio.timeout(deadline.seconds()):
-            while core.full:
-                await core.wait_capacity()
+            while driver.full:
+                await driver.wait_capacity()
     except TimeoutError as error:
         raise ProposalTimeoutError(
             f"the proposal waited {deadline.timeout} s for capacity and was not sent: proposals arrive faster than "
@@ -64,9 +64,9 @@ async def wait_for_room(core: DriverHandle, deadline: Deadline) -> None:
 
 
 async def propose_slices(
-    core: DriverHandle, send: SendSlice, items: list[Data], timeout: float | None, max_entry_bytes: int
+    driver: DriverHandle, send: SendSlice, items: list[Data], timeout: float | None, max_entry_bytes: int
 ) -> list[Any]:
-    """Propose `items` by `send`, and wait for room in `core` where necessary; return a result or exception for each."""
+    """Propose `items` by `send`, and wait for room in `driver` where necessary; return a result or exception for each."""
     slices = _split_into_slices(items, max_entry_bytes)
     deadline = Deadline(timeout)
     sent: list[asyncio.Future[list[Any]]] = []
@@ -77,8 +77,8 @@ async def propose_slices(
                 unsent += unsent[:1] * len(part)
                 continue
             try:
-                if core.full:
-                    await wait_for_room(core, deadline)
+                if driver.full:
+                    await wait_for_room(driver, deadline)
                 sent.append(send(part, deadline.seconds()))
             except (ProposalTimeoutError, LockLostError, NodeClosedError, FatalError) as error:
                 if not sent:

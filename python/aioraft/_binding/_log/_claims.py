@@ -57,7 +57,7 @@ from .._errors import (
     safe_repr,
 )
 from .._runtime import runtime
-from .._runtime._cancel_scope import Body
+from .._runtime._cancel_scope import CancelScope
 from .._runtime._job_queue import JobQueue
 from .._runtime._timeouts import Timeouts
 from .._wire._metrics import LockMetrics
@@ -165,7 +165,7 @@ class Claim:
         self.lease: Lease | None = None  # None until the claim is known to be in the cluster's table
         self.token = 0  # 0 while it waits
         self.acquired_at = 0.0
-        self.body: Body | None = None
+        self.body: CancelScope | None = None
         """The body under the lock, if it is an `async with`."""
         self.on_lost: Callable[[], None] | None = None
         """Called by the event loop when the lock is lost. Set it before the first await after `Claims.acquire`."""
@@ -266,8 +266,8 @@ class Leftovers:
     They would expire. But if a copy comes back, its renewals keep all claims of the node alive. So it releases these.
     """
 
-    def __init__(self, numbers_for_copy: Callable[[], ClaimNumbers]) -> None:
-        self._numbers_for_copy = numbers_for_copy
+    def __init__(self, numbers_for_replica: Callable[[], ClaimNumbers]) -> None:
+        self._numbers_for_copy = numbers_for_replica
         self._newest: tuple[ClaimNumbers, Table] | None = None
 
     def use(self, table: Table) -> ClaimNumbers:
@@ -314,7 +314,7 @@ class Claims:
 
     def __init__(
         self,
-        core: DriverHandle,
+        driver: DriverHandle,
         table: Table,
         answer_timeout: float | None,
         session_ttl: float = math.inf,
@@ -334,7 +334,7 @@ class Claims:
         """Called when the cluster has accepted a claim, before any work under it."""
         self._leftovers = leftovers
         self._totals = totals or LockCounts()
-        self.core = core
+        self.driver = driver
         self._answer_timeout = answer_timeout
         self._session_ttl = session_ttl
         self.loop = asyncio.get_running_loop()
@@ -355,7 +355,7 @@ class Claims:
         self._renewing: asyncio.Future[None] | None = None
         self._renewal_sent_at = 0.0
         self._awaiting_renewal: list[asyncio.Future[None]] = []
-        self._holder_waits = HolderWaits(core, table)
+        self._holder_waits = HolderWaits(driver, table)
         self._next_check: asyncio.TimerHandle | None = None
         self._checked_ttl = 0.0  # the shortest `ttl` at the last check
         self._check_at = math.inf  # when the next check is due
@@ -419,11 +419,11 @@ class Claims:
 
     async def _timeout_reason(self, name: str) -> str:
         """Return why a lock was not acquired, as part of an error message: its holders, if they are known in time."""
-        if self.core.leadership[2] is None:
+        if self.driver.leadership[2] is None:
             return f": {NO_LEADER}"
         try:
             async with asyncio.timeout(_HOLDERS_TIMEOUT_S):
-                held = [str(holder_from_core(row)) for row in await self.core.locks(_HOLDERS_SHOWN_MAX, name)]
+                held = [str(holder_from_driver(row)) for row in await self.driver.locks(_HOLDERS_SHOWN_MAX, name)]
         except (TimeoutError, RaftError):
             return ", and no node has reported its holder"
         return f": held by {' and '.join(held)}" if held else ""
@@ -485,7 +485,7 @@ class Claims:
 
         The task is not cancelled, since that would interrupt the closing.
         """
-        if self.core.stopped is not None:  # raises if called from the wrong thread, before anything changes
+        if self.driver.stopped is not None:  # raises if called from the wrong thread, before anything changes
             return []
         own = [claim for claim in self._claims.values() if claim.body is not None and claim.body.is_current_task]
         for claim in own:
@@ -494,7 +494,7 @@ class Claims:
 
     async def close(self, seconds: float) -> None:
         """Mark all locks as lost, and wait until their bodies have ended, for `seconds` at most."""
-        if self.core.stopped is not None:  # raises if called from the wrong thread, before anything changes
+        if self.driver.stopped is not None:  # raises if called from the wrong thread, before anything changes
             return
         self._is_closing = True
         _closed[self] = None
@@ -507,7 +507,7 @@ class Claims:
 
     def keep_until_expiry(self) -> None:
         """Keep a closing client's locks until they expire, if their bodies still run. Closing would free them."""
-        if self._claims and self.core.stopped is None:
+        if self._claims and self.driver.stopped is None:
             self.table.keep_session()
 
     def metrics(self) -> LockMetrics:
@@ -516,7 +516,7 @@ class Claims:
 
     def clock_ahead_ns(self) -> int:
         """Return how far this machine's wall clock is ahead of the cluster's: see `Status.clock_ahead_ns`."""
-        ahead_ns: int = self.core.status()["clock_ahead_ns"]
+        ahead_ns: int = self.driver.status()["clock_ahead_ns"]
         return ahead_ns
 
     def describe_stall(self, ttl: float) -> str:
@@ -534,7 +534,7 @@ class Claims:
         if not self._is_closing:
             self._lost += 1
             self._totals.lost += 1
-            fields = {"node": self.core.status()["id"], "lock": what}
+            fields = {"node": self.driver.status()["id"], "lock": what}
             _log.warning(
                 "%s is lost, and the code that it protects is cancelled%s", what, cause, extra={"aioraft": fields}
             )
@@ -702,7 +702,7 @@ class Claims:
         """
         if change is None or _is_applied(change):
             with contextlib.suppress(RaftError):
-                self.core.wait_leadership(self.core.leadership[0]).add_done_callback(self._watch_node)
+                self.driver.wait_leadership(self.driver.leadership[0]).add_done_callback(self._watch_node)
                 return
         self._has_node_ended = True
         self._finish_if_idle()
@@ -778,7 +778,7 @@ class LockHolder:
         return f"{self.who}{why}" + ("" if self.held_s is None else f" for {self.held_s:.3g} s")
 
 
-def holder_from_core(held: tuple[str, int, int, int | None, int, str]) -> LockHolder:
+def holder_from_driver(held: tuple[str, int, int, int | None, int, str]) -> LockHolder:
     key, holder, token, held_ns, waiting, note = held
     kind, _, name = key.partition(":")
     held_s = None if held_ns is None else held_ns / 1e9

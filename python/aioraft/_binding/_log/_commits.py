@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from ..._core import DriverHandle, Entry
 from .._errors import Compacted, NodeClosedError, ReentrantCallError
-from .._runtime._failure_backoff import paced_call
+from .._runtime._failure_backoff import with_failure_backoff
 from .._runtime._futures import failure_of, has_succeeded, ignore_failure
 from .._runtime._tasks import start_task, until_done
 from .._wire._entries import epoch_of
@@ -29,7 +29,7 @@ _HOW_TO_GO_ON = (
 class _LogRead(NamedTuple):
     """A request to the driver for the entries after an index."""
 
-    core: DriverHandle
+    driver: DriverHandle
     after: int
     applied: int
     """The core's applied index when the request was made."""
@@ -56,7 +56,7 @@ class Commits(AsyncIterator["Entry"]):
 
     def __init__(self, log: Log, after: int | None) -> None:
         self._log = log
-        self._core = log.core()
+        self._core = log.driver()
         self._start = Start.now(log, None, None, read_index) if after is None else None
         after = self._core.applied if after is None else after
         self._fetched_index = after  # every entry up to this index was returned, or is in `_buffer`
@@ -104,7 +104,7 @@ class Commits(AsyncIterator["Entry"]):
         self._position = self._fetched_index
         return batch
 
-    @paced_call
+    @with_failure_backoff
     async def _fetch(self) -> list[Entry]:
         """Wait until entries after `_fetched_index` are applied, and read some: [] if none has a command."""
         if self._is_reading:
@@ -155,7 +155,7 @@ class Commits(AsyncIterator["Entry"]):
 
     def _follow_move(self) -> None:
         if self._core.stopped is not None:  # it stays on a session when a copy arrives, whose log begins later
-            self._core = self._log.core()
+            self._core = self._log.driver()
 
     def _begin_or_resume_log_read(self) -> _LogRead:
         """Return the read of the entries after `_fetched_index`. One that a cancelled wait has left goes on.
@@ -164,7 +164,7 @@ class Commits(AsyncIterator["Entry"]):
         up there, and none would ever reach the reader.
         """
         read = self._log_read
-        is_of_use = read is not None and read.core is self._core and read.after == self._fetched_index
+        is_of_use = read is not None and read.driver is self._core and read.after == self._fetched_index
         if read is None or not is_of_use or read.must_be_repeated:
             result = asyncio.ensure_future(self._core.read_applied(self._fetched_index, _READ_BYTES))
             ignore_failure(result)  # the iteration may be gone
@@ -199,10 +199,10 @@ def read_index(log: Log, _: object) -> Coroutine[Any, Any, int]:
     """
 
     async def read(route: Route) -> int:
-        core = route.started_core()
+        driver = route.started_driver()
         if not (route.is_remote or log.id.group):  # a resting group may need the read to find its leader
-            await wait_until_leader_known(core)  # unlike a pending read, this does not delay the node's close
-        return await core.read_barrier(None)
+            await wait_until_leader_known(driver)  # unlike a pending read, this does not delay the node's close
+        return await driver.read_barrier(None)
 
     return log.wait(lambda: log.on_route(read))
 

@@ -28,7 +28,7 @@ class TermClaim:
     """This node's leadership of a log in one term. It is to a `Term` what a `Claim` is to the grant of a lock."""
 
     log: LogId | None
-    core: DriverHandle
+    driver: DriverHandle
     number: int
     is_wanted_back: bool = False
     """Set if the work in this term is to end although the node still leads, and runs on a thread."""
@@ -38,7 +38,7 @@ class TermClaim:
     @property
     def is_lost(self) -> bool:
         """Whether this node knows that it no longer leads in this term."""
-        return self.core.stopped is not None or self.core.leadership[3] != self.number
+        return self.driver.stopped is not None or self.driver.leadership[3] != self.number
 
     def asks_to_end(self) -> bool:
         """What the application sees as `Term.ended`."""
@@ -98,11 +98,11 @@ def _check_term(claim: TermClaim, log: LogId) -> None:
         raise LockLostError(f"the call was not applied: this node no longer leads in term {claim.number}", False)
 
 
-def fence_of(holding: Holding, log: LogId, core: DriverHandle) -> tuple[tuple[int, int, int] | None, int | None]:
-    """Return the arguments `fence` and `term` for a command that `core` sends. One of them is None."""
+def fence_of(holding: Holding, log: LogId, driver: DriverHandle) -> tuple[tuple[int, int, int] | None, int | None]:
+    """Return the arguments `fence` and `term` for a command that `driver` sends. One of them is None."""
     claim = claim_of(holding, log)
     if isinstance(claim, TermClaim):
         return None, claim.number
     # While a copy of a group comes or goes, locks stay with the copy or session that has taken them.
-    owner = claim.claims.core
-    return (0 if owner is core else owner.status()["id"], claim.number, claim.token), None
+    owner = claim.claims.driver
+    return (0 if owner is driver else owner.status()["id"], claim.number, claim.token), None

@@ -21,12 +21,12 @@ T = TypeVar("T")
 class MovingLog(Log):
     """Its route is the node's copy; or a session on a host, if that copy is missing, moves away or has to catch up."""
 
-    def __init__(self, route: Route, staying_copy: Callable[[], Route | None], session: Callable[[], Route]) -> None:
-        """`staying_copy` returns the node's copy unless that is moving away. `session` may still be connecting."""
+    def __init__(self, route: Route, staying_replica: Callable[[], Route | None], session: Callable[[], Route]) -> None:
+        """`staying_replica` returns the node's copy unless that is moving away. `session` may still be connecting."""
         super().__init__(route)
         self.can_move = True
-        self.has_had_copy = not route.is_remote
-        self._staying_copy, self._session = staying_copy, session
+        self.has_had_replica = not route.is_remote
+        self._staying_copy, self._session = staying_replica, session
         self._arriving: Route | None = None
         """A new copy, until it has caught up. It could answer no call before, or only without a result."""
         self._arrival: asyncio.Future[None] | None = None
@@ -59,17 +59,17 @@ class MovingLog(Log):
             if self.nearest is before or self.nearest.is_remote:
                 return index
 
-    async def wait_for_copy(self) -> None:
-        core = self.core()
+    async def wait_for_replica(self) -> None:
+        driver = self.driver()
         while self.nearest.is_remote and self.nearest.is_open:
             self._arrival = self._arrival or asyncio.get_running_loop().create_future()
-            change = core.wait_leadership(core.leadership[0])  # it also ends with the session
+            change = driver.wait_leadership(driver.leadership[0])  # it also ends with the session
             try:
                 await asyncio.wait([self._arrival, change], return_when=asyncio.FIRST_COMPLETED)
             finally:
                 if not change.cancel():
                     change.exception()  # retrieved, so that asyncio does not report it
-            core = self.core()
+            driver = self.driver()
 
     def _follow_move(self) -> None:
         """The end of a copy can be known before the change of the table."""
@@ -86,7 +86,7 @@ class MovingLog(Log):
         if staying is not None:
             self._wait_for_catch_up(staying)
         if not self.nearest.is_remote:
-            self._leave(self.nearest.started_core())
+            self._leave(self.nearest.started_driver())
 
     def _divert(self, is_diverted: bool) -> None:
         self.is_diverted = is_diverted
@@ -115,7 +115,7 @@ class MovingLog(Log):
             self.on_change()
 
     def _wait_for_catch_up(self, copy: Route) -> None:
-        core = copy.started_core()
+        driver = copy.started_driver()
 
         def adopt(barrier: asyncio.Future[int]) -> None:
             if self._arriving is copy:
@@ -131,20 +131,20 @@ class MovingLog(Log):
                 if self._arriving is copy:  # it has ended
                     self._arriving = None
                 return
-            version, _, leader, _ = core.leadership
+            version, _, leader, _ = driver.leadership
             with contextlib.suppress(RaftError):  # the node is closing
                 if leader is None:
-                    core.wait_leadership(version).add_done_callback(ask_once_led)
+                    driver.wait_leadership(version).add_done_callback(ask_once_led)
                 else:
-                    core.read_barrier(None).add_done_callback(adopt)
+                    driver.read_barrier(None).add_done_callback(adopt)
 
-        if self._arriving is not copy and core.stopped is None:
+        if self._arriving is not copy and driver.stopped is None:
             self._arriving = copy
             ask_once_led()
 
     def _adopt(self, copy: Route) -> None:
         self.replace(copy)
-        self.has_had_copy, self.is_diverted = True, False
+        self.has_had_replica, self.is_diverted = True, False
         if self._arrival is not None:
             self._arrival.set_result(None)
             self._arrival = None

@@ -27,8 +27,8 @@ class _Watch:
 class HolderWaits:
     """Calls with equal arguments share one watch in the core."""
 
-    def __init__(self, core: DriverHandle, table: Claims) -> None:
-        self._core, self._table = core, table
+    def __init__(self, driver: DriverHandle, table: Claims) -> None:
+        self._core, self._table = driver, table
         self._watches: dict[_Key, _Watch] = {}
 
     async def wait(self, name: str, seen: tuple[int, ...] | None) -> list[tuple[int, int]]:

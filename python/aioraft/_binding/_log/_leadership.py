@@ -16,8 +16,8 @@ from ..._core import DriverHandle
 from .._background._loops import LoopTask
 from .._background._supervisor import Handler
 from .._errors import NodeClosedError, RaftError
-from .._runtime._cancel_scope import Body
-from .._runtime._failure_backoff import paced_calls
+from .._runtime._cancel_scope import CancelScope
+from .._runtime._failure_backoff import methods_with_failure_backoff
 from ._fences import LogId, TermClaim
 from ._log import Log
 
@@ -34,7 +34,7 @@ class Leadership:
     """The ID of its leader, if known."""
 
 
-@paced_calls
+@methods_with_failure_backoff
 class LeadershipChanges(AsyncIterator[Leadership]):
     """Iterates over the currently known leader and term, then each change. Returned by `Node.leadership`.
 
@@ -54,17 +54,17 @@ class LeadershipChanges(AsyncIterator[Leadership]):
         return await _until_closed(self._log.wait(self._next))
 
     async def _next(self) -> Leadership:
-        core = self._log.core()
+        driver = self._log.driver()
         while True:
-            version, term, leader, _ = core.leadership
+            version, term, leader, _ = driver.leadership
             current = Leadership(term, leader)
             if current != self._last:
                 self._last = current
                 return current
-            await core.wait_leadership(version)
+            await driver.wait_leadership(version)
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Leading(AsyncIterator["Term"]):
     """Yields each term in which this node is the leader and has caught up, once. Returned by `Node.leading`.
 
@@ -83,14 +83,14 @@ class Leading(AsyncIterator["Term"]):
         return await _until_closed(self._log.wait(self._next))
 
     async def _next(self) -> Term:
-        await self._log.wait_for_copy()
-        core = self._log.core()
+        await self._log.wait_for_replica()
+        driver = self._log.driver()
         while True:
-            version, _, _, leading = core.leadership
+            version, _, _, leading = driver.leadership
             if leading is not None and leading != self._last:
                 self._last = leading
-                return Term(core, leading, self._log.id)
-            await core.wait_leadership(version)
+                return Term(driver, leading, self._log.id)
+            await driver.wait_leadership(version)
 
 
 async def lead(log: Log, terms: Leading, work: Handler) -> None:
@@ -105,7 +105,7 @@ async def lead(log: Log, terms: Leading, work: Handler) -> None:
                 call = worker.prepare(work, lambda: claim.is_lost)
                 call.is_expected = claim.explains
                 # The work gets a `Term` of its own, so that it may enter one, as it would under `leading()`.
-                if await call.run(Term(claim.core, claim.number, claim.log)):
+                if await call.run(Term(claim.driver, claim.number, claim.log)):
                     return
                 # The node keeps its leadership. If the work needs a service that is down, it fails on every node, and
                 # the leadership would go round in circles.
@@ -114,13 +114,13 @@ async def lead(log: Log, terms: Leading, work: Handler) -> None:
     await log.id.home.run("lead()", log.id.group, work_in_next_term)
 
 
-async def wait_until_leader_known(core: DriverHandle) -> Leadership:
-    """Wait until `core` knows a leader, which means that it belongs to a cluster."""
+async def wait_until_leader_known(driver: DriverHandle) -> Leadership:
+    """Wait until `driver` knows a leader, which means that it belongs to a cluster."""
     while True:
-        version, term, leader, _ = core.leadership
+        version, term, leader, _ = driver.leadership
         if leader is not None:
             return Leadership(term, leader)
-        await core.wait_leadership(version)
+        await driver.wait_leadership(version)
 
 
 async def _until_closed(step: Awaitable[T]) -> T:
@@ -142,9 +142,9 @@ class Term:
     catches too.
     """
 
-    def __init__(self, core: DriverHandle, number: int, log: LogId | None = None) -> None:
-        self._claim = TermClaim(log, core, number)
-        self._body: Body | None = None
+    def __init__(self, driver: DriverHandle, number: int, log: LogId | None = None) -> None:
+        self._claim = TermClaim(log, driver, number)
+        self._body: CancelScope | None = None
         self._change: asyncio.Future[None] | None = None
 
     @property
@@ -164,7 +164,7 @@ class Term:
         """Begin the body, which is cancelled when the term ends."""
         if self._body is not None:
             raise RuntimeError("a term can be entered once: iterate over leading() for the next one")
-        self._body = Body("a term")
+        self._body = CancelScope("a term")
         self._watch_leadership()
         return self
 
@@ -182,9 +182,9 @@ class Term:
         if self._body is None or self._body.has_ended:
             return
         if (change is None or change.exception() is None) and not self._claim.is_lost:
-            core = self._claim.core
+            driver = self._claim.driver
             with contextlib.suppress(RaftError):
-                self._change = core.wait_leadership(core.leadership[0])
+                self._change = driver.wait_leadership(driver.leadership[0])
                 self._change.add_done_callback(self._watch_leadership)
                 return
         self._body.cancel(f"this node no longer leads in term {self.number}")

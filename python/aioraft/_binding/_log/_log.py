@@ -18,17 +18,17 @@ from .._errors import (
     UnreadableValueError,
 )
 from .._runtime._deadline import Deadline
-from .._runtime._failure_backoff import pause_after_failures
+from .._runtime._failure_backoff import back_off_after_failures
 from .._state_machine import check_version
 from .._wire._entries import APPLICATION, OBJECT, Data, digest_in
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
 from ._backend import Backend
 from ._backpressure import propose_slices
-from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
+from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_driver
 from ._fences import Holding, fence_of, is_term
 from ._route import Plain, Route
-from ._slow_path import Detour
+from ._slow_path import SlowPath
 from ._subscription_start import STARTING, HeldWrites, Start
 
 T = TypeVar("T")
@@ -82,14 +82,14 @@ class Log:
         """Return the route for a new command."""
         return self.route
 
-    def core(self) -> DriverHandle:
+    def driver(self) -> DriverHandle:
         """Return the nearest core, which may have ended."""
         self._follow_move()
-        return self.nearest.started_core()
+        return self.nearest.started_driver()
 
-    def running_core(self) -> DriverHandle:
+    def running_driver(self) -> DriverHandle:
         self._follow_move()
-        return self.nearest.running_core()
+        return self.nearest.running_driver()
 
     def _follow_move(self) -> None:
         """See `MovingLog`."""
@@ -99,8 +99,8 @@ class Log:
             raise moved
         self._follow_move()
 
-    async def wait_for_copy(self) -> None:
-        """Wait until `core` is one that can lead, if this process may get one."""
+    async def wait_for_replica(self) -> None:
+        """Wait until `driver` is one that can lead, if this process may get one."""
 
     # Proposing
 
@@ -108,16 +108,16 @@ class Log:
         self, data: Data, timeout: Timeout, key: str | None, holding: Holding | None, wants_copy: bool = False
     ) -> Awaitable[Any]:
         """Send a command to the application's state machine. Await the result at once. See `Plain.wants_copy`."""
-        core = self.route.core
-        if key is None and holding is None and not (core is None or self.can_move or STARTING):
+        driver = self.route.driver
+        if key is None and holding is None and not (driver is None or self.can_move or STARTING):
             # No other step of `send` applies, and its coroutine would cost a tenth of such a proposal.
             seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            if (sent := core.propose_unless_full(data, seconds, wants_copy)) is not None:
+            if (sent := driver.propose_unless_full(data, seconds, wants_copy)) is not None:
                 return sent
         return self.send(Plain(data, key, wants_copy), timeout, holding)
 
     async def send(self, request: Any, timeout: Timeout, holding: Holding | None = None) -> Any:
-        """Encode a request, propose it, and return its result. If it must wait for anything first, it takes a `Detour`.
+        """Encode a request, propose it, and return its result. If it must wait for anything first, it takes a `SlowPath`.
 
         A request that is not `Plain` is one of the route's back end, which encodes it and decodes its result.
         """
@@ -128,7 +128,7 @@ class Log:
                 route = self.nearest  # a copy can still lead while it moves away, and other calls go to a session
             else:
                 route = self.current() if self.is_diverted else self.route
-            core, budget = route.core or route.started_core(), route.budget
+            driver, budget = route.driver or route.started_driver(), route.budget
             began = None if route.clock is None else route.clock()
             outgoing: Any  # an `Outgoing`, or None
             if type(request) is Plain:
@@ -141,26 +141,28 @@ class Log:
                 if (
                     outgoing is None
                     or outgoing[2] is None  # its memory is not reserved
-                    or core.full
+                    or driver.full
                     or (STARTING and self.held_writes.must_wait(self, request))
                 ):
-                    detour = detour or Detour(self, route, request, Deadline(seconds, began))
+                    detour = detour or SlowPath(self, route, request, Deadline(seconds, began))
                     outgoing, left_s, key = await detour.wait(outgoing), detour.deadline.seconds(), detour.key
                 data, version, size_bytes, is_unchecked, needs_fence = outgoing
-                fence, term = (None, None) if holding is None else fence_of(holding, self.id, core)
+                fence, term = (None, None) if holding is None else fence_of(holding, self.id, driver)
                 if fence is None and needs_fence:
                     fence = _NO_FENCE
                 if budget is not None:
                     budget.taken_bytes += size_bytes
                 try:
-                    result = await core.propose_in_task(data, left_s, kind, key, is_unchecked, fence, term, wants_copy)
+                    result = await driver.propose_in_task(
+                        data, left_s, kind, key, is_unchecked, fence, term, wants_copy
+                    )
                     break
                 except AppliedWithoutResultError as error:
                     if key is None or detour is None:
                         raise
                     return await self._end_repeat(route, key, error, detour.deadline)
                 except DeclinedError:
-                    detour = detour or Detour(self, route, request, Deadline(seconds, began))
+                    detour = detour or SlowPath(self, route, request, Deadline(seconds, began))
                     detour.declined, outgoing = bytes(data), None
                 except ApplyError as error:
                     self._explain(error, backend, version)
@@ -177,7 +179,9 @@ class Log:
             return result.value if type(result) is Encoded else result
         except Exception as error:
             if not (self.can_move and isinstance(error, CopyMovedError)):
-                await pause_after_failures()  # inlined, because `@paced_call` would add a coroutine to each call
+                await (
+                    back_off_after_failures()
+                )  # inlined, because `@with_failure_backoff` would add a coroutine to each call
                 raise
             error.raise_if_sent()
         self._follow_move()
@@ -223,23 +227,23 @@ class Log:
         self, items: list[Data], seconds: float | None, holding: Holding | None, wants_copy: bool
     ) -> Awaitable[list[Any]]:
         route = self.nearest if holding is not None and is_term(holding) else self.current()  # as in `send`
-        core = route.started_core()
+        driver = route.started_driver()
 
         def send(part: list[Data], left_s: float | None) -> asyncio.Future[list[Any]]:
-            fence, term = (None, None) if holding is None else fence_of(holding, self.id, core)
-            return core.propose_many(part, left_s, APPLICATION, fence, term, wants_copy)
+            fence, term = (None, None) if holding is None else fence_of(holding, self.id, driver)
+            return driver.propose_many(part, left_s, APPLICATION, fence, term, wants_copy)
 
-        return propose_slices(core, send, items, seconds, self.config.max_entry_bytes)
+        return propose_slices(driver, send, items, seconds, self.config.max_entry_bytes)
 
     def propose_from_thread(
         self, data: Data, run: Callable[[float | None, Callable[[Any], bool] | None], T], clock: Callable[[], float]
     ) -> T:
         """Propose without a task. `run(seconds, begin)` blocks, and proposes on the event loop unless `begin` has."""
-        core, seconds, began = self.route.core, self.config.propose_timeout, clock()
-        if core is None or self.is_diverted or STARTING:
+        driver, seconds, began = self.route.driver, self.config.propose_timeout, clock()
+        if driver is None or self.is_diverted or STARTING:
             return run(seconds, None)
         try:
-            return run(seconds, functools.partial(core.propose_for_thread, data=data, timeout=seconds))
+            return run(seconds, functools.partial(driver.propose_for_thread, data=data, timeout=seconds))
         except CopyMovedError as error:
             error.raise_if_sent()
         return run(None if seconds is None else max(0.0, seconds - (clock() - began)), None)
@@ -259,7 +263,7 @@ class Log:
                     self._go_on_after(moved)
                     left = Deadline(seconds, began).seconds()
         except Exception:
-            await pause_after_failures()
+            await back_off_after_failures()
             raise
 
     def on_route(self, action: Callable[[Route], Awaitable[T]]) -> Awaitable[T]:
@@ -268,7 +272,7 @@ class Log:
 
     def barrier(self, seconds: float | None) -> Awaitable[int]:
         """Await the result at once."""
-        return self.nearest.started_core().read_barrier_in_task(seconds)
+        return self.nearest.started_driver().read_barrier_in_task(seconds)
 
     async def wait(self, action: Callable[[], Awaitable[T]]) -> T:
         """Return the result of an action that waits for news. It begins again on each new route."""
@@ -305,8 +309,8 @@ class Log:
         seconds = self.config.read_timeout
         try:
             async with asyncio.timeout(seconds):
-                held = await self.read(lambda _: self.running_core().locks(limit, name), None)
-                return [it for it in map(holder_from_core, held) if it.kind != JOINING]
+                held = await self.read(lambda _: self.running_driver().locks(limit, name), None)
+                return [it for it in map(holder_from_driver, held) if it.kind != JOINING]
         except TimeoutError as error:
             raise ReadTimeoutError(
                 f"no node responded to the request for the list of locks within {seconds} s"
@@ -322,6 +326,6 @@ class Log:
     async def list_after_change(self, name: str, seen: Tokens | None) -> tuple[Tokens, list[LockHolder]]:
         """As `wait_holders`. Return the tokens for the next call, and the holders in full."""
         holders = await self.wait_holders(name, seen)
-        listed = [*map(holder_from_core, await self.wait(lambda: self.claims().core.locks(LISTED_MAX, name)))]
+        listed = [*map(holder_from_driver, await self.wait(lambda: self.claims().driver.locks(LISTED_MAX, name)))]
         # The list may have a newer holder. With the earlier tokens, its end would not count as a change.
         return (*(it.token for it in listed), *(token for _, token in holders[LISTED_MAX:])), listed

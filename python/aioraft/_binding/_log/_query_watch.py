@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable
 from typing import Any, TypeVar
 
 from .._errors import NodeClosedError, UnreadableValueError
-from .._runtime._failure_backoff import paced_calls
+from .._runtime._failure_backoff import methods_with_failure_backoff
 from .._state_machine import check_version
 from .._wire._outcomes import CopiedResult, decode, is_result, unwrap_result
 from .._wire._query_result import Answer
@@ -20,7 +20,7 @@ from ._typed_results import result_reader
 T = TypeVar("T")
 
 
-@paced_calls
+@methods_with_failure_backoff
 class AnswerWatch(AsyncIterator[T]):
     """Made by `Calls.watch`. A class, because a cancelled wait would end a generator."""
 

@@ -53,8 +53,8 @@ class Route(abc.ABC):
         self.config = config
         self.log_id: LogId = LogId(Loops(config.close_timeout) if beside is None else beside.log_id.home, group)
         self.lock_totals: LockCounts = LockCounts() if beside is None else beside.lock_totals
-        self.of_first_group: Route = beside.of_first_group if beside is not None and group else self
-        self.core: DriverHandle | None = None
+        self.of_main_log: Route = beside.of_main_log if beside is not None and group else self
+        self.driver: DriverHandle | None = None
         self.is_remote = False
         self.is_closing = False
         self.clock: Callable[[], float] | None = None
@@ -69,18 +69,18 @@ class Route(abc.ABC):
 
     # The core
 
-    def started_core(self) -> DriverHandle:
+    def started_driver(self) -> DriverHandle:
         """Raises if it is not started. After its end, the core's own methods raise."""
-        if self.core is None:
+        if self.driver is None:
             raise self.not_running_error()
-        return self.core
+        return self.driver
 
-    def running_core(self) -> DriverHandle:
+    def running_driver(self) -> DriverHandle:
         """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
-        core = self.core
-        if core is None:
+        driver = self.driver
+        if driver is None:
             raise self.not_running_error()
-        stopped = core.stopped
+        stopped = driver.stopped
         if stopped is not None:
             error = copy.copy(stopped)  # a copy, so that each call has its own traceback
             if isinstance(error, RaftError):
@@ -88,7 +88,7 @@ class Route(abc.ABC):
             raise error from stopped.__cause__
         if self.is_closing:
             raise self.not_running_error()
-        return core
+        return driver
 
     def not_running_error(self) -> NodeClosedError:
         if self.is_closing:
@@ -97,21 +97,21 @@ class Route(abc.ABC):
 
     @property
     def is_open(self) -> bool:
-        return self.core is not None and self.core.stopped is None and not self.is_closing
+        return self.driver is not None and self.driver.stopped is None and not self.is_closing
 
     @property
     def has_moved(self) -> bool:
-        return isinstance(self.started_core().stopped, CopyMovedError)
+        return isinstance(self.started_driver().stopped, CopyMovedError)
 
     def outdate(self) -> None:  # noqa: B027 - only a copy has a state
         """This route has ended, and its log goes on through another one."""
 
     def claims(self) -> Claims:
-        core = self.running_core()
+        driver = self.running_driver()
         if self.held is None:
             timeout, leftovers = self.config.propose_timeout, self._leftovers()
             self.held = Claims(
-                core, _core.Claims(core), timeout, self.session_ttl, leftovers, self.lock_totals, self.log_id
+                driver, _core.Claims(driver), timeout, self.session_ttl, leftovers, self.lock_totals, self.log_id
             )
             self.held.on_claim = functools.partial(self.log_id.home.on_claim, self.log_id.group)
         return self.held

@@ -1,4 +1,4 @@
-"""`Detour`: all for which a request may have to wait before `Log.send` proposes it. Most requests never take one."""
+"""`SlowPath`: all for which a request may have to wait before `Log.send` proposes it. Most requests never take one."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ._route import Plain, Route
 from ._subscription_start import STARTING, Log
 
 
-class Detour:
+class SlowPath:
     """The waits of one request on one route. They share its deadline."""
 
     def __init__(self, log: Log, route: Route, request: Any, deadline: Deadline) -> None:
@@ -28,14 +28,14 @@ class Detour:
 
         `outgoing` is the request as far as it could be encoded without waiting.
         """
-        log, request, core = self._log, self._request, self._route.started_core()
+        log, request, driver = self._log, self._request, self._route.started_driver()
         data, version, size_bytes, is_unchecked, needs_fence = outgoing or await self._negotiate()
         if STARTING and log.held_writes.must_wait(log, request):
             data = bytes(data) if type(data) in (bytearray, memoryview) else data  # its owner may reuse it meanwhile
             await log.held_writes.wait(log, request, self.deadline)
             size_bytes = None  # the memory may be taken by now
-        if core.full:
-            await wait_for_room(core, self.deadline)
+        if driver.full:
+            await wait_for_room(driver, self.deadline)
             size_bytes = None
         if size_bytes is None:
             size_bytes = await self._reserve_memory(data, version)

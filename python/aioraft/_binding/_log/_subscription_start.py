@@ -177,5 +177,5 @@ def _is_same(log: Log, other: Log) -> bool | None:
 
 
 def _members(log: Log) -> set[tuple[int, str]]:
-    status = log.route.of_first_group.started_core().status()
+    status = log.route.of_main_log.started_driver().status()
     return {(it["id"], it["address"]) for it in status["peers"] + [status] * (status["role"] != "client")}

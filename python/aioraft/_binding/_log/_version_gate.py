@@ -48,8 +48,8 @@ class Route(Protocol):
 
     @property
     def is_remote(self) -> bool: ...
-    def started_core(self) -> DriverHandle: ...
-    def running_core(self) -> DriverHandle: ...
+    def started_driver(self) -> DriverHandle: ...
+    def running_driver(self) -> DriverHandle: ...
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport: ...
 
 
@@ -68,7 +68,7 @@ class VersionGate:
     def has_reached(self, needed: int) -> bool:
         """Whether the version is known to be in effect."""
         if not self._route.is_remote:
-            return needed <= self._route.started_core().version
+            return needed <= self._route.started_driver().version
         return needed <= (self._reached if runtime.monotonic() < self._reached_until_s else 1)
 
     async def wait(self, needed: int, deadline: Deadline) -> None:
@@ -82,7 +82,7 @@ class VersionGate:
 
     def _describe_silence(self) -> str:
         """Say why no replica has reported an obstacle."""
-        if not self._route.started_core().status()["leader"]:
+        if not self._route.started_driver().status()["leader"]:
             return NO_LEADER
         return "the upgrade is in progress, or a member must catch up first"
 
@@ -114,7 +114,7 @@ class VersionGate:
     async def _request(self, version: int) -> None:
         """The next report tells the outcome. `upgrade` may take longer than this proposal waits."""
         with contextlib.suppress(ProposalTimeoutError, OutcomeUnknownError, ApplyError, AppliedWithoutResultError):
-            await self._route.running_core().propose(encode_upgrade(version), _UPGRADE_TIMEOUT_S, UPGRADE)
+            await self._route.running_driver().propose(encode_upgrade(version), _UPGRADE_TIMEOUT_S, UPGRADE)
 
 
 def _upgrade_error(report: VersionReport, needed: int) -> UpgradeError:

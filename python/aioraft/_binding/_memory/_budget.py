@@ -24,7 +24,7 @@ from .._compat.errors import NEVER_FITS
 from .._errors import MemoryLimitError, RaftError, format_bytes
 from .._wire._entries import UNREACHABLE_INDEX
 from .._wire._status import MemoryStatus
-from ._dead_letter_counts import FailedJobs, HasQueues
+from ._dead_letter_counts import DeadLetterCounts, HasQueues
 from ._process import UNCHECKED_BYTES, Gauge
 
 if TYPE_CHECKING:
@@ -147,11 +147,11 @@ class Budget:
     """The limits that it counts in `Metrics.limits`."""
 
     def __init__(
-        self, node_id: int, core: DriverHandle, config: Config, on_report: Callable[[DriverHandle], None]
+        self, node_id: int, driver: DriverHandle, config: Config, on_report: Callable[[DriverHandle], None]
     ) -> None:
-        """Report this node's memory from now on, until `core` ends. `on_report` shares the timer of these reports."""
+        """Report this node's memory from now on, until `driver` ends. `on_report` shares the timer of these reports."""
         self.past_bytes = 0
-        """What the `Past` of each log keeps, together. That has a limit of its own."""
+        """What the `UndoLog` of each log keeps, together. That has a limit of its own."""
         self.pasts: dict[Recording, None] = {}
         self.taken_bytes = self.ended_bytes = 0
         """The sums of all admitted commands, and of those that are no longer in flight."""
@@ -166,7 +166,7 @@ class Budget:
         self.refusals = dict(self.NO_REFUSALS)
         self.turn = asyncio.Lock()
         """Held by the call that waits for room, so that calls keep their order."""
-        self._id, self._core, self._config = node_id, core, config
+        self._id, self._core, self._config = node_id, driver, config
         self._loop = asyncio.get_running_loop()
         self._sizes: dict[Counted, Size] = {}
         self._rows = self._state_bytes = self._common_bytes = 0
@@ -180,7 +180,7 @@ class Budget:
         """Likewise for the whole state."""
         self._largest: str | None = None
         """Kept until the next report: a node may have thousands of groups, and of refusals."""
-        self._failed_jobs = FailedJobs(core)
+        self._failed_jobs = DeadLetterCounts(driver)
         self._on_report = on_report
         self._gauge = Gauge()
         self._members: dict[int, _Member] = {}
@@ -191,7 +191,7 @@ class Budget:
         self._timer: asyncio.TimerHandle | None = None
         self._report()
         with contextlib.suppress(RaftError):  # the node has stopped already, which its calls report
-            core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._end)
+            driver.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._end)
 
     # Commands
 

@@ -1,4 +1,4 @@
-"""`FailedJobs`: counts the jobs that queues have set aside, for the node's status.
+"""`DeadLetterCounts`: counts the jobs that queues have set aside, for the node's status.
 
 The `Budget` knows which logs have changed, and reports to the core about once a second. This count goes along with
 that, so it needs neither a timer of its own, nor a walk over thousands of idle groups.
@@ -25,9 +25,9 @@ class HasQueues(Protocol):
     def count_failed_jobs(self) -> int: ...
 
 
-class FailedJobs:
-    def __init__(self, core: DriverHandle) -> None:
-        self._core = core
+class DeadLetterCounts:
+    def __init__(self, driver: DriverHandle) -> None:
+        self._core = driver
         self._changed: set[HasQueues] = set()
         self._counts: dict[HasQueues, int] = {}
         """Only the logs that have failed jobs."""

@@ -15,11 +15,11 @@ from .._shortages import DescriptorShortage
 from .._state_machine import StateMachine
 from .._wire._inventory_rows import Contents, InGroup
 from .._wire._outcomes import NO_OBJECTS
-from ._checks._apply_failures import RaisedEntries
+from ._checks._apply_failures import ApplyFailures
 from ._checks._digests import Digests
 from ._checks._replay_check import ReplayCheck
 from ._checks._state_comparison import StateComparison
-from ._replica_context import CopySite
+from ._replica_context import ReplicaContext
 
 
 class Applier(abc.ABC):
@@ -38,10 +38,10 @@ class Applier(abc.ABC):
     # The life of a replica
 
     @abc.abstractmethod
-    def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> object:
+    def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> object:
         """Return the object whose `apply`, `snapshot` and `restore` the core calls (`bridge/state_machine`)."""
 
-    def attach(self, site: CopySite) -> None:  # noqa: B027 - a state machine needs nothing of its node
+    def attach(self, context: ReplicaContext) -> None:  # noqa: B027 - a state machine needs nothing of its node
         """The core runs."""
 
     def after_upgrade(self) -> None:  # noqa: B027

@@ -28,8 +28,8 @@ class ClientWaits:
         """What has arrived before the node has started."""
         self._tasks: dict[int, asyncio.Task[None]] = {}
 
-    def attach(self, core: DriverHandle) -> None:
-        self._core = core
+    def attach(self, driver: DriverHandle) -> None:
+        self._core = driver
         while self._early:
             self.handle(*self._early.popitem()[1])
 
@@ -45,7 +45,7 @@ class ClientWaits:
         elif task := self._tasks.pop(token, None):
             task.cancel()
 
-    async def _serve(self, core: DriverHandle, caller: QueryCaller, question: bytes) -> None:
+    async def _serve(self, driver: DriverHandle, caller: QueryCaller, question: bytes) -> None:
         token, index = caller.token, None
         try:
             news, index = await self._wait_for_news(question, caller)
@@ -56,4 +56,4 @@ class ClientWaits:
             answer = of_error(to_client(error) if isinstance(error, MemoryLimitError) else error)
         finally:
             self._tasks.pop(token, None)
-        core.answer_wait(token, answer, index)
+        driver.answer_wait(token, answer, index)

@@ -19,7 +19,7 @@ from .._state_machine import StateMachine, _overrides, has_snapshot, is_durable,
 from .._wire._digest_reports import decode_report, encode_report
 from .._wire._entries import APPLICATION, NOTE, OBJECT, REGISTER_OBJECTS
 from ._applier import Applier
-from ._checks._apply_failures import RaisedEntries
+from ._checks._apply_failures import ApplyFailures
 from ._checks._digests import STATE_DIGEST_PART, Digests, value_digest
 from ._checks._replay_check import ReplayCheck
 from ._checks._state_comparison import StateComparison
@@ -78,7 +78,7 @@ class ComparedMachine(Applier):
     def __init__(self, machine: StateMachine[Any]) -> None:
         self.copies = StateComparison(f"{type(machine).__name__}.apply", encode_report)
         self.replay: ReplayCheck | None = None
-        self._raised: RaisedEntries | None = None
+        self._raised: ApplyFailures | None = None
         self.route: Route | None = None
         self.own = self._machine = machine
         self.has_digests = _overrides(machine, "state_digest")
@@ -87,7 +87,7 @@ class ComparedMachine(Applier):
         self.query, self.snapshot = machine.query, machine.snapshot
         self.make_durable, self.durable_applied = machine.make_durable, machine.durable_applied
 
-    def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> ComparedMachine:
+    def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> ComparedMachine:
         self.route, self.replay, self._raised = route, replay, raised
         return self
 

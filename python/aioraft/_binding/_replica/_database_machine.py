@@ -16,11 +16,11 @@ from .._runtime import runtime
 from .._runtime._fork_gate import fork_gate
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage, is_out_of_descriptors
 from .._wire._entries import APPLICATION
-from ._checks._apply_failures import RaisedEntries
+from ._checks._apply_failures import ApplyFailures
 from ._checks._replay_check import ReplayCheck
 from ._checks._row_checks import RowChecks
 from ._compared_machine import ComparedMachine, _entry_kind
-from ._replica_context import CopySite
+from ._replica_context import ReplicaContext
 from ._writer_thread import WriterThread
 
 _FIRST_WAIT_S: Final = 0.01
@@ -50,7 +50,7 @@ class DatabaseMachine(ComparedMachine):
     def is_midway(self) -> bool:
         return self._is_committing or self.restored is not None
 
-    def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> ComparedMachine:
+    def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> ComparedMachine:
         self._database = self._machine._aioraft_database()
         self._checkpoint_warning = ShortageWarning("a checkpoint of the database")
         self.make_durable = self._make_durable
@@ -59,15 +59,15 @@ class DatabaseMachine(ComparedMachine):
             self.copies.rows = self._row_checks
         return super().open(route, replay, raised)
 
-    def connect(self, core: DriverHandle) -> None:
+    def connect(self, driver: DriverHandle) -> None:
         """Call this before the core starts."""
-        self._core = core
+        self._core = driver
         if runtime.has_threads:
             fork_gate.add_running_loop()
 
-    def attach(self, site: CopySite) -> None:
+    def attach(self, context: ReplicaContext) -> None:
         if self._row_checks is not None:
-            self._row_checks.attach(site.core)
+            self._row_checks.attach(context.driver)
 
     def pause_checks(self) -> None:
         """The database is about to be replaced or closed."""

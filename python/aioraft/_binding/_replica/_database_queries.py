@@ -56,8 +56,8 @@ class Host(Progress, Protocol):
 
     name: str
 
-    def running_core(self) -> DriverHandle: ...
-    def started_core(self) -> DriverHandle: ...
+    def running_driver(self) -> DriverHandle: ...
+    def started_driver(self) -> DriverHandle: ...
     def check_answer(self, size_bytes: int) -> None: ...
 
 
@@ -170,7 +170,7 @@ class DatabaseQueries:
             while True:
                 await asyncio.sleep(0)
                 await self._host.entry_ended()
-                index, began = self._host.running_core().applied, runtime.work_time()
+                index, began = self._host.running_driver().applied, runtime.work_time()
                 value, attempts_left = self._try_on_loop(question), attempts_left - 1
                 if value is not UNFINISHED or not attempts_left or runtime.work_time() - began > _QUICK_CPU_S:
                     return LateAnswer(value, index)
@@ -213,7 +213,7 @@ class DatabaseQueries:
             if self._applier.checkpoint is not None:
                 await until_done(self._applier.checkpoint)
                 await self._host.entry_ended()
-            index = self._host.running_core().applied
+            index = self._host.running_driver().applied
             read = run_repeatable(self._database.pin)
             on_error.callback(read.release)
             cpu_s: list[float] = []
@@ -245,7 +245,7 @@ class DatabaseQueries:
         try:
             answer = self.begin(question, caller.has_given_up)
         except ReadTimeoutError as error:
-            self._host.started_core().time_out_query(caller.token, str(error))
+            self._host.started_driver().time_out_query(caller.token, str(error))
             return UNFINISHED
         if answer is UNFINISHED:
             self._client_tasks.add(task := start_task(self._finish_for_client(question, caller)))
@@ -264,13 +264,13 @@ class DatabaseQueries:
         except (NodeClosedError, FatalError):
             return  # the client repeats the query at its next node
         except ReadTimeoutError as error:
-            self._host.started_core().time_out_query(caller.token, str(error))
+            self._host.started_driver().time_out_query(caller.token, str(error))
             return
         except Exception as error:
             answer = of_error(error)
         finally:
             query.cancel()
-        self._host.started_core().answer_wait(caller.token, answer)
+        self._host.started_driver().answer_wait(caller.token, answer)
 
 
 def _always() -> bool:

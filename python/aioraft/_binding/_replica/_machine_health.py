@@ -78,24 +78,24 @@ class MachineHealth:
         else:
             self._schedule_troubles[schedule] = trouble
 
-    def report(self, core: DriverHandle) -> None:
+    def report(self, driver: DriverHandle) -> None:
         """Pass the status to the node's core, if it has changed."""
         if not self._has_machine:
             return
         status = MachineStatus(
-            folder_bytes=None if self._folder is None else self._folder.measure(core.applied),
+            folder_bytes=None if self._folder is None else self._folder.measure(driver.applied),
             undeclared_exceptions=self._exceptions,
             last_exception=self._last_exception,
             has_recent_exception=self._has_recent_exception(),
             schedule_trouble=self._describe_schedules(),
-            readiness_trouble=None if self.readiness is None else self.readiness.review(core),
+            readiness_trouble=None if self.readiness is None else self.readiness.review(driver),
             sqlite_releases=self._sqlite_releases,
             snapshot_trouble=self._describe_snapshots(),
-            migrations=None if self._migration_status is None else self._migration_status(core.applied),
+            migrations=None if self._migration_status is None else self._migration_status(driver.applied),
         )
         if status != self._reported:
             self._reported = status
-            core.set_machine_status(status)
+            driver.set_machine_status(status)
 
     def _has_recent_exception(self) -> bool:
         return self._last_exception is not None and runtime.wall_ns() - self._last_exception_ns < _RECENT_NS

@@ -1,4 +1,4 @@
-"""`MachineGuard` keeps a running node without a state machine from discarding another member's commands (rule D7).
+"""`MissingMachineGuard` keeps a running node without a state machine from discarding another member's commands (rule D7).
 
 In a cluster without any state machine, a command of `Node.propose` is rejected, and the nodes continue. But a script
 that starts before its service, in an empty directory, cannot tell such a cluster from one whose other members apply
@@ -37,7 +37,7 @@ class MachinePresence(enum.IntEnum):
     WITH_OBJECTS = 3
 
 
-class MachineGuard:
+class MissingMachineGuard:
     def __init__(self, node_id: int, data_dir: str | None, *, may_be_script: bool) -> None:
         """`may_be_script`: the node runs under `from_env`, so another program may share its directory."""
         self._node_id = node_id
@@ -50,9 +50,9 @@ class MachineGuard:
         self._reported: dict[int, bool] = {}
         """Whether each node's last digest report came from a state machine. Needed for releases before 0.5.0."""
 
-    def connect(self, core: DriverHandle) -> None:
+    def connect(self, driver: DriverHandle) -> None:
         """Call this before the core starts."""
-        self._core = core
+        self._core = driver
 
     def check_command(self, entry: Entry) -> None:
         """Call this before rejecting a command. Raises `MachineMissing` if another member can apply it."""

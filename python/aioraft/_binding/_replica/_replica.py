@@ -33,11 +33,11 @@ from .._wire._entries import plain_index
 from .._wire._idempotency_cache import FirstCall, keep
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error
-from .._wire._queries import ABOUT_NODE, FindFirstCall, NodeQuestion, ReportVersion, decode_node_question, decode_wait
+from .._wire._queries import ABOUT_NODE, FindFirstCall, NodeQuery, ReportVersion, decode_node_query, decode_wait
 from .._wire._query_result import Answer
 from .._wire._versions import VersionReport
 from ._applier import Applier
-from ._checks._apply_failures import RaisedEntries
+from ._checks._apply_failures import ApplyFailures
 from ._checks._readiness import Readiness
 from ._checks._replay_check import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
@@ -47,11 +47,11 @@ from ._compared_machine import ComparedMachine
 from ._database_machine import DatabaseMachine
 from ._database_queries import DatabaseQueries
 from ._machine_health import MachineHealth
-from ._missing_machine_guard import MachineGuard
-from ._replica_context import CopySite
+from ._missing_machine_guard import MissingMachineGuard
+from ._replica_context import ReplicaContext
 from ._scheduled_commands import Schedule
 from ._upgrades import Upgrades
-from ._watched_queries import WatchedQuestions
+from ._watched_queries import WatchedQueries
 
 
 class NodeParts(NamedTuple):
@@ -61,7 +61,7 @@ class NodeParts(NamedTuple):
     data_dir: str | None
     checks: CheckSchedule | None
     """None without a data directory."""
-    answer: Callable[[NodeQuestion], object]
+    answer: Callable[[NodeQuery], object]
     has_workers: bool
     """Whether clients on its machine may share its memory. One takes twice an answer's size to receive it."""
     is_in_test: bool
@@ -91,12 +91,12 @@ class Replica(Route):
 
     node: NodeParts
     copies: StateComparison
-    site: CopySite
+    context: ReplicaContext
     upgrades: Upgrades
     """Also used by the core."""
     database_queries: DatabaseQueries | None = None
     """Set if the state machine has an embedded database."""
-    machine_guard: MachineGuard | None = None
+    machine_guard: MissingMachineGuard | None = None
     """Set before `open`, for the main log of a node without a state machine."""
 
     def __init__(
@@ -137,9 +137,9 @@ class Replica(Route):
             self.backend.serve(log)
 
     def open(
-        self, node: NodeParts, make_core: Callable[[object, bool, bool], DriverHandle], durable_index: int = 0
+        self, node: NodeParts, make_driver: Callable[[object, bool, bool], DriverHandle], durable_index: int = 0
     ) -> DriverHandle:
-        """`make_core` gets what applies the entries, whether that takes batches, and whether it has snapshots.
+        """`make_driver` gets what applies the entries, whether that takes batches, and whether it has snapshots.
 
         `durable_index` is the plain index up to which a state that is durable by itself has applied the log.
         """
@@ -153,7 +153,7 @@ class Replica(Route):
             self.copies.begin_group(group.path, group.first.copies)
             self.clock = asyncio.get_running_loop().time
         if own is not None:
-            raised = self.copies.raised = RaisedEntries(self.copies, durable_index)
+            raised = self.copies.raised = ApplyFailures(self.copies, durable_index)
             if group is None:
                 readiness = Readiness(self.copies, raised, functools.partial(is_refusal, own))
                 node.health.readiness = raised.readiness = readiness
@@ -170,36 +170,36 @@ class Replica(Route):
         self.upgrades = Upgrades(self.state_machine, self.name, node.id, kind, applier)
         if has_schedule(self.state_machine):
             self.schedule = Schedule(self, self.version_gate, self.state_machine.scheduled_command, node.health)
-        for_core = applier.open(self, self.replay, self.copies.raised)
-        self.core = core = make_core(for_core, has_batch(machine), has_snapshot(machine))
+        for_driver = applier.open(self, self.replay, self.copies.raised)
+        self.driver = driver = make_driver(for_driver, has_batch(machine), has_snapshot(machine))
         if isinstance(applier, DatabaseMachine):
-            applier.connect(core)
+            applier.connect(driver)
             database = machine._aioraft_database()
             node.health.add_database(database, node.id)
             self.database_queries = DatabaseQueries(self, applier, database)
         if self.machine_guard is not None:
-            self.machine_guard.connect(core)
+            self.machine_guard.connect(driver)
         if self.replay is not None:
-            self.replay.attach(core)
+            self.replay.attach(driver)
         if self.copies.raised is not None:
-            self.copies.raised.attach(core)
-        return core
+            self.copies.raised.attach(driver)
+        return driver
 
     async def wait_for_state(self, durable_index: int) -> None:
         """Wait until the node's own log has restored its snapshot, and checked its replay. Raises `FatalError`."""
         if self.replay is not None:
             return await self.replay.wait()
-        core = self.started_core()
-        snapshot_index = plain_index(core.status()["snapshot_index"])
+        driver = self.started_driver()
+        snapshot_index = plain_index(driver.status()["snapshot_index"])
         if durable_index and durable_index == snapshot_index:
             # The snapshot of a repair is restored even then (rule E3). Any answer of the core waits behind that.
-            await core.locks(0)
-        while max(durable_index, plain_index(core.applied)) < snapshot_index:
-            await core.wait_applied(core.applied)
+            await driver.locks(0)
+        while max(durable_index, plain_index(driver.applied)) < snapshot_index:
+            await driver.wait_applied(driver.applied)
 
     def prepare_to_close(self) -> None:
         """A state that is durable by itself takes no snapshot when it closes, which is when others store this."""
-        if self.core is not None and self.copies.raised is not None and is_durable(self.machine):
+        if self.driver is not None and self.copies.raised is not None and is_durable(self.machine):
             self.copies.raised.store()
 
     def close_state(self, close_folder: Callable[[], None]) -> None:
@@ -211,19 +211,23 @@ class Replica(Route):
             self.database_queries.close()
 
     def attach(self) -> None:
-        core, group = self.started_core(), self._group
+        driver, group = self.started_driver(), self._group
         if group is None:
-            node_core, budget, is_common = core, Budget(self.node.id, core, self.config, self.node.health.report), True
+            node_driver, budget, is_common = (
+                driver,
+                Budget(self.node.id, driver, self.config, self.node.health.report),
+                True,
+            )
         else:
-            node_core, budget, is_common = group.first.site.core, group.first.site.budget, group.is_common
+            node_driver, budget, is_common = group.first.context.driver, group.first.context.budget, group.is_common
         self.budget = budget
-        path, shared = (None, {}) if group is None else (group.path, group.first.site.shared)
-        self.site = CopySite(
-            self.node.id, self.config, core, node_core, budget, is_common, self.running_core, path, shared
+        path, shared = (None, {}) if group is None else (group.path, group.first.context.shared)
+        self.context = ReplicaContext(
+            self.node.id, self.config, driver, node_driver, budget, is_common, self.running_driver, path, shared
         )
-        self.applier.attach(self.site)
-        self.copies.attach(core)
-        self.client_waits.attach(core)
+        self.applier.attach(self.context)
+        self.copies.attach(driver)
+        self.client_waits.attach(driver)
         if self.schedule is not None:
             self.schedule.start(self.node.context.copy())
 
@@ -245,13 +249,13 @@ class Replica(Route):
                 f"the call needs version {needed}, but {type(self.state_machine).__name__} knows only version "
                 f"{self.known_version}: {remedy}"
             )
-        self.running_core()
+        self.running_driver()
         await self.wait_until_readable(stale, None)
         return self._report_version(needed)
 
     def _report_version(self, needed: int) -> VersionReport:
         first = self if self._group is None else self._group.first
-        return self.upgrades.report(needed, self.started_core(), first.started_core())
+        return self.upgrades.report(needed, self.started_driver(), first.started_driver())
 
     # The calls of this node
 
@@ -267,44 +271,44 @@ class Replica(Route):
         return self._find_first_call(digest, repeat)
 
     def _find_first_call(self, digest: bytes, repeat: int) -> FirstCall | None:
-        found = self.started_core().first_call(digest, repeat)
-        return None if found is None else FirstCall.from_core(*found)
+        found = self.started_driver().first_call(digest, repeat)
+        return None if found is None else FirstCall.from_driver(*found)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        core = self.running_core()
+        driver = self.running_driver()
         queries = self.database_queries if self.database_queries and self.database_queries.has_threads else None
         began = 0.0 if queries is None else runtime.monotonic()
         await self.wait_until_readable(stale, seconds)
         try:
-            core.begin_query()
+            driver.begin_query()
             if queries is None:
                 return self.state_machine.query(question)
             if (answer := queries.begin(question)) is not UNFINISHED:
                 return answer
         finally:
-            core.end_query()
+            driver.end_query()
         return await queries.finish(question, None if seconds is None else began + seconds - runtime.monotonic())
 
     def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Awaitable[Answer]:
         return self._watched.next(question, seen, after, wants_pickle=wants_pickle)
 
     @functools.cached_property
-    def _watched(self) -> WatchedQuestions:
-        return WatchedQuestions(self, self.started_core(), self.state_machine.query, self.database_queries)
+    def _watched(self) -> WatchedQueries:
+        return WatchedQueries(self, self.started_driver(), self.state_machine.query, self.database_queries)
 
     async def wait_until_readable(self, stale: bool, seconds: float | None) -> None:
         """Wait until the state may be shown; unless `stale`, also until it has all that was committed before."""
         if not stale:
-            await self.started_core().read_barrier_in_task(seconds)
+            await self.started_driver().read_barrier_in_task(seconds)
         elif self.replay is not None:
             await self.replay.wait()
-        if self.applier.is_midway or (self.core is not None and self.core.has_unconfirmed_upgrade):
+        if self.applier.is_midway or (self.driver is not None and self.driver.has_unconfirmed_upgrade):
             await self._wait_until_whole(seconds)
         if self._is_outdated:  # the wait has ended just before the copy
             raise CopyMovedError(f"this node's replica of {self.name} was replaced", False)
 
     async def _wait_until_whole(self, seconds: float | None) -> None:
-        if self.started_core().has_unconfirmed_upgrade:
+        if self.started_driver().has_unconfirmed_upgrade:
             cause = "waiting for the outcome of an upgrade"
         elif self.applier.restored is not None:
             cause = "restoring a snapshot"
@@ -321,17 +325,17 @@ class Replica(Route):
 
     @property
     def is_midway(self) -> bool:
-        return self.applier.is_midway or (self.core is not None and self.core.has_unconfirmed_upgrade)
+        return self.applier.is_midway or (self.driver is not None and self.driver.has_unconfirmed_upgrade)
 
     async def entry_ended(self) -> None:
         """Wait until no entry (rules C8, C12), snapshot (rule C9) or upgrade (rule E19) is applied only in part."""
         while self.is_midway:
-            core = self.started_core()
+            driver = self.started_driver()
             if self.applier.restored is None:
-                await core.wait_applied(core.applied)
+                await driver.wait_applied(driver.applied)
             else:
                 await self.applier.restored.wait()  # a repair may restore the state of the same index
-                self.running_core()  # a restore that has failed has left half a state
+                self.running_driver()  # a restore that has failed has left half a state
 
     # The calls of clients
 
@@ -339,7 +343,7 @@ class Replica(Route):
         """Answer a client. Called by `_outcomes.ask`."""
         if question[:1] != ABOUT_NODE:
             return self.applier.answer(question, has_workers=self.node.has_workers)
-        match asked := decode_node_question(question):
+        match asked := decode_node_query(question):
             case FindFirstCall(digest, repeat):
                 first = self._find_first_call(digest, repeat)
                 return None if first is None else (first.entry_index, first.is_accepted, first.outcome)
@@ -375,7 +379,7 @@ class Replica(Route):
     @property
     def can_be_rebuilt(self) -> bool:
         """Whether this copy has failed, and a new state may fare better: not if this build does not fit the log."""
-        stopped = self.started_core().stopped
+        stopped = self.started_driver().stopped
         is_edited = self.replay is not None and self.replay.has_failed
         return stopped is not None and isinstance(stopped.__cause__, Exception | None) and not is_edited
 

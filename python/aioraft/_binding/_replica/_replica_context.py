@@ -1,4 +1,4 @@
-"""`CopySite`: what a running copy knows of its node, and of the other members."""
+"""`ReplicaContext`: what a running copy knows of its node, and of the other members."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from ..._core import DriverHandle
 from .._config import Config
 from .._memory import Budget
 from .._wire._members import MemberInfo, members_from_status
-from .._wire._status import Status, from_core
+from .._wire._status import Status, from_driver
 
 
 @dataclasses.dataclass(slots=True)
-class CopySite:
+class ReplicaContext:
     id: int
     config: Config
-    core: DriverHandle
-    node_core: DriverHandle
+    driver: DriverHandle
+    node_driver: DriverHandle
     """That of the first group, which has the members of the cluster."""
     budget: Budget
     is_common: bool
@@ -31,13 +31,13 @@ class CopySite:
 
     @property
     def is_group(self) -> bool:
-        return self.core is not self.node_core
+        return self.driver is not self.node_driver
 
     def status(self) -> Status:
-        return from_core(self.core.status())
+        return from_driver(self.driver.status())
 
     def node_status(self) -> Status:
-        return from_core(self.node_core.status())
+        return from_driver(self.node_driver.status())
 
     def members(self) -> dict[int, MemberInfo]:
         cluster = members_from_status(self.node_status())

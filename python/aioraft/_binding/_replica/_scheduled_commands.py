@@ -56,7 +56,7 @@ class Copy(Protocol):
 
     name: str
 
-    def started_core(self) -> DriverHandle: ...
+    def started_driver(self) -> DriverHandle: ...
     async def wait_until_readable(self, stale: bool, seconds: float | None) -> None: ...
 
 
@@ -94,23 +94,23 @@ class Schedule:
     @property
     def is_settled(self) -> bool:
         """On the leader: whether all that is due has been applied, or is held up. `aioraft.testing` waits for that."""
-        return self._is_held_up or self._idle_at == self._copy.started_core().applied
+        return self._is_held_up or self._idle_at == self._copy.started_driver().applied
 
     async def _run(self) -> None:
-        core = self._copy.started_core()
+        driver = self._copy.started_driver()
         try:
             while True:
                 await self._copy.wait_until_readable(True, None)
-                changes, _, _, term = core.leadership
+                changes, _, _, term = driver.leadership
                 if term is None:
                     self._set_trouble(None)
-                    self._set_alarm(core, None)
-                    await core.wait_leadership(changes)
-                elif pause_s := await self._take_step(core, term):
+                    self._set_alarm(driver, None)
+                    await driver.wait_leadership(changes)
+                elif pause_s := await self._take_step(driver, term):
                     self._is_held_up = True
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(pause_s):
-                            await core.wait_leadership(changes)  # unlike a sleep, it ends with the copy
+                            await driver.wait_leadership(changes)  # unlike a sleep, it ends with the copy
         except (NodeClosedError, FatalError):
             pass
         finally:
@@ -120,7 +120,7 @@ class Schedule:
         """Show in the status why the schedule makes no progress. `reason` must not quote a command or an exception."""
         self._health.set_schedule_trouble(self, reason and f"the schedule of {self._copy.name} is failing: {reason}")
 
-    async def _take_step(self, core: DriverHandle, term: int) -> float:
+    async def _take_step(self, driver: DriverHandle, term: int) -> float:
         """Wait for the next batch, or propose the command that is due. Return the seconds to pause afterwards."""
         self._is_held_up = False
         try:
@@ -129,20 +129,20 @@ class Schedule:
             return self._slow_down("scheduled_command() has failed", error)
         if scheduled != self._last_proposed:
             self._repeats = 0
-        if scheduled is None or scheduled.at > core.timestamp:
+        if scheduled is None or scheduled.at > driver.timestamp:
             if scheduled is not None and not self._has_warned_of_clock:
-                self._warn_of_wall_clock(scheduled.at, core.timestamp)
-            self._set_alarm(core, None if scheduled is None else scheduled.at)
-            self._idle_at, self._failures = core.applied, 0
+                self._warn_of_wall_clock(scheduled.at, driver.timestamp)
+            self._set_alarm(driver, None if scheduled is None else scheduled.at)
+            self._idle_at, self._failures = driver.applied, 0
             self._set_trouble(None)
-            await core.wait_applied(core.applied)
+            await driver.wait_applied(driver.applied)
             return 0.0
-        self._set_alarm(core, None)
+        self._set_alarm(driver, None)
         try:
-            if scheduled.needs > core.version:
+            if scheduled.needs > driver.version:
                 await self._wait_for_version(scheduled.needs)
                 return 0.0  # `upgrade` may have changed the schedule
-            await core.propose_in_task(scheduled.command, None, term=term)
+            await driver.propose_in_task(scheduled.command, None, term=term)
         except (LockLostError, OutcomeUnknownError, AppliedWithoutResultError):
             return 0.0  # the term has ended, and the next leader reads the schedule itself
         except (NodeClosedError, FatalError):
@@ -163,10 +163,10 @@ class Schedule:
                 (at - now) / _YEAR_S,
             )
 
-    def _set_alarm(self, core: DriverHandle, at: float | None) -> None:
+    def _set_alarm(self, driver: DriverHandle, at: float | None) -> None:
         if at != self._alarm:
             self._alarm = at
-            core.set_alarm(at, of_schedule=True)
+            driver.set_alarm(at, of_schedule=True)
 
     async def _wait_for_version(self, needed: int) -> None:
         self._is_held_up = self._has_warned_of_version

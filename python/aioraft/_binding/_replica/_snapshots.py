@@ -48,7 +48,7 @@ _EXIT_EXCEPTIONS = (KeyboardInterrupt, SystemExit)
 _log = logging.getLogger("aioraft.snapshot")
 
 
-def take(core: DriverHandle, machine: StateMachine[Any], capture: Capture) -> None:
+def take(driver: DriverHandle, machine: StateMachine[Any], capture: Capture) -> None:
     """Call `snapshot` of `machine`, and write the result to `capture`. Raises only `_EXIT_EXCEPTIONS`."""
     loop = asyncio.get_running_loop()
     try:
@@ -58,7 +58,7 @@ def take(core: DriverHandle, machine: StateMachine[Any], capture: Capture) -> No
         elif callable(returned) and not _is(returned, Iterable):
             _start_thread(capture, returned, ShortageWarning("a snapshot"))
         else:
-            _ChunkPump(core, capture, _as_iterator(returned), loop).start()
+            _ChunkPump(driver, capture, _as_iterator(returned), loop).start()
     except BaseException as error:
         _fail(capture, error)
         if isinstance(error, _EXIT_EXCEPTIONS):
@@ -88,9 +88,9 @@ class _ChunkPump:
     """Reads an iterable on the event loop, a slice at a time, no faster than the disk writes the chunks."""
 
     def __init__(
-        self, core: DriverHandle, capture: Capture, chunks: Iterator[object], loop: asyncio.AbstractEventLoop
+        self, driver: DriverHandle, capture: Capture, chunks: Iterator[object], loop: asyncio.AbstractEventLoop
     ) -> None:
-        self._core = core
+        self._core = driver
         self._capture = capture
         self._chunks = chunks
         self._loop = loop

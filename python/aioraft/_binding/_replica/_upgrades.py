@@ -121,38 +121,38 @@ class Upgrades:
 
     # What `VersionGate` asks
 
-    def report(self, needed: int, core: DriverHandle, node_core: DriverHandle) -> VersionReport:
-        """`node_core` has all members of the cluster. They count for a group too: any of them may get a replica."""
-        if core.version >= needed:
-            return VersionReport(core.applied, core.version)
+    def report(self, needed: int, driver: DriverHandle, node_driver: DriverHandle) -> VersionReport:
+        """`node_driver` has all members of the cluster. They count for a group too: any of them may get a replica."""
+        if driver.version >= needed:
+            return VersionReport(driver.applied, driver.version)
         own = self._node_id, True, self.known_version
-        obstacle = describe_obstacle(needed, [own, *node_core.peers_versions(self._kind)])
+        obstacle = describe_obstacle(needed, [own, *node_driver.peers_versions(self._kind)])
         report = VersionReport(
-            core.applied, core.version, obstacle or self._describe_other_code(needed, core, node_core)
+            driver.applied, driver.version, obstacle or self._describe_other_code(needed, driver, node_driver)
         )
-        if self._failed_version != core.version + 1:
+        if self._failed_version != driver.version + 1:
             return report
         pause_s = max(0.0, self._retry_at_s - runtime.monotonic())
         # Callers compare this index with `applied_index`, so it needs the same epoch.
-        failed_at = self._failed_at + core.applied - plain_index(core.applied)
+        failed_at = self._failed_at + driver.applied - plain_index(driver.applied)
         is_long = pause_s > 0 and self._backoff_s > _SHORT_BACKOFF_MAX_S
         return report._replace(
             pause_s=pause_s, failed_at=STILL_FAILING if is_long else failed_at, failure=self._failure
         )
 
-    def _describe_other_code(self, needed: int, core: DriverHandle, node_core: DriverHandle) -> str | None:
+    def _describe_other_code(self, needed: int, driver: DriverHandle, node_driver: DriverHandle) -> str | None:
         """Name the connected members whose migration differs. It may be edited for as long as it has not succeeded."""
-        peers = node_core.peers_upgrade_digests(self._kind)
+        peers = node_driver.peers_upgrade_digests(self._kind)
         if self.sql:
             if silent := [peer for peer, code, _ in peers if code is None]:
                 return f"the schema on {name_nodes(silent)} is not known yet"
             stated = {peer: sql for peer, _, sql in peers if sql}  # release 0.3.0 states none
-            obstacle = describe_other_sql(range(core.version + 1, needed + 1), {self._node_id: self.sql, **stated})
+            obstacle = describe_other_sql(range(driver.version + 1, needed + 1), {self._node_id: self.sql, **stated})
             if obstacle is not None or len(stated) == len(peers):
                 return obstacle
         # A digest of Python code can differ between equal builds, so it never prevents a first attempt.
         own = upgrade_digest(type(self._machine))
-        if not core.has_failed_upgrade or not (others := [peer for peer, code, _ in peers if code != own]):
+        if not driver.has_failed_upgrade or not (others := [peer for peer, code, _ in peers if code != own]):
             return None
         return (
             f"upgrade() has raised before, and now its code on node {self._node_id} differs from the code on "

@@ -1,4 +1,4 @@
-"""`WatchedQuestions`: asks a state machine the questions of `Calls.watch` again after each batch of entries."""
+"""`WatchedQueries`: asks a state machine the questions of `Calls.watch` again after each batch of entries."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _PICKLE_BYTES_PER_ENCODED_BYTE: Final = 16
 class Copy(Progress, Protocol):
     """What the watches need of their `Replica`, whose module imports this one."""
 
-    def running_core(self) -> DriverHandle: ...
+    def running_driver(self) -> DriverHandle: ...
     async def wait_until_readable(self, stale: bool, seconds: float | None) -> None: ...
 
 
@@ -110,13 +110,13 @@ class _Watched:
                 waiter.set_result(None)
 
 
-class WatchedQuestions:
+class WatchedQueries:
     """The questions for whose answers tasks and clients wait at one copy."""
 
     def __init__(
-        self, copy: Copy, core: DriverHandle, query: Callable[[bytes], object], database: DatabaseQueries | None
+        self, copy: Copy, driver: DriverHandle, query: Callable[[bytes], object], database: DatabaseQueries | None
     ) -> None:
-        self._copy, self._core, self._machine_query, self._database = copy, core, query, database
+        self._copy, self._core, self._machine_query, self._database = copy, driver, query, database
         self._watched: dict[bytes, _Watched] = {}
         self._rounds = RefreshRounds(copy, self._outdated, self._refresh)
         self._is_following = False
@@ -129,7 +129,7 @@ class WatchedQuestions:
         watched = self._enter(question, caller)
         try:
             # Not a wait for the index `after`: a client may have that from a cluster that was recreated since.
-            await self._copy.wait_until_readable(self._copy.running_core().applied >= after, None)
+            await self._copy.wait_until_readable(self._copy.running_driver().applied >= after, None)
             asked_index = self._core.applied
             while True:
                 is_missing = watched.lacks_answer(seen)
@@ -140,7 +140,7 @@ class WatchedQuestions:
                     return answer
                 else:
                     await self._wait_for_change(watched)
-                self._copy.running_core()
+                self._copy.running_driver()
                 await self._copy.wait_until_readable(True, None)
         finally:
             self._leave(watched, caller)
@@ -230,7 +230,7 @@ class WatchedQuestions:
         if not watched.waiters or watched.applied_index == self._core.applied:
             return
         try:
-            self._copy.running_core()
+            self._copy.running_driver()
             self._run(watched)
         except Exception:
             watched.invalidate()

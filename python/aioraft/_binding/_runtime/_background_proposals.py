@@ -1,4 +1,4 @@
-"""`Chores`: the proposals that a node makes by itself in each of its groups, a few groups at a time (rule G3).
+"""`BackgroundProposals`: the proposals that a node makes by itself in each of its groups, a few groups at a time (rule G3).
 
 After a start, a node writes a note and a request for digests into every log. Each wakes its group on all nodes. If
 thousands woke at once, their heartbeats would leave no time for the application's calls.
@@ -19,7 +19,7 @@ _TURN_MAX_S: Final = 1.0
 """After this time a chore holds back no others: its group may have no majority."""
 
 
-class Chores:
+class BackgroundProposals:
     """Runs chores at once, unless `AT_ONCE` others are pending."""
 
     __slots__ = ("_pending", "_timer", "_waiting")

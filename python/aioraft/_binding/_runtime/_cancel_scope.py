@@ -1,4 +1,4 @@
-"""`Body`: cancels the body of an `async with` when the lock, election or leadership that it runs under is lost."""
+"""`CancelScope`: cancels the body of an `async with` when the lock, election or leadership that it runs under is lost."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ def acted_for() -> Collection[object]:
     return (current, *tasks) if callable(actor) and actor() is current else (current,)
 
 
-_bodies: ContextVar[tuple[weakref.ref[Body], ...]] = ContextVar("aioraft: bodies", default=())
+_bodies: ContextVar[tuple[weakref.ref[CancelScope], ...]] = ContextVar("aioraft: bodies", default=())
 """The bodies in which this task runs, or was started."""
 
 _GRACE_S: Final = 1.0
 _TOO_LATE: Final = "the grace period for cleanup has expired"
 
 
-def running_bodies() -> list[Body]:
+def running_bodies() -> list[CancelScope]:
     return [body for it in _bodies.get() if (body := it()) is not None and not body.has_ended]
 
 
-class Body:
+class CancelScope:
     """The body of an `async with`. `cancel` interrupts it in the same way as `asyncio.timeout` does.
 
     The `async with` catches such a cancellation: see `leave`. A cancellation from elsewhere passes through.

@@ -3,7 +3,7 @@
 Programs often retry at once, whatever the error: `while True: try: ... except Exception: pass`. A stopped node refuses
 calls without waiting, so such a loop would never return control to the event loop. Therefore, once the calls of a task
 have failed several times within one *turn* (one iteration of the event loop), each further call pauses before it raises
-(`paced_call` and similar functions).
+(`with_failure_backoff` and similar functions).
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ _FAILURES_PER_TURN_MAX: Final = 10
 _SYNC_FAILURES_PER_TURN_MAX: Final = 100
 
 
-async def pause_after_failures() -> None:
+async def back_off_after_failures() -> None:
     """Pause before a call raises, if calls of this task have failed too often within this turn of the event loop.
 
     A single error is raised without a pause, and so is one that comes after the task has waited. A pause would delay
     the calls that are pending when a node closes, and they must fail before its `aclose` returns.
 
-    Every call's error passes here, so this also keeps it from ending a cancellation: see `Body`.
+    Every call's error passes here, so this also keeps it from ending a cancellation: see `CancelScope`.
     """
     task = asyncio.current_task()
     if task is not None and task.cancelling() and not isinstance(sys.exception(), StopAsyncIteration):
@@ -55,7 +55,7 @@ async def _raise_after_pause(error: Exception) -> Any:
     raise error
 
 
-def raise_paced(error: Exception) -> Coroutine[Any, Any, Any]:
+def raise_after_backoff(error: Exception) -> Coroutine[Any, Any, Any]:
     """Raise `error`, in a call that otherwise returns a coroutine.
 
     After too many failures within one turn of the event loop, return a coroutine that pauses and then raises it.
@@ -65,7 +65,7 @@ def raise_paced(error: Exception) -> Coroutine[Any, Any, Any]:
     return _raise_after_pause(error)
 
 
-def paced_call(call: A) -> A:
+def with_failure_backoff(call: A) -> A:
     """Return `call` with a pause before it raises, if calls fail too often. StopAsyncIteration counts as a failure."""
 
     @functools.wraps(call)
@@ -73,24 +73,24 @@ def paced_call(call: A) -> A:
         try:
             return await call(*args, **kwargs)
         except Exception:
-            await pause_after_failures()
+            await back_off_after_failures()
             raise
 
     return cast(A, paces_itself(paced))
 
 
 def paces_itself(call: F) -> F:
-    """Mark a method that pauses by itself: `paced_calls` does not wrap it, which saves a coroutine at each call."""
+    """Mark a method that pauses by itself: `methods_with_failure_backoff` does not wrap it, which saves a coroutine at each call."""
     call.__dict__["is_paced"] = True
     return call
 
 
-def paced_calls(cls: C) -> C:
-    """Decorate a class: apply `paced_call` to all its public coroutine methods."""
+def methods_with_failure_backoff(cls: C) -> C:
+    """Decorate a class: apply `with_failure_backoff` to all its public coroutine methods."""
     for name, call in list(vars(cls).items()):
         is_public = not name.startswith("_") or name in ("__aenter__", "__anext__")
         if is_public and inspect.iscoroutinefunction(call) and not hasattr(call, "is_paced"):
-            setattr(cls, name, paced_call(call))
+            setattr(cls, name, with_failure_backoff(call))
     return cls
 
 
@@ -98,7 +98,7 @@ def paced_calls(cls: C) -> C:
 _failures: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[object, int]] = WeakKeyDictionary()
 
 
-def paced_iterator(make: Callable[P, R]) -> Callable[P, R]:
+def iterator_with_failure_backoff(make: Callable[P, R]) -> Callable[P, R]:
     """Decorate `make`, a method that returns an iterator or raises, so that retrying it cannot block the event loop.
 
     After too many failures within one turn of the loop, the method does not raise. It returns an iterator that pauses

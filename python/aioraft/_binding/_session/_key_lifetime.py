@@ -11,7 +11,7 @@ from .._log._route import before_sending
 from .._runtime._deadline import Deadline
 from .._wire._entries import OBJECT
 from .._wire._outcomes import await_query
-from .._wire._queries import LifetimeOfKeys, encode_question
+from .._wire._queries import LifetimeOfKeys, encode_query
 
 _VALID_S: Final = 10.0
 """For how long an answer counts. The nodes may restart with another setting."""
@@ -20,8 +20,8 @@ _VALID_S: Final = 10.0
 class KeyLifetime:
     """The sender writes the lifetime into each entry, so a client asks its node."""
 
-    def __init__(self, core: DriverHandle, own_s: float) -> None:
-        self._core = core
+    def __init__(self, driver: DriverHandle, own_s: float) -> None:
+        self._core = driver
         self._own_s = own_s
         self._valid_until = 0.0
         self._of_node_s = 0.0
@@ -29,7 +29,7 @@ class KeyLifetime:
     async def seconds(self, deadline: Deadline) -> float:
         now = asyncio.get_running_loop().time()
         if now >= self._valid_until:
-            question = encode_question(LifetimeOfKeys())
+            question = encode_query(LifetimeOfKeys())
             with before_sending("a call with a key"):
                 _, answer = await await_query(self._core.query(question, OBJECT, True, deadline.seconds()))
             self._of_node_s = msgspec().msgpack.decode(answer)

@@ -24,7 +24,7 @@ from .._wire import _outcomes
 from .._wire._declared_errors import is_declared
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._idempotency_cache import FirstCall
-from .._wire._queries import FindFirstCall, NextAnswer, NodeQuestion, ReportVersion, encode_question, encode_wait
+from .._wire._queries import FindFirstCall, NextAnswer, NodeQuery, ReportVersion, encode_query, encode_wait
 from .._wire._query_result import Answer
 from .._wire._versions import EncodedReport, VersionReport
 from ._key_lifetime import KeyLifetime
@@ -36,7 +36,7 @@ _FORMER_HOST_POLL_S: Final = 0.25
 class SessionBackend(Backend, Protocol):
     """The back end of a session, which follows its start."""
 
-    def use(self, core: DriverHandle) -> None:
+    def use(self, driver: DriverHandle) -> None:
         """The session has made its core, in the running event loop."""
         ...
 
@@ -64,17 +64,17 @@ class Session(Route):
         self._answers = SharedCalls[Answer]()
 
     def set_backend(self, backend: SessionBackend) -> None:
-        """Call this before `make_core`."""
+        """Call this before `make_driver`."""
         self.backend = self._backend = backend
 
-    def make_core(
+    def make_driver(
         self, addresses: list[str], cluster: str, shared: DriverHandle | None = None, *, keeps_host: bool = False
     ) -> DriverHandle:
         """Return a core that uses the nodes at `addresses` once it is started.
 
         A session in a group has the thread and credentials of the core `shared`.
         """
-        core = DriverHandle.connect(
+        driver = DriverHandle.connect(
             loop=runtime.running_loop(),
             addresses=addresses,
             cluster=cluster,
@@ -84,11 +84,11 @@ class Session(Route):
             group=None if shared is None else (shared, self.log_id.group, self.name),
             keeps_host=keeps_host,
         )
-        self.core, self.clock = core, asyncio.get_running_loop().time
-        self._lifetime = KeyLifetime(core, self.config.key_lifetime)
+        self.driver, self.clock = driver, asyncio.get_running_loop().time
+        self._lifetime = KeyLifetime(driver, self.config.key_lifetime)
         if self._backend is not None:
-            self._backend.use(core)
-        return core
+            self._backend.use(driver)
+        return driver
 
     def attach(self) -> None:
         """Let the back end send its calls."""
@@ -103,13 +103,13 @@ class Session(Route):
     async def abandon(self) -> None:
         """Close a core whose start has failed or was cancelled."""
         self.has_ended = self.is_closing = True
-        await wait_uninterrupted(self.started_core().close(0))
+        await wait_uninterrupted(self.started_driver().close(0))
 
     def forget_log_here(self) -> None:
         """The node has ended. The next one answers stale reads only once it has got as far as the direct reads here."""
         self.log_here = None
-        if self.core is not None and self.seen_here:
-            self.core.note_seen(self.seen_here)
+        if self.driver is not None and self.seen_here:
+            self.driver.note_seen(self.seen_here)
 
     # Questions to the host
 
@@ -117,7 +117,7 @@ class Session(Route):
         return await self._lifetime.seconds(deadline)
 
     async def first_call(self, digest: bytes, repeat: int, deadline: Deadline) -> FirstCall | None:
-        question, answer_type = encode_question(FindFirstCall(digest, repeat)), tuple[int, bool, bytes | None] | None
+        question, answer_type = encode_query(FindFirstCall(digest, repeat)), tuple[int, bool, bytes | None] | None
         try:
             found = await self.ask_encoded(question, answer_type, deadline.seconds(), stale=True)
         except (RaftError, ValueError):  # a host of 0.2.0 answers with a ValueError
@@ -125,7 +125,7 @@ class Session(Route):
         return None if found is None else FirstCall(*found)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        return await _outcomes.await_query(self.running_core().query_in_task(question, APPLICATION, stale, seconds))
+        return await _outcomes.await_query(self.running_driver().query_in_task(question, APPLICATION, stale, seconds))
 
     async def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Answer:
         """The watchers of this process that have seen the same answer share one wait at the host."""
@@ -141,12 +141,12 @@ class Session(Route):
                 return Answer(index, outcome, _outcomes.digest_of(outcome))
             try:
                 outcome = _outcomes.outcome_of(
-                    await self.running_core().query(asked.question, APPLICATION, False, None)
+                    await self.running_driver().query(asked.question, APPLICATION, False, None)
                 )
             except ApplyError as error:
                 outcome = _outcomes.of_error(error.__cause__ or error)
             if (digest := _outcomes.digest_of(outcome)) != asked.seen:
-                return Answer(self.started_core().applied, outcome, digest)
+                return Answer(self.started_driver().applied, outcome, digest)
             await asyncio.sleep(_FORMER_HOST_POLL_S)
 
     async def wait_at_host(self, question: bytes, watched: bytes | None = None) -> tuple[int, bytes]:
@@ -154,39 +154,39 @@ class Session(Route):
 
         The client stays at a host that is running the state machine's query for `watched` (rule H5).
         """
-        core = self.running_core()
-        number, answer = core.wait(question, watched)
+        driver = self.running_driver()
+        number, answer = driver.wait(question, watched)
         try:
             answered: tuple[int, bytes] = await answer
         except asyncio.CancelledError:
-            core.cancel_wait(number)
+            driver.cancel_wait(number)
             raise
         return answered
 
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
         try:
-            encoded = await self.ask_encoded(encode_question(ReportVersion(needed)), EncodedReport, None, stale=stale)
+            encoded = await self.ask_encoded(encode_query(ReportVersion(needed)), EncodedReport, None, stale=stale)
         except ValueError:  # the answer of 0.2.0
-            core = self.started_core()
-            host = name_nodes(peer["id"] for peer in core.status()["peers"] if peer["connected"]) or "the host"
-            return VersionReport(core.applied, 1, f"{host} runs aioraft 0.2.0, and so only version 1: upgrade it")
+            driver = self.started_driver()
+            host = name_nodes(peer["id"] for peer in driver.status()["peers"] if peer["connected"]) or "the host"
+            return VersionReport(driver.applied, 1, f"{host} runs aioraft 0.2.0, and so only version 1: upgrade it")
         return VersionReport.from_host(encoded)
 
     async def ask(
-        self, question: NodeQuestion, hint: Any, seconds: float | None, *, stale: bool, local: bool = False
+        self, question: NodeQuery, hint: Any, seconds: float | None, *, stale: bool, local: bool = False
     ) -> Any:
         """Return the host's answer, which has the type `hint`. With `local`, only this machine's node is asked."""
-        return await self.ask_encoded(encode_question(question), hint, seconds, stale=stale, local=local)
+        return await self.ask_encoded(encode_query(question), hint, seconds, stale=stale, local=local)
 
     async def ask_encoded(
         self, question: bytes, hint: Any, seconds: float | None, *, stale: bool, local: bool = False
     ) -> Any:
-        core = self.started_core()
+        driver = self.started_driver()
         try:
             if local:
-                _, answer = await core.query_local(question, stale, seconds)
+                _, answer = await driver.query_local(question, stale, seconds)
             else:
-                _, answer = await core.query_in_task(question, OBJECT, stale, seconds)
+                _, answer = await driver.query_in_task(question, OBJECT, stale, seconds)
         except ApplyError as error:
             raise refusal_in(error) from None
         return decoder_of(hint)(answer)

@@ -29,7 +29,7 @@ class FirstCall(NamedTuple):
     """The result with its own classes, for a repeat on this node. It never comes from another process."""
 
     @classmethod
-    def from_core(cls, index: int, is_accepted: bool, kept: bytes | None) -> FirstCall:
+    def from_driver(cls, index: int, is_accepted: bool, kept: bytes | None) -> FirstCall:
         return cls(index, is_accepted, *(() if kept is None else msgspec().msgpack.decode(kept)))
 
     def end_again(self, outcome: bytes) -> Any:

@@ -279,17 +279,17 @@ class Metrics:
     limits."""
 
 
-def from_core(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics, counts: TransactionCounts) -> Metrics:
+def from_driver(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics, counts: TransactionCounts) -> Metrics:
     proposals, reads = figures["proposals"], figures["reads"]
     return Metrics(
-        proposals=ProposalMetrics(**proposals | {"latency": _histogram_from_core(proposals["latency"])}),
-        reads=ReadMetrics(**reads | {"latency": _histogram_from_core(reads["latency"])}),
-        fsync=_histogram_from_core(figures["fsync"]),
-        drain=_histogram_from_core(figures["drain"]),
+        proposals=ProposalMetrics(**proposals | {"latency": _histogram_from_driver(proposals["latency"])}),
+        reads=ReadMetrics(**reads | {"latency": _histogram_from_driver(reads["latency"])}),
+        fsync=_histogram_from_driver(figures["fsync"]),
+        drain=_histogram_from_driver(figures["drain"]),
         queues=QueueMetrics(**figures["queues"]),
         elections=figures["elections"],
         leader_changes=figures["leader_changes"],
-        peers=tuple(_peer_from_core(peer) for peer in figures["peers"]),
+        peers=tuple(_peer_from_driver(peer) for peer in figures["peers"]),
         snapshots=SnapshotMetrics(**figures["snapshots"]),
         locks=locks,
         tasks=tasks,
@@ -299,19 +299,19 @@ def from_core(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics, c
     )
 
 
-def _histogram_from_core(figures: tuple[tuple[float, ...], tuple[int, ...], float]) -> Histogram:
+def _histogram_from_driver(figures: tuple[tuple[float, ...], tuple[int, ...], float]) -> Histogram:
     bounds_s, counts, sum_s = figures
     return Histogram(bounds_s=bounds_s, counts=counts, sum_s=sum_s)
 
 
-def _peer_from_core(figures: dict[str, Any]) -> PeerMetrics:
+def _peer_from_driver(figures: dict[str, Any]) -> PeerMetrics:
     snapshots: dict[str, Any] = {
-        direction: _progress_from_core(figures[direction]) for direction in ("sending", "receiving")
+        direction: _progress_from_driver(figures[direction]) for direction in ("sending", "receiving")
     }
     return PeerMetrics(**figures | snapshots)
 
 
-def _progress_from_core(figures: tuple[int, int, int] | None) -> SnapshotProgress | None:
+def _progress_from_driver(figures: tuple[int, int, int] | None) -> SnapshotProgress | None:
     if figures is None:
         return None
     index, done_bytes, total_bytes = figures

@@ -193,12 +193,12 @@ def admits(machine: Any, commands: list[bytes]) -> bool:
         return False
 
 
-def wait(machine: Any, core: DriverHandle, caller: QueryCaller, question: bytes | None) -> None:
+def wait(machine: Any, driver: DriverHandle, caller: QueryCaller, question: bytes | None) -> None:
     """Begin a client's wait at the replica. Without a `question`, end it."""
     if (replica := getattr(machine, "route", None)) is not None:
         replica.client_waits.handle(caller, question)
     elif question is not None:
-        core.answer_wait(caller.token, of_error(ConfigError(NO_OBJECTS)))
+        driver.answer_wait(caller.token, of_error(ConfigError(NO_OBJECTS)))
 
 
 # On a client

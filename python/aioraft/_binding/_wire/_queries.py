@@ -80,14 +80,14 @@ class NextAnswer(NamedTuple):
 
 
 CopyQuestion: TypeAlias = FindFirstCall | ReportVersion
-NodeQuestion: TypeAlias = (
+NodeQuery: TypeAlias = (
     WhyStopped | HasGroup | HasCopies | ProbeReadiness | HasCode | LifetimeOfKeys | ListContents | Operate
 )
 
 ABOUT_NODE: Final = b"\xc1"
 
 
-def encode_question(question: NodeQuestion | CopyQuestion) -> bytes:
+def encode_query(question: NodeQuery | CopyQuestion) -> bytes:
     match question:
         case WhyStopped(group):
             return ABOUT_NODE + b"%d" % group
@@ -121,7 +121,7 @@ def decode_wait(data: bytes) -> NextAnswer:
     return wait
 
 
-def decode_node_question(data: bytes) -> NodeQuestion | CopyQuestion:
+def decode_node_query(data: bytes) -> NodeQuery | CopyQuestion:
     """Raises ValueError for an unknown one."""
     text = data.removeprefix(ABOUT_NODE).decode()
     if text.startswith("o"):
@@ -138,5 +138,5 @@ def decode_node_question(data: bytes) -> NodeQuestion | CopyQuestion:
     if text.startswith("?"):
         kind, _, name = text[1:].partition("/")
         return HasGroup(kind, name)
-    without_arguments: dict[str, NodeQuestion] = {"!": HasCopies(), "k": LifetimeOfKeys(), "r": ProbeReadiness()}
+    without_arguments: dict[str, NodeQuery] = {"!": HasCopies(), "k": LifetimeOfKeys(), "r": ProbeReadiness()}
     return without_arguments[text] if text in without_arguments else WhyStopped(int(text))

@@ -325,7 +325,7 @@ def failures_tolerated(voters: int, working: int, in_groups: int | None) -> int:
     return spare if in_groups is None else min(spare, in_groups)
 
 
-def from_core(figures: dict[str, Any]) -> Status:
+def from_driver(figures: dict[str, Any]) -> Status:
     peers = tuple(PeerStatus(**peer) for peer in figures.pop("peers"))
     groups, health, memory = figures.pop("groups"), figures.pop("group_health"), figures.pop("memory")
     machine = figures.pop("machine")
@@ -335,11 +335,11 @@ def from_core(figures: dict[str, Any]) -> Status:
         groups=None if groups is None else GroupCounts(**groups),
         group_health=None if health is None else GroupHealth(**health),
         memory=None if memory is None else MemoryStatus(**memory),
-        machine=None if machine is None else _machine_from_core(machine),
+        machine=None if machine is None else _machine_from_driver(machine),
     )
 
 
-def _machine_from_core(figures: dict[str, Any]) -> MachineStatus:
+def _machine_from_driver(figures: dict[str, Any]) -> MachineStatus:
     migrations = figures.pop("migrations")
     return MachineStatus(**figures, migrations=None if migrations is None else MigrationStatus(**migrations))
 
@@ -422,7 +422,7 @@ class GroupInfo:
         return None if self.log_bytes is None or self.snapshot_bytes is None else self.log_bytes + self.snapshot_bytes
 
 
-def group_info_from_core(row: GroupRow, node: int) -> GroupInfo:
+def group_info_from_driver(row: GroupRow, node: int) -> GroupInfo:
     """Return the group in `row`, which node `node` has sent."""
     _, kind, name, members, copy = row
     leader, log_bytes, snapshot_bytes, commands_per_s, has_failed = copy or (None, None, None, None, None)

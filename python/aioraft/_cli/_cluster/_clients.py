@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, TypedDict
 
 from aioraft import _core
-from aioraft._binding._log._claims import holder_from_core
+from aioraft._binding._log._claims import holder_from_driver
 from aioraft._binding._wire._admin import AdminError
 
 from .._command import ExitStatus, Subcommand
@@ -63,7 +63,7 @@ def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
         answers = {status["id"]: query(client, timeout)} | ask_others(
             arguments, members, status["id"], query, _FAILURE
         )[0]
-        return answers, [(None, holder_from_core(row)) for row in rows], is_truncated
+        return answers, [(None, holder_from_driver(row)) for row in rows], is_truncated
 
     answers, held, is_truncated = call_cluster(arguments, query_all, changes=False)
     in_groups, has_more, _ = fetch_group_holders(arguments, "")  # a node that does not answer is named below

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from aioraft import _core
 from aioraft._binding._errors import format_bytes
-from aioraft._binding._wire._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
+from aioraft._binding._wire._status import ORDERS, GroupInfo, GroupRow, group_info_from_driver
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_group
@@ -77,10 +77,10 @@ def _show_groups(arguments: argparse.Namespace) -> ExitStatus:
 
 def _merge_groups(asked: int, rows: list[GroupRow], others: dict[int, list[GroupRow]]) -> list[GroupInfo]:
     """Return the groups of the node `asked`. Each has the figures of a failed copy, or else of the first copy."""
-    groups_by_id = {row[0]: group_info_from_core(row, asked) for row in rows}
+    groups_by_id = {row[0]: group_info_from_driver(row, asked) for row in rows}
     for node, its_rows in others.items():
         for row in its_rows:
-            known, other = groups_by_id.get(row[0]), group_info_from_core(row, node)
+            known, other = groups_by_id.get(row[0]), group_info_from_driver(row, node)
             if known is not None and (known.node is None or (other.has_failed and not known.has_failed)):
                 groups_by_id[row[0]] = other
     return list(groups_by_id.values())

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import TypeAlias, cast
 
 from aioraft import _core
-from aioraft._binding._log._claims import LockHolder, holder_from_core
+from aioraft._binding._log._claims import LockHolder, holder_from_driver
 from aioraft._binding._wire._admin import AdminError
 
 from .._command import CommandError, ExitStatus, Subcommand
@@ -106,7 +106,7 @@ def fetch_group_holders(arguments: argparse.Namespace, text: str) -> tuple[list[
                 node,
                 source,
             ):
-                held.append((group, holder_from_core(row)))
+                held.append((group, holder_from_driver(row)))
     has_more = any(is_cut or (errors and lacks_reported) for _, is_cut, lacks_reported in answers.values())
     return sorted((it for it in held if text in it[1].name), key=lambda it: it[0] or ""), has_more, errors
 
@@ -127,7 +127,7 @@ def fetch_holders(arguments: argparse.Namespace, name: str) -> tuple[list[LockHo
     rows, is_truncated = call_cluster(
         arguments, lambda client, timeout: client.locks(HOLDERS_MAX, name, timeout, group), changes=False
     )
-    return [holder_from_core(row) for row in rows], is_truncated
+    return [holder_from_driver(row) for row in rows], is_truncated
 
 
 def _release(arguments: argparse.Namespace) -> ExitStatus:

@@ -51,7 +51,7 @@ class ExportedValues:
         history, current = self._registered.history, self._registered.current
         return {
             **self._of_keys,
-            "value": dump(history.shape(writers), {}),
+            "value": dump(history.schema(writers), {}),
             "lineage": hashlib.blake2b(encoder()((history.revisions, current)), digest_size=6).hexdigest(),
             "tag": writers,
             "shapes": [base64.b64encode(history.packed).decode(), current],

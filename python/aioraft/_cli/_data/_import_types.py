@@ -55,12 +55,12 @@ class TypedLine:
 
 def complete_types(lines: Sequence[TypedLine]) -> None:
     """Give the lines what only others of their object say: releases up to 0.2.0 did not repeat the types."""
-    shapes = {str(it.types.get("lineage")): it.types["shapes"] for it in lines if it.types and "shapes" in it.types}
+    schemas = {str(it.types.get("lineage")): it.types["shapes"] for it in lines if it.types and "shapes" in it.types}
     # Types count until the next ones of their object. The first also count backwards: the file may have been sorted.
     types = {line.object: line.types for line in reversed(lines) if line.types is not None}
     for line in lines:
         if line.types is not None:
-            line.types.setdefault("shapes", shapes.get(str(line.types.get("lineage"))))
+            line.types.setdefault("shapes", schemas.get(str(line.types.get("lineage"))))
             types[line.object] = line.types
         line.types = types.get(line.object)
 
@@ -75,8 +75,8 @@ async def convert_lines(target: Any, kind: str, lines: Sequence[TypedLine], choi
         except (TypeError, ValueError, OverflowError):
             return  # the check of their command names the line
         descent = (types["shapes"], types.get("tag")) if types and key == "value" and types["shapes"] else None
-        shape = types and types[key]
-        exported = Exported(command, position, shape, choices.migrates, choices.drops_fields, values, descent)
+        schema = types and types[key]
+        exported = Exported(command, position, schema, choices.migrates, choices.drops_fields, values, descent)
         try:
             converted, refusal = await target._home._backend.convert_exported(target, exported)
         except ConfigError as error:

@@ -10,7 +10,7 @@ from typing import Any, Final, TypedDict
 
 from aioraft._binding._codec._values import builtin, decoder_of, raw
 from aioraft._binding._wire._inventory_rows import ListedObject
-from aioraft.objects._classes._replicated import schema_of
+from aioraft.objects._classes._replicated import class_schema_of
 from aioraft.objects._codec._json import to_json
 from aioraft.objects._ready_made_bases import READY_MADE_CLASSES
 from aioraft.objects._wire._headers import split_header
@@ -87,6 +87,6 @@ def _key_parameters(kind: str | None, command: str, version: int) -> list[tuple[
     """Return the position and the name of each parameter of a ready-made command that has keys."""
     if kind is None or kind not in _KEY_PARAMETERS:
         return []
-    signature = schema_of(READY_MADE_CLASSES[kind]).commands.get(command, {}).get(version)
+    signature = class_schema_of(READY_MADE_CLASSES[kind]).commands.get(command, {}).get(version)
     _, *parameters = inspect.signature(signature.function).parameters if signature is not None else ["self"]
     return [(position, name) for position, name in enumerate(parameters) if name in _KEY_PARAMETERS[kind]]

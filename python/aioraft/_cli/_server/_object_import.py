@@ -11,7 +11,7 @@ import aioraft
 from aioraft._binding._cluster._workers._environment import CONNECT, own_variables
 from aioraft._binding._cluster._workers._socket import NOWHERE
 from aioraft.objects import Replicated
-from aioraft.objects._replica._object_factory import Blueprint
+from aioraft.objects._replica._object_factory import ObjectFactory
 
 from .._command import CommandError, ExitStatus
 
@@ -27,7 +27,7 @@ def import_objects(reference: str, taken: Container[str]) -> dict[str, Replicate
         del os.environ[variable]
     os.environ[CONNECT] = NOWHERE  # the module's `Node.from_env` must not start a node beside this one
     try:
-        objects = Blueprint(getattr(importlib.import_module(module), attribute)).make()
+        objects = ObjectFactory(getattr(importlib.import_module(module), attribute)).make()
     except (ImportError, AttributeError, aioraft.RaftError) as error:
         raise CommandError(f"--objects {reference} cannot be loaded: {error}", ExitStatus.USAGE) from error
     finally:

@@ -2,7 +2,7 @@
 
 | module | what |
 |---|---|
-| `_replicated` | `Replicated`, the `Schema` of its class, and the way of a call to its log |
+| `_replicated` | `Replicated`, the `ClassSchema` of its class, and the way of a call to its log |
 | `_commands` | the decorators `command` and `query` |
 | `_signature`, `_methods`, `_memory_estimate` | the types of a method; the versions of a command; the memory that it takes |
 | `_guarded_commands`, `_traced_commands` | add a key or a fence to a call, and a span |

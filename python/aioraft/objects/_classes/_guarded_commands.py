@@ -21,7 +21,7 @@ from ..._binding._errors import (
 from ..._binding._log._fences import Holding, claim_of
 from ..._binding._log._route import not_sent_error
 from ..._binding._runtime._deadline import Deadline
-from ..._binding._runtime._failure_backoff import paced_call, pause_after_failures
+from ..._binding._runtime._failure_backoff import back_off_after_failures, with_failure_backoff
 from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._outcomes import error_of
 from .._evolution._convert._results import is_typed
@@ -63,11 +63,11 @@ async def call_guarded(log: ObjectLog, call: Call, timeout: Timeout, guards: Gua
     except Exception as error:
         if isinstance(error, ApplyError):
             error.__cause__ = error.__cause__ and revive(error.__cause__, versions[max(versions)].raises)
-        await pause_after_failures()
+        await back_off_after_failures()
         raise
 
 
-@paced_call
+@with_failure_backoff
 async def call_in_steps(
     log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None, signature: Signature
 ) -> Any:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from ..._binding._codec._schemas import Shape, shape_of
+from ..._binding._codec._schemas import Schema, schema_of
 from ..._binding._errors import ConfigError
 from ..._binding._usage_warnings import warn_of_usage
 
@@ -40,14 +40,14 @@ def _written(hint: Any) -> str:
 def _can_be_stored(hint: Any, *, takes_enums: bool) -> bool:
     """Whether all values of a type can be keys, as far as the type tells. A `Set` stores the values of an enum."""
     try:
-        members = shape_of(hint).members
+        members = schema_of(hint).members
     except ConfigError:
         return False
-    return all(_is_key_shape(member, takes_enums=takes_enums) for member in members)
+    return all(_is_key_schema(member, takes_enums=takes_enums) for member in members)
 
 
-def _is_key_shape(shape: Shape, *, takes_enums: bool) -> bool:
-    if shape.kind == "literal":
-        are_str_or_int = all(_REPR_OF_STR_OR_INT.fullmatch(value) for value in shape.detail["values"])
-        return are_str_or_int and (takes_enums or not shape.is_foreign)  # it is foreign if it has members of an enum
-    return shape.kind == "Any" or shape.cls in (str, int, object) or (takes_enums and shape.kind == "enum")
+def _is_key_schema(schema: Schema, *, takes_enums: bool) -> bool:
+    if schema.kind == "literal":
+        are_str_or_int = all(_REPR_OF_STR_OR_INT.fullmatch(value) for value in schema.detail["values"])
+        return are_str_or_int and (takes_enums or not schema.is_foreign)  # it is foreign if it has members of an enum
+    return schema.kind == "Any" or schema.cls in (str, int, object) or (takes_enums and schema.kind == "enum")

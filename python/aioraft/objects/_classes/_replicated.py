@@ -1,4 +1,4 @@
-"""`Replicated`: its owner (`Home`), the way of its calls to a log, and what its class declares (`Schema`)."""
+"""`Replicated`: its owner (`Home`), the way of its calls to a log, and what its class declares (`ClassSchema`)."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from ..._binding._config import DEFAULT_TIMEOUT, Timeout
 from ..._binding._coordination._calls import CoordinationCalls
 from ..._binding._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
 from ..._binding._log._route import Route
-from ..._binding._runtime._failure_backoff import raise_paced
+from ..._binding._runtime._failure_backoff import raise_after_backoff
 from ..._binding._runtime._sync_adapter import SyncCalls
 from ..._binding._runtime._tracing import traced_call, tracing
 from ..._binding._state_machine import Raises, check_raises
 from ..._core import Entry
-from .._evolution._convert._unknown_fields import Originals
+from .._evolution._convert._unknown_fields import UnknownFields
 from .._log._backend import Backend, Call, backend_of
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
@@ -44,7 +44,7 @@ from .._tables._table import Table, frozen_state_error
 from .._wire._headers import ObjectCommand, command_header
 from ._guarded_commands import Guards, call_guarded, call_in_steps
 from ._key_types import warn_of_set_elements, warn_of_table_keys
-from ._round_trip_warnings import FirstPuts
+from ._round_trip_warnings import RoundTripWarnings
 from ._signature import Signature
 from ._traced_commands import send_traced
 
@@ -200,10 +200,10 @@ class Replicated:
         _is_left_over: bool
         """Whether its node has it only because a worker of this process did, which is closed by now."""
         _is_remade: bool
-        """Whether a `Blueprint` has made it. Only entries of former releases depend on that."""
-        _known_schema: Schema | None
+        """Whether a `ObjectFactory` has made it. Only entries of former releases depend on that."""
+        _known_schema: ClassSchema | None
         _made_with: tuple[Any, tuple[Any, ...], dict[str, Any]]
-        """The class, and the arguments of `__init__`, for a `Blueprint`."""
+        """The class, and the arguments of `__init__`, for a `ObjectFactory`."""
         _name: str
         _quiet_until: float
         """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
@@ -327,8 +327,8 @@ class Replicated:
 
     # Private
 
-    def _schema(self) -> Schema:
-        return self._known_schema or schema_of(cast(Any, getattr(self, "__orig_class__", None) or type(self)))
+    def _schema(self) -> ClassSchema:
+        return self._known_schema or class_schema_of(cast(Any, getattr(self, "__orig_class__", None) or type(self)))
 
     @classmethod
     def _signature_of(
@@ -393,7 +393,7 @@ def members_of(cls: type) -> dict[str, Any]:
 
 
 class Declared:
-    """What `Schema` needs of a `Command` or `Query`. The method in the class has that as its attribute `made_by`."""
+    """What `ClassSchema` needs of a `Command` or `Query`. The method in the class has that as its attribute `made_by`."""
 
     _is_command: ClassVar[bool]
 
@@ -432,11 +432,11 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
     ) -> Coroutine[Any, Any, Any]:
         log = target._home.open_log
         if log is None:
-            return raise_paced(target._home.refusal(what))
+            return raise_after_backoff(target._home.refusal(what))
         if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
             kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
-        if (schema := target._known_schema) is not None and name in schema.first_puts.arguments:
-            schema.first_puts.check(name, args, kwargs)
+        if (class_schema := target._known_schema) is not None and name in class_schema.first_puts.arguments:
+            class_schema.first_puts.check(name, args, kwargs)
         if (direct := DIRECT_CALLS.get()) is not None:
             direct.before_command((target, name, args, kwargs))
         guards = None
@@ -475,7 +475,7 @@ def query_caller(function: Callable[..., object]) -> Callable[..., object]:
     ) -> Coroutine[Any, Any, Any]:
         log = target._home.open_log
         if log is None:
-            return raise_paced(target._home.refusal(what))
+            return raise_after_backoff(target._home.refusal(what))
         if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
             kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
         direct = None if stale else DIRECT_CALLS.get()
@@ -657,7 +657,7 @@ class Attributes:
                 raise ConfigError(f"{kind}.{name} has rows already: a Table begins empty; fill it by a command")
 
 
-class Schema(Attributes):
+class ClassSchema(Attributes):
     """All that a class declares: its state, its commands and its queries."""
 
     def __init__(self, kind: Any) -> None:
@@ -682,7 +682,7 @@ class Schema(Attributes):
         own = {name for name in self.commands if not self.members[name].__module__.startswith("aioraft.")}
         self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
         """The commands that an announcement lists."""
-        self.first_puts = FirstPuts(kind, self.commands)
+        self.first_puts = RoundTripWarnings(kind, self.commands)
 
 
 def _has_default(cls: type, name: str) -> bool:
@@ -691,22 +691,22 @@ def _has_default(cls: type, name: str) -> bool:
 
 
 @functools.cache
-def schema_of(kind: Any) -> Schema:
-    return Schema(kind)
+def class_schema_of(kind: Any) -> ClassSchema:
+    return ClassSchema(kind)
 
 
 @functools.cache
 def attributes_of(kind: Any) -> Attributes:
     """`Dict[int]()` begins as a bare `Dict`, whose methods need neither codecs nor a check."""
-    return Attributes(kind) if kind.__module__.startswith("aioraft.objects.") else schema_of(kind)
+    return Attributes(kind) if kind.__module__.startswith("aioraft.objects.") else class_schema_of(kind)
 
 
 def tables_of(target: Replicated) -> dict[str, Table[Any, Any]]:
     return {name: getattr(target, name) for name in target._schema().tables}
 
 
-def originals_of(target: Replicated) -> dict[str, Originals]:
-    """Return the `Originals` of those tables that have any, by the tables' names."""
+def originals_of(target: Replicated) -> dict[str, UnknownFields]:
+    """Return the `UnknownFields` of those tables that have any, by the tables' names."""
     found = {name: table._originals for name, table in tables_of(target).items()}
     return {name: originals for name, originals in found.items() if originals is not None and originals.rows}
 
@@ -734,12 +734,12 @@ def check_target(name: object, target: object) -> None:
         raise ConfigError(f"objects[{name!r}] = {safe_repr(target)}: it must be an instance of a Replicated class")
     if target._home is not UNATTACHED:
         raise ConfigError(f"objects[{name!r}] already belongs to another node: create a separate instance per node")
-    schema = target._schema()
-    schema.check(target)
+    class_schema = target._schema()
+    class_schema.check(target)
     if not target._is_remade:  # otherwise its original has warned, at a line of the application
         # Of the ready-made classes, only `Set` lets the application choose the type of a table's keys.
-        for table, hint in schema.keys.items():
-            if schema.is_own(table):
-                warn_of_table_keys(f"{schema.cls.__name__}.{table}", hint)
+        for table, hint in class_schema.keys.items():
+            if class_schema.is_own(table):
+                warn_of_table_keys(f"{class_schema.cls.__name__}.{table}", hint)
             else:
                 warn_of_set_elements(repr(name), hint)

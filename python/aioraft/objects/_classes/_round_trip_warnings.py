@@ -8,7 +8,7 @@ import typing
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias, TypeVar
 
-from ..._binding._codec._schemas import shape_of
+from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._type_hints import fill_in, hints_of, parameters, style_of
 from ..._binding._codec._validation import roles_of
 from ..._binding._usage_warnings import warn_of_usage
@@ -22,7 +22,7 @@ _LOOKS_MAX: Final = 1000
 """A look at the items of a container takes microseconds, which a busy program must not pay for ever."""
 
 
-class FirstPuts:
+class RoundTripWarnings:
     """Those of one class of objects, with its type parameters."""
 
     def __init__(self, kind: Any, commands: Mapping[str, Mapping[int, Signature]]) -> None:
@@ -55,7 +55,7 @@ class FirstPuts:
             ]
             return functools.partial(_check_items, checks) if any(checks) else None
         hint, untyped = fill_in(written, self._known), self._untyped if _has_variable(written) else None
-        if untyped is None and not any(it.style for it in shape_of(hint).walk()):
+        if untyped is None and not any(it.style for it in schema_of(hint).walk()):
             return None
         tried = self._tried.setdefault((repr(hint), is_key), {type(None)})
         looks = itertools.repeat(1, _LOOKS_MAX)

@@ -9,7 +9,7 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
-from ..._binding._codec._schemas import shape_of
+from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._type_hints import fill_in, hints_of, signature_of
 from ..._binding._codec._utc_offsets import ZONED
 from ..._binding._codec._validation import roles_of
@@ -31,7 +31,7 @@ from ..._binding._memory import check_read
 from ..._binding._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._core import weigh_msgpack
 from .._codec._memory_overhead import Surplus, surplus_of
-from .._evolution._convert._results import PackedShape, is_typed, packed_shape_of, result_decoder
+from .._evolution._convert._results import PackedSchema, is_typed, packed_schema_of, result_decoder
 from .._wire._expiry import ttl_on_wire
 from ._memory_estimate import SMALL_BYTES, check_decodable
 
@@ -130,7 +130,7 @@ class Signature:
         arguments = types.GenericAlias(tuple, tuple(hints.get(name, Any) for name in self._names))
         self.arguments = arguments
         """The type of all arguments together."""
-        self.has_migrations = any(part.migrations for part in shape_of(arguments).walk())
+        self.has_migrations = any(part.migrations for part in schema_of(arguments).walk())
         self.decode: Callable[[bytes], Sequence[Any]] = decoder(arguments)
         self.check = _checking(self.decode, arguments)
         """As `decode`, for arguments that are not in the log yet."""
@@ -146,7 +146,7 @@ class Signature:
         """Decodes a result; raises ValueError if it has another type."""
         self.plain = plain_types(self.hint)
         """Results of these types need no `copy`."""
-        result = shape_of(self.hint)
+        result = schema_of(self.hint)
         self._needs_its_type = result.has_secrets or any(
             it.is_tagged or it.labels or it.has_hidden_fields for it in result.walk()
         )
@@ -231,8 +231,8 @@ class Signature:
             return None
 
     @functools.cached_property
-    def result_shape(self) -> PackedShape:
-        return packed_shape_of(self.hint)
+    def result_schema(self) -> PackedSchema:
+        return packed_schema_of(self.hint)
 
     def is_true(self, result: Any) -> bool:
         """Whether `wait_until` may end with this result."""
@@ -267,7 +267,7 @@ class Signature:
 
 def _checking(decode: Callable[[bytes], Sequence[Any]], hint: Any) -> Callable[[bytes], Sequence[Any]]:
     """Return a decoder that also refuses a value without a field whose default would differ between the nodes."""
-    if not (shape_of(hint).is_native and shape_of(hint).has_fresh_defaults) or shape_of(hint).has_hooks:
+    if not (schema_of(hint).is_native and schema_of(hint).has_fresh_defaults) or schema_of(hint).has_hooks:
         return decode
     encode, decode_slowly = writer(hint), checked_decoder(hint)
 

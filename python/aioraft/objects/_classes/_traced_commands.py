@@ -32,12 +32,12 @@ def as_submit(call: Call, log: ObjectLog) -> Call | None:
     target, command, args, kwargs = call
     if command != "put" or "submit" not in target._unlisted or not trace_context():
         return None
-    schema = target._schema()
+    class_schema = target._schema()
     if (
-        "submit" in schema.listed
-        or "submit" not in schema.commands
+        "submit" in class_schema.listed
+        or "submit" not in class_schema.commands
         or isinstance(log.current().type_id(target), ByMigrations)
     ):
         return None
-    signature = next(iter(schema.commands[command].values()))
+    signature = next(iter(class_schema.commands[command].values()))
     return target, "submit", (), dict(zip(signature.hints, signature.bind(args, kwargs), strict=True), keep=0.0)

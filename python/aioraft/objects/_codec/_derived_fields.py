@@ -19,7 +19,7 @@ from typing import Any, Final
 from ..._binding._codec._composite_decoding import native_decoder
 from ..._binding._codec._lowering import revealing_encoder
 from ..._binding._codec._records import attempt
-from ..._binding._codec._schemas import Shape
+from ..._binding._codec._schemas import Schema
 from ..._binding._codec._type_hints import field_names, hook_of, setter_of, style_of
 from ..._binding._codec._values import decoder, writer
 from ._determinism import have_deterministic_hooks, is_vouched_for
@@ -39,19 +39,19 @@ _VARIES: Final = (
 _UNPROVEN: Final = f"{_VARIES}. If it cannot, declare that with @aioraft.deterministic above the hook"
 _GUESSED: Final = "of a new record was updated by its hook, since it had the value for empty lists and dicts"
 
-_derivers: Final = weakref.WeakKeyDictionary[object, dict[Shape, "Deriver"]]()
+_derivers: Final = weakref.WeakKeyDictionary[object, dict[Schema, "Deriver"]]()
 
 
-def deriver_of(shape: Shape, home: object) -> Deriver | None:
+def deriver_of(schema: Schema, home: object) -> Deriver | None:
     """The tables of one replica share it, since a command may move a record. None if the type has no hooks."""
-    return _derivers.setdefault(home, {}).setdefault(shape, Deriver(shape)) if shape.has_hooks else None
+    return _derivers.setdefault(home, {}).setdefault(schema, Deriver(schema)) if schema.has_hooks else None
 
 
 class Deriver:
-    def __init__(self, shape: Shape) -> None:
-        self._shape = shape
-        self._read, self._write = decoder(shape.hint), writer(shape.hint)
-        self._read_with_hooks = native_decoder(shape.hint) if shape.is_native else None
+    def __init__(self, schema: Schema) -> None:
+        self._schema = schema
+        self._read, self._write = decoder(schema.hint), writer(schema.hint)
+        self._read_with_hooks = native_decoder(schema.hint) if schema.is_native else None
         self._entry: object = None
         self._origins: dict[int, tuple[object, bytes | None]] = {}
 
@@ -90,7 +90,7 @@ class Deriver:
         for name in names:
             if not _agree(new, again, name):
                 _warn_once(cls, name, _VARIES)
-            elif not (is_vouched or _is_deterministic(self._shape)):
+            elif not (is_vouched or _is_deterministic(self._schema)):
                 _warn_once(cls, name, _UNPROVEN)
             elif not (is_vouched or _agree(value, before, name)):
                 _warn_once(cls, name, _KEPT)
@@ -103,9 +103,9 @@ class Deriver:
 
 
 @functools.lru_cache(1024)
-def _is_deterministic(shape: Shape) -> bool:
-    classes = [part.cls for part in shape.walk() if part.style is not None or part.kind == "enum"]
-    return shape.is_native and not any(it.is_set for it in shape.walk()) and have_deterministic_hooks(classes)
+def _is_deterministic(schema: Schema) -> bool:
+    classes = [part.cls for part in schema.walk() if part.style is not None or part.kind == "enum"]
+    return schema.is_native and not any(it.is_set for it in schema.walk()) and have_deterministic_hooks(classes)
 
 
 @functools.lru_cache(1024)

@@ -13,7 +13,7 @@ import types
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
-from ..._binding._codec._schemas import Shape
+from ..._binding._codec._schemas import Schema
 from ..._binding._codec._type_hints import hook_of
 from ..._binding._errors import ConfigError, safe_repr
 
@@ -49,9 +49,9 @@ def is_vouched_for(cls: Any) -> bool:
     return hasattr(hook_of(cls), "_is_vouched_for")
 
 
-def vouched_in(shape: Shape) -> list[str]:
+def vouched_in(schema: Schema) -> list[str]:
     """Return the names of the records in a type whose hooks are `deterministic`."""
-    return sorted(it.name for it in shape.walk() if it.style is not None and is_vouched_for(it.cls))
+    return sorted(it.name for it in schema.walk() if it.style is not None and is_vouched_for(it.cls))
 
 
 def have_deterministic_hooks(classes: list[Any]) -> bool:

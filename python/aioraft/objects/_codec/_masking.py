@@ -11,14 +11,14 @@ import urllib.parse
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, cast
 
-from ..._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ..._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
 
 _HIDDEN: Final = "**********"
 _START_CHARS: Final = 16
 
 
 class Mask:
-    def __init__(self, declared: Shape | None, stored: Sequence[Shape] = ()) -> None:
+    def __init__(self, declared: Schema | None, stored: Sequence[Schema] = ()) -> None:
         """`declared` is this build's type, if it has one. `stored` are all that the values have had, oldest first."""
         self._roots = [*stored, *([] if declared is None else [declared])]
         self._declared = set(() if declared is None else declared.walk())
@@ -50,53 +50,59 @@ class Mask:
         self._found.append(value)
         return _HIDDEN
 
-    def _mask(self, value: Any, candidates: list[Shape]) -> Any:
-        shapes = list(dict.fromkeys(member for it in candidates for member in it.members))
+    def _mask(self, value: Any, candidates: list[Schema]) -> Any:
+        schemas = list(dict.fromkeys(member for it in candidates for member in it.members))
         if value is None:
             return None
-        if any(map(_is_secret, shapes)) or (self.has_secrets and self._current.isdisjoint(shapes)):
+        if any(map(_is_secret, schemas)) or (self.has_secrets and self._current.isdisjoint(schemas)):
             return self._hide(value)
-        if self._declared.isdisjoint(shapes) and any(map(_is_doubtful, shapes)):
+        if self._declared.isdisjoint(schemas) and any(map(_is_doubtful, schemas)):
             return self._hide(value)
         if is_labelled(value) and any(it.labels for it in candidates):
-            return self._mask(value[VALUE_KEY], shapes)
+            return self._mask(value[VALUE_KEY], schemas)
         if isinstance(value, list | tuple):
             items = enumerate(cast("Sequence[Any]", value))
-            return tuple(self._mask(item, [part for it in shapes for part in _at(it, at)]) for at, item in items)
-        return self._mask_map(cast("dict[object, Any]", value), shapes) if isinstance(value, dict) else value
+            return tuple(self._mask(item, [part for it in schemas for part in _at(it, at)]) for at, item in items)
+        return self._mask_map(cast("dict[object, Any]", value), schemas) if isinstance(value, dict) else value
 
-    def _mask_map(self, value: dict[Any, Any], shapes: list[Shape]) -> Any:
-        keys = [it.parts["0"] for it in shapes if it.kind == "dict"]
+    def _mask_map(self, value: dict[Any, Any], schemas: list[Schema]) -> Any:
+        keys = [it.parts["0"] for it in schemas if it.kind == "dict"]
         if keys and any(self._mask(key, keys) != key for key in value):
             return self._hide([*value.items()])
-        is_record = any(it.kind == "record" for it in shapes)
+        is_record = any(it.kind == "record" for it in schemas)
         return {
-            key: self._mask(item, [part for it in shapes for part in _under(it, key)])
+            key: self._mask(item, [part for it in schemas for part in _under(it, key)])
             for key, item in value.items()
             if not (is_record and key == UNSET_KEY)
         }
 
 
-def _is_secret(shape: Shape) -> bool:
-    return shape.scalar.is_secret if shape.scalar is not None else "Secret" in shape.traits.get("parsed_as", "")
+def _is_secret(schema: Schema) -> bool:
+    return schema.scalar.is_secret if schema.scalar is not None else "Secret" in schema.traits.get("parsed_as", "")
 
 
-def _is_doubtful(stored: Shape) -> bool:
+def _is_doubtful(stored: Schema) -> bool:
     return stored.kind in ("bytes", "text")
 
 
-def _at(shape: Shape, position: int) -> list[Shape]:
-    """Return the shape of an item of an array, if `shape` has one. A record stands for its own tag."""
-    if shape.kind in ("tuple", "row"):
-        return [*([shape] if "tag" in shape.detail else []), *shape.parts.values()][position : position + 1]
-    return [shape] if shape.kind == "Any" else [shape.parts["0"]] if shape.kind == "list" else []
+def _at(schema: Schema, position: int) -> list[Schema]:
+    """Return the shape of an item of an array, if `schema` has one. A record stands for its own tag."""
+    if schema.kind in ("tuple", "row"):
+        return [*([schema] if "tag" in schema.detail else []), *schema.parts.values()][position : position + 1]
+    return [schema] if schema.kind == "Any" else [schema.parts["0"]] if schema.kind == "list" else []
 
 
-def _under(shape: Shape, key: Any) -> list[Shape]:
+def _under(schema: Schema, key: Any) -> list[Schema]:
     """As `_at`, for a map."""
-    if shape.kind == "record":
-        return [shape.parts[key]] if key in shape.parts else [shape] if key == shape.detail.get("tag", [TAG])[0] else []
-    return [shape] if shape.kind == "Any" else [shape.parts["1"]] if shape.kind == "dict" else []
+    if schema.kind == "record":
+        return (
+            [schema.parts[key]]
+            if key in schema.parts
+            else [schema]
+            if key == schema.detail.get("tag", [TAG])[0]
+            else []
+        )
+    return [schema] if schema.kind == "Any" else [schema.parts["1"]] if schema.kind == "dict" else []
 
 
 def _spellings(value: object) -> Iterable[str]:

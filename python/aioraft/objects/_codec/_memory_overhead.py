@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 
 from ..._binding._codec._composite_decoding import MAP_BYTES
 from ..._binding._codec._lowering import revealing_encoder
-from ..._binding._codec._schemas import Shape, shape_of
+from ..._binding._codec._schemas import Schema, schema_of
 from ..._binding._codec._type_hints import Field
 from ..._core import weigh_msgpack
 
@@ -34,7 +34,7 @@ def no_surplus(data: bytes) -> int:
 
 def surplus_of(hint: Any) -> Surplus:
     """Models are counted by their keys in the data. Text that looks like a key can only raise the estimate."""
-    models = [_Model(shape) for shape in shape_of(hint).walk() if shape.style == "model"]
+    models = [_Model(schema) for schema in schema_of(hint).walk() if schema.style == "model"]
 
     def surplus(data: bytes) -> int:
         # A map begins with one of few bytes, and outweighs its encoding. Text loses at most half when it is decoded.
@@ -49,13 +49,13 @@ def surplus_of(hint: Any) -> Surplus:
 
 
 class _Model:
-    def __init__(self, shape: Shape) -> None:
+    def __init__(self, schema: Schema) -> None:
         encode = revealing_encoder()
-        self._required = max((encode(it.key) for it in shape.fields if it.default is None), key=len, default=None)
-        self._defaults = {encode(it.key): _default_bytes(it) for it in shape.fields if it.default is not None}
-        objects = sum(any(it.is_set or it.scalar for it in part.members) for part in shape.parts.values())
-        dicts = shape.has_extra + bool(shape.cls.__private_attributes__)
-        self._bytes = _INSTANCE_BYTES + sys.getsizeof(set(shape.parts)) + objects * _OBJECT_BYTES + dicts * _DICT_BYTES
+        self._required = max((encode(it.key) for it in schema.fields if it.default is None), key=len, default=None)
+        self._defaults = {encode(it.key): _default_bytes(it) for it in schema.fields if it.default is not None}
+        objects = sum(any(it.is_set or it.scalar for it in part.members) for part in schema.parts.values())
+        dicts = schema.has_extra + bool(schema.cls.__private_attributes__)
+        self._bytes = _INSTANCE_BYTES + sys.getsizeof(set(schema.parts)) + objects * _OBJECT_BYTES + dicts * _DICT_BYTES
 
     def weigh(self, data: bytes, maps: int) -> tuple[int, int]:
         """Return the surplus of one such model, with the defaults of the fields that it lacks, and their number."""

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from ..._binding._codec._lowering import classes_of
-from ..._binding._codec._schemas import Shape, shape_of
+from ..._binding._codec._schemas import Schema, schema_of
 from ..._binding._codec._type_hints import field_names, style_of
 from ..._binding._codec._values import decoder, writer
 
@@ -30,7 +30,7 @@ class Change(NamedTuple):
 class _Part(NamedTuple):
     put: Any
     back: Any
-    shape: Shape | None
+    schema: Schema | None
     """None where no type is declared."""
     attribute: str = ""
     """The innermost one that has this part, such as "Order.price"."""
@@ -42,14 +42,14 @@ def change_of(value: object, hint: Any, *, is_declared: bool) -> Change | None:
 
     A declared type asks for its conversions, as of a dict into a model, and `Any` for builtin types.
     """
-    parts = [_Part(value, decoder(hint)(writer(hint)(value)), shape_of(hint) if is_declared else None)]
+    parts = [_Part(value, decoder(hint)(writer(hint)(value)), schema_of(hint) if is_declared else None)]
     seen = set[tuple[int, int]]()  # an attribute may refer to a field, or to an outer record
     for part in parts:
-        put, back, shape, attribute, is_stored = part
+        put, back, schema, attribute, is_stored = part
         if put is back or (pair := (id(put), id(back))) in seen:
             continue
         seen.add(pair)
-        if shape is not None and any(it.kind == "Any" for it in shape.members):
+        if schema is not None and any(it.kind == "Any" for it in schema.members):
             continue
         if (inner := _inner_parts(part)) is not None:
             parts += itertools.islice(inner, _PARTS_MAX - len(parts))
@@ -65,36 +65,36 @@ def _inner_parts(part: _Part) -> Iterable[_Part] | None:
     put, back, declared = part[:3]
     kind, other = put.__class__, back.__class__
     members = declared.members if declared is not None else ()
-    shape = next((it for it in members if it.parts and (it.cls is other or other in classes_of(it))), None)
+    schema = next((it for it in members if it.parts and (it.cls is other or other in classes_of(it))), None)
     if style_of(kind) and style_of(other):
-        return _attributes(part, shape)
+        return _attributes(part, schema)
     if not (issubclass(kind, CONTAINERS) and other in CONTAINERS and len(put) == len(back)):
         return None
     if declared is None and not issubclass(kind, other):
         return None
-    if declared is not None and shape is None:  # such as JsonValue
+    if declared is not None and schema is None:  # such as JsonValue
         return ()
-    shapes = itertools.cycle(shape.parts.values() if shape is not None else [None])
-    triples: Iterable[tuple[Any, Any, Shape | None]]
-    if shape is not None and shape.style == "typed dict":
-        triples = ((put[key], it, shape.parts[key]) for key, it in back.items())
+    schemas = itertools.cycle(schema.parts.values() if schema is not None else [None])
+    triples: Iterable[tuple[Any, Any, Schema | None]]
+    if schema is not None and schema.style == "typed dict":
+        triples = ((put[key], it, schema.parts[key]) for key, it in back.items())
     elif other is dict:
-        triples = zip(*(itertools.chain.from_iterable(it.items()) for it in (put, back)), shapes, strict=False)
+        triples = zip(*(itertools.chain.from_iterable(it.items()) for it in (put, back)), schemas, strict=False)
     elif issubclass(kind, (set, frozenset)) or other in (set, frozenset):  # no order pairs their items
         return None if declared is None else ()
     else:
-        triples = zip(put, back, shapes, strict=False)
-    return (part._replace(put=one, back=another, shape=it) for one, another, it in triples)
+        triples = zip(put, back, schemas, strict=False)
+    return (part._replace(put=one, back=another, schema=it) for one, another, it in triples)
 
 
-def _attributes(part: _Part, shape: Shape | None) -> Iterator[_Part]:
+def _attributes(part: _Part, schema: Schema | None) -> Iterator[_Part]:
     kind = part.put.__class__
-    shapes = {it.name: shape.parts[it.key] for it in shape.fields} if shape is not None else {}
+    schemas = {it.name: schema.parts[it.key] for it in schema.fields} if schema is not None else {}
     for name in (fields := field_names(kind)):
         put, back = getattr(part.put, name, _MISSING), getattr(part.back, name, _MISSING)
         if back is _MISSING and part.back.__class__ in kind.__mro__[1:]:
             continue  # the call refuses the further fields of a subclass, and names their cure
-        yield _Part(put, back, shapes.get(name), f"{kind.__name__}.{name}", part.is_stored)
+        yield _Part(put, back, schemas.get(name), f"{kind.__name__}.{name}", part.is_stored)
     others = _state_of(part.back)
     for name, put in _state_of(part.put).items():
         is_cached = hasattr(getattr(kind, name, None), "__get__")  # its property computes it again
@@ -112,12 +112,12 @@ def _private_of(record: object) -> dict[str, Any]:
 
 def _is_converted(part: _Part) -> bool:
     """Builtin types may stand for the declared type of an argument, and for a record anywhere."""
-    return part.shape is not None and (not part.attribute or style_of(part.back.__class__) is not None)
+    return part.schema is not None and (not part.attribute or style_of(part.back.__class__) is not None)
 
 
 def _is_same(part: _Part) -> bool:
     put, back = part.put, part.back
     if put.__class__ is not back.__class__:
-        return bool(put == back) and not (part.shape is None and issubclass(put.__class__, enum.Enum))
+        return bool(put == back) and not (part.schema is None and issubclass(put.__class__, enum.Enum))
     has_only_identity = put.__class__.__eq__ is object.__eq__ and not issubclass(put.__class__, enum.Enum)
     return has_only_identity or callable(put) or (put == back) is not False or str(put) == str(back)  # as for NaN

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from ..._binding._codec._schemas import Shape
+from ..._binding._codec._schemas import Schema
 from ..._binding._errors import ConfigError, UnreadableValueError
 from .._classes._signature import Caller, Exactly, Steps
 from .._evolution._convert._stored_values import TOKEN
@@ -43,23 +43,23 @@ def removes(query: str) -> Callable[[F], F]:
     return mark
 
 
-def _mark(function: F, steps: Steps, is_needed: Callable[[Shape], bool]) -> F:
-    def choose(shape: Shape) -> Steps | None:
-        return steps if is_needed(shape) else None
+def _mark(function: F, steps: Steps, is_needed: Callable[[Schema], bool]) -> F:
+    def choose(schema: Schema) -> Steps | None:
+        return steps if is_needed(schema) else None
 
     function.__dict__["_choose_steps"] = choose
     return function
 
 
-def _has_migrations(shape: Shape) -> bool:
-    return any(it.version > 1 for it in shape.walk())
+def _has_migrations(schema: Schema) -> bool:
+    return any(it.version > 1 for it in schema.walk())
 
 
-def _needs_code_to_read(root: Shape) -> bool:
+def _needs_code_to_read(root: Schema) -> bool:
     return _has_migrations(root) or any(it.kind == "text" for it in root.walk())
 
 
-def _needs_code_to_compare(root: Shape) -> bool:
+def _needs_code_to_compare(root: Schema) -> bool:
     """False if two values are equal exactly if their stored fields are."""
     keys = [part for it in root.walk() if it.kind == "dict" for part in it.parts["0"].walk()]
     return (
@@ -70,15 +70,15 @@ def _needs_code_to_compare(root: Shape) -> bool:
     )
 
 
-def _has_own_equality(shape: Shape) -> bool:
-    if shape.style is None:
+def _has_own_equality(schema: Schema) -> bool:
+    if schema.style is None:
         return False
-    equal = shape.cls.__eq__
-    if shape.style == "model":
+    equal = schema.cls.__eq__
+    if schema.style == "model":
         return equal is not sys.modules["pydantic.main"].BaseModel.__eq__
-    if shape.style == "dataclass":
+    if schema.style == "dataclass":
         is_generated = hasattr(equal, "__code__") and "__create_fn__" in equal.__code__.co_qualname
-        return not (is_generated and all(it.compare for it in dataclasses.fields(shape.cls)))
+        return not (is_generated and all(it.compare for it in dataclasses.fields(schema.cls)))
     return hasattr(equal, "__code__")
 
 

@@ -9,7 +9,7 @@ import functools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, TypeVar, Unpack, cast
 
-from ..._binding._codec._schemas import shape_of
+from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._type_hints import fill_in
 from ..._binding._codec._utc_offsets import in_utc
 from ..._binding._codec._validation import looks_up
@@ -90,7 +90,7 @@ class Set(Replicated, Generic[E]):
     def _signature_of(
         cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
     ) -> Signature:
-        element = shape_of(fill_in(_ELEMENT, dict(known)))
+        element = schema_of(fill_in(_ELEMENT, dict(known)))
         returns_elements = function.__module__ == __name__ and function.__name__ in ("all", "pop", "_scan_page")
         if returns_elements and has_members(element):
             return MembersSignature(function, known, what, _ELEMENT)
@@ -163,7 +163,7 @@ def _replaces_item(target: List[Any], index: int, item: object) -> bool:
 
 
 def _fail_as_format_6(target: List[Any]) -> None:
-    """In formats 5 and 6, a list from a `Blueprint` could not move or search its items. Logs hold commands that have
+    """In formats 5 and 6, a list from a `ObjectFactory` could not move or search its items. Logs hold commands that have
     failed so, and members of those releases still fail at them. The check of a replay compares the exception's class.
     """
     if target._is_remade and not target._home._is_gate_open:
@@ -424,7 +424,7 @@ class Map(Collection[V], Generic[K, V]):
     def _write_key(self) -> Callable[[object], bytes]:
         hint, _ = self._schema().tables["_items"].__args__
         write = writer(hint)
-        return (lambda key: in_utc(write(key))) if shape_of(hint).has_datetimes else write
+        return (lambda key: in_utc(write(key))) if schema_of(hint).has_datetimes else write
 
     def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
         """Encode the keys again: a key whose class has gained a field would not be found otherwise."""

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from ..._binding._codec._lowering import as_key
 from ..._binding._codec._model_decoding import mirrored_check
-from ..._binding._codec._schemas import shape_of
+from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._type_hints import fill_in, hints_of, msgspec
 from ..._binding._codec._validation import Role, roles_of
 from ..._binding._codec._values import PLAIN, argument_writer, builtin, decoder, decoder_of, encoder, raw
@@ -92,21 +92,21 @@ class ValueSignature(Signature):
             later = tuple(self.defaults[name] for name in [*self.hints][count:])
             self._validate_and_write, decode = with_short_calls(count, later, self._validate_and_write, self.decode)
             self.decode = self.check = self._check_written = decode
-        shape = shape_of(self.value)
+        schema = schema_of(self.value)
         roles: list[Role | None] = [roles_of(function).get(name) for name in self.hints]
         self.expected_at = next((at for at in self.takes_values if roles[at] in ("expected", "key")), None)
         if (choose := getattr(function, "_choose_steps", None)) is not None:
-            self.steps = choose(shape)
+            self.steps = choose(schema)
         if self.returns_values:
             self._read_plain, self.read = self.read, self._read
         key = fill_in(K, dict(known))
-        if K in getattr(hints["return"], "__parameters__", ()) and has_members(shape_of(key)):
+        if K in getattr(hints["return"], "__parameters__", ()) and has_members(schema_of(key)):
             split_keys = decoder(_encoded(hints["return"], {**known, K: Any}))
             self.read = functools.partial(self._read_with_members, key, split_keys)
         if self.takes_values:
             self._validate_and_write = argument_writer(self.arguments, roles, keeps_unset=False)
-            if any(it.style for it in shape.walk()):
-                self._check_written = mirrored_check(shape_of(self.arguments), self.check)
+            if any(it.style for it in schema.walk()):
+                self._check_written = mirrored_check(schema_of(self.arguments), self.check)
             elif self.value is float or not any(self.value is it for it in (Any, raw(), *PLAIN)):
                 write = self._validate_and_write  # no replica turns 1 into 1.0, or a text into a time
                 self._validate_and_write = lambda args: self._written_again(write(args))
@@ -163,7 +163,7 @@ class ValueSignature(Signature):
                     return read(stored)
                 if self.value is Any:
                     return read(history.translation(writers, envelope.reader).of(stored))
-                return read(history.migrating(writers, envelope.reader, shape_of(self.value)).of(stored))
+                return read(history.migrating(writers, envelope.reader, schema_of(self.value)).of(stored))
             except ValueError as problem:
                 unread[key] = builtin(stored)
                 if not errors:

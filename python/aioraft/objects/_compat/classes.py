@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from ..._binding._codec._schemas import Shape
+from ..._binding._codec._schemas import Schema
 from ..._binding._codec._values import decoder, encoder
 from .._evolution._describe._encoding import dump, load
 
@@ -22,7 +22,7 @@ def todays_types(described: bytes | None) -> dict[str, Any]:
     return stored | {"is_former": True, "shapes": [*stored["shapes"], {}], "traits": [{}, {}, {}, {}]}
 
 
-def infer_arguments(arguments: Shape, *sections: tuple[Mapping[str, Shape], Mapping[str, Shape]]) -> Shape:
+def infer_arguments(arguments: Schema, *sections: tuple[Mapping[str, Schema], Mapping[str, Schema]]) -> Schema:
     """A former release has not stored builtin arguments. Assume that they have changed as the state has.
 
     `sections` are the shapes of the state and of its keys, each in this build and in the former one.
@@ -31,8 +31,8 @@ def infer_arguments(arguments: Shape, *sections: tuple[Mapping[str, Shape], Mapp
     pairs += [it for own, old in pairs for it in zip(own.parts.values(), old.parts.values(), strict=False)]
     before = {str(own): old for own, old in pairs if dump(own, {}) != dump(old, {})}
     inferred = load(dump(arguments, {}), [])
-    for shape in [it for it in inferred.walk() if it.kind != "union"]:
-        shape.parts = {key: before.get(str(part), part) for key, part in shape.parts.items()}
+    for schema in [it for it in inferred.walk() if it.kind != "union"]:
+        schema.parts = {key: before.get(str(part), part) for key, part in schema.parts.items()}
     return inferred
 
 

@@ -11,18 +11,18 @@ import copy
 from typing import Any
 from zlib import crc32
 
-from ..._binding._codec._schemas import Shape
+from ..._binding._codec._schemas import Schema
 from ..._binding._codec._utc_offsets import HEADER, ZONED, in_utc, row_number
 from ..._binding._compat.checks import REVISED
 from ..._core import Rows
 
 
-def revision_of(shape: Shape, *, compares_floats: bool) -> int:
+def revision_of(schema: Schema, *, compares_floats: bool) -> int:
     """Return what to add to the number of a part's type.
 
     Former releases let hooks change stored fields, leave out hidden ones, and tell 0 from 0.0 in comparisons.
     """
-    return REVISED * (compares_floats or shape.has_hooks or any(part.has_hidden_fields for part in shape.walk()))
+    return REVISED * (compares_floats or schema.has_hooks or any(part.has_hidden_fields for part in schema.walk()))
 
 
 class UtcDigest:

@@ -126,7 +126,7 @@ class Backend(abc.ABC):
         """For a client in this process. None unless this is a sound copy that has applied the entry `index`."""
         return None
 
-    def signature_for_copy(self, target: Replicated, query: str) -> Signature:
+    def signature_for_replica(self, target: Replicated, query: str) -> Signature:
         """Return what encodes a result straight from the object, and decodes it with this build's types."""
         return target._schema().queries[query]
 

@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeVar, cast
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from ..._binding._log._log import Log
 from ..._binding._runtime import runtime
-from ..._binding._runtime._failure_backoff import pause_after_failures
+from ..._binding._runtime._failure_backoff import back_off_after_failures
 from ._backend import Backend, Call, backend_of
 from ._wait_queues import WaitQueues
 
@@ -61,7 +61,7 @@ class ObjectLog:
             seconds = self.config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
             return await self._routes.route.backend.query(call, stale, seconds)
         except Exception:
-            await pause_after_failures()
+            await back_off_after_failures()
             raise
 
 

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 from ..._binding._codec._values import encoder
 from ..._binding._runtime._cross_loop_calls import post_soon
-from ..._binding._runtime._failure_backoff import paced_call
+from ..._binding._runtime._failure_backoff import with_failure_backoff
 from ..._binding._runtime._tasks import shielded
 from ..._binding._wire._outcomes import await_query
 from ..._core import DriverHandle
@@ -26,17 +26,17 @@ class RemoteWait:
 
     def __init__(
         self,
-        find_core: Callable[[], DriverHandle],
+        find_driver: Callable[[], DriverHandle],
         run_query: Callable[[str, bytes, Send], Awaitable[tuple[int, Any]]],
     ) -> None:
         """`run_query` is that of the route, for the reader's object."""
-        self._find_core = find_core
+        self._find_driver = find_driver
         self._run_query = run_query
         self._sent: _Sent | None = None
         self.answer = b""
         """The last result, encoded."""
 
-    @paced_call
+    @with_failure_backoff
     async def ask(
         self, kind: str, detail: bytes | float | None, query: str, arguments: bytes, *, resumes: bool = False
     ) -> Any:
@@ -48,7 +48,7 @@ class RemoteWait:
         async def send(asked: bytes) -> tuple[int, bytes]:
             question = encoder()(Wait(kind, detail, asked))
             if self._sent is None or self._sent.question != question:
-                self._sent = _Sent(self._find_core(), question)
+                self._sent = _Sent(self._find_driver(), question)
             sent, self._sent = self._sent, None
             try:
                 index, self.answer = await await_query(shielded(sent.answer))
@@ -67,15 +67,15 @@ class RemoteWait:
 class _Sent:
     """A wait at the node. It ends there when this object is dropped."""
 
-    def __init__(self, core: DriverHandle, question: bytes) -> None:
+    def __init__(self, driver: DriverHandle, question: bytes) -> None:
         self.question = question
-        number, self.answer = core.wait(question)
-        self.cancel = cancel = weakref.finalize(self, _cancel_soon, weakref.ref(core), self.answer.get_loop(), number)
+        number, self.answer = driver.wait(question)
+        self.cancel = cancel = weakref.finalize(self, _cancel_soon, weakref.ref(driver), self.answer.get_loop(), number)
         cancel.atexit = False
         self.answer.add_done_callback(lambda answer: (cancel.detach(), answer.exception()))
 
 
-def _cancel_soon(find_core: Callable[[], DriverHandle | None], loop: asyncio.AbstractEventLoop, number: int) -> None:
+def _cancel_soon(find_driver: Callable[[], DriverHandle | None], loop: asyncio.AbstractEventLoop, number: int) -> None:
     """Any thread may call this, as the garbage collector does."""
-    if (core := find_core()) is not None:
-        post_soon(loop, core.cancel_wait, number)
+    if (driver := find_driver()) is not None:
+        post_soon(loop, driver.cancel_wait, number)

@@ -1,4 +1,4 @@
-"""`PollingTurns`: of the calls that wait for the same thing to change, only a few check again and again whether it has.
+"""`SharedPolling`: of the calls that wait for the same thing to change, only a few check again and again whether it has.
 
 A waiting call checks again after each entry, and a check looks at its arguments, so calls cannot share one. Thousands
 of them would leave no time for other calls, nor for the entries that end the wait. So a call needs a turn to check
@@ -28,7 +28,7 @@ class _Waiters:
         """How many calls have a turn, or wait for one."""
 
 
-class PollingTurns:
+class SharedPolling:
     """The turns of the calls that wait for one kind of thing."""
 
     def __init__(self, *, ends_for_all: bool = True) -> None:
@@ -65,7 +65,7 @@ class Turn:
     """The turn of one call. Leaving its `with` block gives it back, if it was taken."""
 
     def __init__(self) -> None:
-        self._taken: tuple[PollingTurns, Hashable] | None = None
+        self._taken: tuple[SharedPolling, Hashable] | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -73,7 +73,7 @@ class Turn:
     def __exit__(self, error_class: type[BaseException] | None, *_: object) -> None:
         self.give_back(goes_on=error_class is None)
 
-    async def take(self, turns: PollingTurns, seen: Hashable = None) -> None:
+    async def take(self, turns: SharedPolling, seen: Hashable = None) -> None:
         """Wait for a turn among the calls that have seen the same. A call keeps it until it sees something else."""
         if self._taken != (turns, seen):
             self.give_back()

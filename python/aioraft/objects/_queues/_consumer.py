@@ -20,7 +20,7 @@ from ..._binding._runtime._tasks import start_task
 from ..._binding._runtime._tracing import Delivery, tracing
 from .._watching._query_watch import watch_query
 from ._calls import QueueCalls
-from ._job_fetcher import Intake
+from ._job_fetcher import JobFetcher
 from ._running_job import HELD_JOB, HeldJob, log_of
 
 _CONCURRENCY_MAX: Final = 10_000
@@ -77,7 +77,7 @@ class Consumer:
         self.concurrency = concurrency
         self._handler = Handler(handler, "the item", time_limit, _LEASES_UNTIL_HANG * lease_s)
         self._what = f"the queue {queue._name!r}"
-        self.intake = Intake(queue, lease_s)
+        self.intake = JobFetcher(queue, lease_s)
         self.taken = 0
         self._failed: set[object] = set()
         self._done: int | None = None

@@ -1,4 +1,4 @@
-"""`Intake`: leases the jobs that a consumer should run (rule J3).
+"""`JobFetcher`: leases the jobs that a consumer should run (rule J3).
 
 One of its idle tasks waits for a turn, and takes jobs for all of them in one entry.
 """
@@ -33,7 +33,7 @@ _REFUSED_MAX: Final = 64
 _log: Final = logging.getLogger("aioraft.tasks")
 
 
-class Intake:
+class JobFetcher:
     """Its calls have no deadline. A `take` that was given up in an outage could be applied later, and use up an attempt
     at an item that no handler has seen.
     """

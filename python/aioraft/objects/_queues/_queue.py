@@ -21,7 +21,7 @@ from .._classes._options import Reads, Seconds, Writes, command, query
 from .._collections._caller_steps import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills
-from .._evolution._convert._results import SHAPE_ID_BYTES, bare, parcel_of
+from .._evolution._convert._results import SCHEMA_ID_BYTES, bare, parcel_of
 from .._evolution._convert._schema_prefix import NIL
 from .._log._transaction_context import DIRECT_CALLS
 from .._tables._listing import Selection
@@ -463,7 +463,7 @@ class Queue(QueueState[V]):
     @query
     def _outcome_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
         return self._show_ending(
-            id, lambda kept: parcel_of(kept, lambda shape_id: self._result_shapes.get(shape_id.hex()))
+            id, lambda kept: parcel_of(kept, lambda schema_id: self._result_shapes.get(schema_id.hex()))
         )
 
     def _show_ending(self, id: str, show: Callable[[bytes], bytes]) -> tuple[JobStatus | None, bytes | None] | None:
@@ -473,15 +473,15 @@ class Queue(QueueState[V]):
         return None if record.ending is None else (self._status_of_job(number), record.result and show(record.result))
 
     @query
-    def _has_result_shape(self, shape_id: bytes, **_: Unpack[Reads]) -> bool | None:
+    def _has_result_shape(self, schema_id: bytes, **_: Unpack[Reads]) -> bool | None:
         """Return None while results must be bare: a former release may have to serve them."""
-        return shape_id.hex() in self._result_shapes if self._home._is_gate_open else None
+        return schema_id.hex() in self._result_shapes if self._home._is_gate_open else None
 
     @command
     @since_level(GATE_LEVEL)
-    def _add_result_shape(self, shape: bytes) -> None:
+    def _add_result_shape(self, schema: bytes) -> None:
         """It is taken at the memory limit too: there is one for each class that handlers return."""
-        self._result_shapes.setdefault(shape[:SHAPE_ID_BYTES].hex(), shape)
+        self._result_shapes.setdefault(schema[:SCHEMA_ID_BYTES].hex(), schema)
 
     # For consumers: see `QueueCalls`
 
@@ -584,7 +584,7 @@ class Queue(QueueState[V]):
     # These run on the caller, as do `get`, `consume`, `result` and `wait_for_room`
 
     def _wait_for_turn(self, condition: str, seconds: float | None, *args: tuple[str, ...]) -> Awaitable[None]:
-        """Wait until the query `condition` returns true, and it is this caller's turn. `seconds`: see `Turns.wait`."""
+        """Wait until the query `condition` returns true, and it is this caller's turn. `seconds`: see `Wakeups.wait`."""
 
         async def wait(queue: Queue[V]) -> None:
             query = queue._schema().queries[condition]
@@ -605,7 +605,7 @@ class Queue(QueueState[V]):
         async with Limit(seconds):
             return await self._wait_for_turn(condition, seconds)
         log = self._home.open_log
-        lacks_leader = log is not None and log.base.core().leadership[2] is None
+        lacks_leader = log is not None and log.base.driver().leadership[2] is None
         hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
         raise ReadTimeoutError(f"{otherwise} for {timeout_s:.3g} s{hint}")
 

@@ -17,7 +17,7 @@ from ..._binding._background._supervisor import HandlerCall
 from ..._binding._compat.errors import says_never_fits
 from ..._binding._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
 from .._compat.queue_errors import says_another_queue_full
-from .._evolution._convert._results import SHAPE_ID_BYTES, PackedShape, bare, encode_typed
+from .._evolution._convert._results import SCHEMA_ID_BYTES, PackedSchema, bare, encode_typed
 from .._evolution._convert._schema_prefix import NIL
 from .._log._object_log import ObjectLog
 from .._wire._transactions import RESULT_BYTES_MAX
@@ -53,32 +53,32 @@ class Finishing:
         self._queue = queue
         self._entry_bytes = log_of(queue).config.max_entry_bytes
         self._count_max = min(256, self._entry_bytes // (4 * SHORT_RESULT_BYTES))
-        self._stored: set[PackedShape] = set()
+        self._stored: set[PackedSchema] = set()
         self._open: tuple[dict[int, bytes | None], asyncio.Event] | None = None
 
     async def encode(self, result: object, send: Send) -> bytes | None:
         """Return None if it cannot be kept. Sends the shapes that the queue lacks."""
         try:
-            data, shapes = encode_typed(result)
+            data, schemas = encode_typed(result)
         except Exception:  # a result may be any object
             return None
         room_bytes = self._entry_bytes // 2
         if len(data) > (most := min(RESULT_BYTES_MAX, room_bytes)) and len(bare(data)) > most:  # shape ids do not count
             return None
-        unseen = sorted(shapes - self._stored)
+        unseen = sorted(schemas - self._stored)
         fits = len(data) + sum(map(len, unseen)) <= 3 * room_bytes // 2
         return data if fits and await self._store(unseen, send) else bare(data)
 
-    async def _store(self, shapes: list[PackedShape], send: Send) -> bool:
+    async def _store(self, schemas: list[PackedSchema], send: Send) -> bool:
         try:
-            for shape in shapes:
-                is_stored = await self._queue._has_result_shape(shape[:SHAPE_ID_BYTES], stale=True, timeout=None)
+            for schema in schemas:
+                is_stored = await self._queue._has_result_shape(schema[:SCHEMA_ID_BYTES], stale=True, timeout=None)
                 if is_stored is None:
                     return False
                 if is_stored:  # only now: the transaction that sends it may fail
-                    self._stored.add(shape)
+                    self._stored.add(schema)
                 else:
-                    await send(self._queue._add_result_shape, shape)
+                    await send(self._queue._add_result_shape, schema)
         except ConfigError:  # the host runs a former release
             return False
         return True

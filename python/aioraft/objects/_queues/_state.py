@@ -31,7 +31,7 @@ from .._collections._value_signature import V
 from .._compat.queue_errors import QUEUE_FULL
 from .._tables._table import Table
 from ._jobs import Job, JobState, JobStatus, Terms
-from ._wakeups import Turns
+from ._wakeups import Wakeups
 
 UNNAMED: Final = "put:"
 """The id of a job from `put` is this, its number, and its salt."""
@@ -167,15 +167,15 @@ class QueueState(Collection[V]):
     _restored_ready: Local[ReadyItems | None] = None
     """Those of a snapshot, from `_prepare_load` until `load`."""
     _deadlines: Local[Deadlines[int]]
-    _consumers: Local[dict[tuple[str, ...], Turns]]
+    _consumers: Local[dict[tuple[str, ...], Wakeups]]
     """By the marks that they avoid."""
-    _producers: Local[Turns]
+    _producers: Local[Wakeups]
 
     def __init__(self, *, maxsize: int = 0, attempts: int = 0) -> None:
         self._maxsize, self._attempts_max = maxsize, attempts
         self._ready = ReadyItems()
         self._deadlines = Deadlines(self, self._ends)
-        self._producers = Turns(self, self._count_room)
+        self._producers = Wakeups(self, self._count_room)
 
     # Looking up
 
@@ -263,11 +263,11 @@ class QueueState(Collection[V]):
     def _count_room(self) -> float:
         return self._maxsize - len(self._items) if self._maxsize > 0 else math.inf
 
-    def _turns_for(self, condition: str, avoided: tuple[str, ...] = ()) -> Turns:
+    def _turns_for(self, condition: str, avoided: tuple[str, ...] = ()) -> Wakeups:
         if condition == "_has_room":
             return self._producers
         if avoided not in self._consumers:
-            self._consumers[avoided] = Turns(self, functools.partial(self._count_ready, avoided))
+            self._consumers[avoided] = Wakeups(self, functools.partial(self._count_ready, avoided))
         return self._consumers[avoided]
 
     def _note_job_change(self, number: int, record: JobRecord | None = None) -> None:
@@ -507,7 +507,7 @@ class QueueState(Collection[V]):
 
     def _is_on_leader(self) -> bool:
         route = self._home.route
-        return route is not None and route.core is not None and route.core.leads
+        return route is not None and route.driver is not None and route.driver.leads
 
     def wake(self) -> None:
         """Reclaim items whose lease has expired, make delayed items available when due, and discard old results."""

@@ -1,4 +1,4 @@
-"""`Turns`: wakes one waiter for each item or free place of a queue, and another if that one does not come."""
+"""`Wakeups`: wakes one waiter for each item or free place of a queue, and another if that one does not come."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _HESITATION_S: Final = 0.01, 0.06
 """The range of the time for which a node that hesitates leaves a unit to the other nodes."""
 
 
-class Turns:
+class Wakeups:
     """The tasks and clients that wait at this node for a *unit*, such as an item.
 
     Each woken waiter proposes a command, so only one gets a *turn* for each unit. Turns are not replicated, and reserve

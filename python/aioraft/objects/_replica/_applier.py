@@ -10,16 +10,16 @@ from typing import Final
 from ..._binding._errors import FatalError
 from ..._binding._log._route import Route
 from ..._binding._replica._applier import Applier, Collector, begin_test_checks
-from ..._binding._replica._checks._apply_failures import RaisedEntries
+from ..._binding._replica._checks._apply_failures import ApplyFailures
 from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._replay_check import ReplayCheck
 from ..._binding._replica._replica import Replica, make_applier
-from ..._binding._replica._replica_context import CopySite
+from ..._binding._replica._replica_context import ReplicaContext
 from ..._binding._wire._inventory_rows import InGroup
 from .._classes._stale_read_guard import hide_state
 from .._evolution._custom_classes._types import local_types_of
 from .._evolution._registry._declarations import declaration_of
-from .._evolution._rollout._compatibility import Judge
+from .._evolution._rollout._compatibility import CompatibilityCheck
 from .._tables._listing import Listing
 from ._local_backend import LocalBackend
 from ._lost_changes import find_lost_changes
@@ -39,14 +39,14 @@ class ObjectsApplier(Applier):
         self.own, self.copies = objects.own, objects.copies
         self.backend = self._backend = LocalBackend(replica, objects)
 
-    def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> Objects:
+    def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> Objects:
         objects = self._objects
         objects.route, objects._backend, objects.replay, objects._raised = route, self._backend, replay, raised
         objects._machine_guard = self._replica.machine_guard
         return objects
 
-    def attach(self, site: CopySite) -> None:
-        self._objects.attach(site)
+    def attach(self, context: ReplicaContext) -> None:
+        self._objects.attach(context)
         self._backend.attach()
 
     def hide_state(self) -> None:
@@ -71,20 +71,20 @@ class ObjectsApplier(Applier):
         """
         if (running := self._objects._running) is None:
             return
-        core, judge = self._replica.started_core(), running.rollout.judge
+        driver, judge = self._replica.started_driver(), running.rollout.judge
         if await self._refusal(judge, is_guess=True) is None:
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_ELECTIONS_UNTIL_VERDICT * self._replica.config.election_timeout):
                 while not judge.has_caught_up:
-                    await core.wait_applied(core.applied)
+                    await driver.wait_applied(driver.applied)
         if (refusal := await self._refusal(judge, is_guess=False)) is not None:
             raise FatalError(refusal, False)
 
-    async def _refusal(self, judge: Judge, *, is_guess: bool) -> str | None:
+    async def _refusal(self, judge: CompatibilityCheck, *, is_guess: bool) -> str | None:
         while (refusal := judge.first_refusal(is_guess=is_guess)) is None and judge.is_trying:
             await asyncio.sleep(_TRIAL_POLL_S)
-            self._replica.running_core()
+            self._replica.running_driver()
         return refusal
 
     @property
@@ -103,8 +103,8 @@ class ObjectsApplier(Applier):
         return running is not None and running.rollout.has_unaccepted_build
 
     def types_digest(self) -> int:
-        schemas = {name: target._schema() for name, target in self._objects.declared.items()}
-        types = [(name, declaration_of(it) or local_types_of(it).encoded) for name, it in schemas.items()]
+        class_schemas = {name: target._schema() for name, target in self._objects.declared.items()}
+        types = [(name, declaration_of(it) or local_types_of(it).encoded) for name, it in class_schemas.items()]
         return int.from_bytes(hashlib.blake2b(ascii(types).encode(), digest_size=8).digest()) or 1
 
     # Clients and operators
@@ -125,7 +125,7 @@ class ObjectsApplier(Applier):
             return
         for name, target in list(self._objects.targets.items()):
             await collector.pace()
-            if running.site.core.stopped is not None:  # it has failed, or has just moved away
+            if running.context.driver.stopped is not None:  # it has failed, or has just moved away
                 return
             found["objects"].append(describe_object(name, target, place))
         for command, waited_s, reason in running.rollout.negotiator.waiting:

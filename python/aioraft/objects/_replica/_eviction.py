@@ -1,4 +1,4 @@
-"""`Upkeep`: removes keys from a replica's `Dict`s between their commands: those whose date has come (rule E10), and the
+"""`Eviction`: removes keys from a replica's `Dict`s between their commands: those whose date has come (rule E10), and the
 oldest ones of a cache (rule E11).
 """
 
@@ -17,7 +17,7 @@ from .._classes._signature import Signature
 from .._collections._dict import Caretaker, Dict
 from .._progress import Progress
 from .._ready_made_bases import ready_made_methods
-from .._replica_context import ObjectSite
+from .._replica_context import ObjectContext
 from .._transactions._scopes import scope_of
 from .._wire._transactions import KEY, PREFIX, WHOLE
 from ._drafts._draft import Draft
@@ -29,13 +29,13 @@ _PAUSE_MAX_S: Final = 5.0
 """The wall clock may be set meanwhile."""
 
 
-class Upkeep(Caretaker):
+class Eviction(Caretaker):
     def __init__(
         self, progress: Progress, on_change: Callable[[Replicated], None], on_dates: Callable[[], None]
     ) -> None:
         """`on_dates` is called when an object gets its first date, or loses its last."""
         self._progress, self._on_change, self._on_dates = progress, on_change, on_dates
-        self._site: ObjectSite | None = None
+        self._context: ObjectContext | None = None
         self.pending: dict[str, Dict[Any]] = {}
         """The objects that need `run` after the present entry."""
         self.first_date = math.inf
@@ -44,9 +44,9 @@ class Upkeep(Caretaker):
         self._first_dates: dict[str, float] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    def attach(self, site: ObjectSite | None) -> None:
+    def attach(self, context: ObjectContext | None) -> None:
         """None: the node has ended."""
-        self._site = site
+        self._context = context
         self._set_timer()
 
     def request(self, target: Dict[Any]) -> None:
@@ -87,23 +87,25 @@ class Upkeep(Caretaker):
     def _set_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if self._site is not None and self._dated:
+        if self._context is not None and self._dated:
             pause_s = min(max(self.first_date - _wall_time(), _PAUSE_MIN_S), _PAUSE_MAX_S)
-            self._timer = asyncio.get_running_loop().call_later(pause_s, self._log_time, self._site)
+            self._timer = asyncio.get_running_loop().call_later(pause_s, self._log_time, self._context)
 
-    def _log_time(self, site: ObjectSite) -> None:
+    def _log_time(self, context: ObjectContext) -> None:
         """The core's alarm cannot do this: it follows replicated time, which stands still during an outage."""
-        has_leader = site.core.leadership[2] is not None  # without one, the entry would delay the closing of the node
-        if self.first_date <= _wall_time() and (site.core.leads or (has_leader and self.hides_keys())):
-            site.unawaited(lambda: site.core.propose(b"", site.config.propose_timeout, TIME))
+        has_leader = (
+            context.driver.leadership[2] is not None
+        )  # without one, the entry would delay the closing of the node
+        if self.first_date <= _wall_time() and (context.driver.leads or (has_leader and self.hides_keys())):
+            context.unawaited(lambda: context.driver.propose(b"", context.config.propose_timeout, TIME))
         self._set_timer()
 
     # After an outage, a read may come before the first entry that has the time.
 
     def hides_keys(self) -> bool:
-        if not self._dated or self._site is None or self.first_date > _wall_time():
+        if not self._dated or self._context is None or self.first_date > _wall_time():
             return False
-        return self._progress.entry.term < self._site.core.leadership[1]
+        return self._progress.entry.term < self._context.driver.leadership[1]
 
     def hiding(self, target: Any, query: str, signature: Signature) -> Signature:
         """Return a query that leaves out the overdue keys while `hides_keys`."""

@@ -7,7 +7,7 @@ Each change is recorded here once, in as much detail as its readers need. A tabl
 | `Trail.changed_at` | `Ledger` and `Results`, for the reads of a whole object |
 | `Trail.history` | `Ledger`, for conflicts |
 | `Trail.touched` | `Results`, for the queries that wait for one key |
-| `Journal.changes` | `Past`, for earlier states |
+| `Journal.changes` | `UndoLog`, for earlier states |
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class Trail:
 class Journal:
     budget: Budget
     on_drop: Callable[[], None]
-    """`Past` sets both. This is called when `horizon` has moved."""
+    """`UndoLog` sets both. This is called when `horizon` has moved."""
 
     def __init__(self, progress: Progress, targets: Mapping[str, Replicated]) -> None:
         self.progress, self._targets = progress, targets

@@ -22,7 +22,7 @@ from .._wire._queries import Browse, RunQuery
 from .._wire._transactions import Reading, ReadRequest, entry_of
 from .._wire._type_ids import TypeId
 from ._objects import Objects
-from ._running_replica import RunningCopy
+from ._running_replica import RunningReplica
 from ._serving._browsing import browse
 from ._serving._client_queries import Answers
 from ._serving._watched_queries import OWN
@@ -52,7 +52,7 @@ class LocalBackend(Backend):
         self._agreed, self._answers = self._running.rollout.negotiator.agreed, self._objects.answers
 
     @property
-    def _running(self) -> RunningCopy:
+    def _running(self) -> RunningReplica:
         if (running := self._objects._running) is None:
             raise self._objects.refusal("a call")
         return running
@@ -72,7 +72,7 @@ class LocalBackend(Backend):
         # The usual case of `MemoryGate.check`, inlined.
         if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
             return data, method, size_bytes, False, False
-        admitted_bytes = None if self.route.started_core().full else self._running.memory_gate.admit_now(method, data)
+        admitted_bytes = None if self.route.started_driver().full else self._running.memory_gate.admit_now(method, data)
         return data, method, admitted_bytes, False, False
 
     def _prepare_compound(self, compound: Compound) -> Outgoing:
@@ -93,7 +93,7 @@ class LocalBackend(Backend):
             return await self._running.memory_gate.admit(cast(Method, version), data, deadline.seconds())
         pause_s = 0.0  # it may wait for a member's build too, so it must not hold up others in the line of the gate
         while isinstance(admitted := self._answers.admission.check_record(request.content), str):
-            self.route.running_core()
+            self.route.running_driver()
             pause_s = await pause_for_admission(request.what, admitted, pause_s, deadline)
         return admitted
 
@@ -117,20 +117,20 @@ class LocalBackend(Backend):
         return result if type(result) in signature.plain else signature.copy(result)
 
     def answers_at(self, index: int) -> Answers | None:
-        core, replay = self.route.core, self._replica.replay
-        if core is None or core.stopped is not None or self.route.budget is None:
+        driver, replay = self.route.driver, self._replica.replay
+        if driver is None or driver.stopped is not None or self.route.budget is None:
             return None
         is_checked = replay is None or replay.is_passed
-        return self._answers if is_checked and core.applied >= index and not self._progress.is_midway else None
+        return self._answers if is_checked and driver.applied >= index and not self._progress.is_midway else None
 
     async def _wait_for_state(self, target: Replicated, query: str, seconds: float | None) -> Signature:
         """See `Registry.is_state_elsewhere`."""
-        core = self.route.started_core()
+        driver = self.route.started_driver()
         try:
             async with asyncio.timeout(seconds):
                 while (signature := self._lookup.local_query(target, query)) is None:
                     self._running.rollout.registrar.object_waits_for(target)  # requests the entry, or raises
-                    await core.wait_applied(core.applied)
+                    await driver.wait_applied(driver.applied)
                     await self._progress.entry_ended()
         except TimeoutError as error:
             raise ReadTimeoutError(
@@ -138,8 +138,8 @@ class LocalBackend(Backend):
             ) from error
         return signature
 
-    def signature_for_copy(self, target: Replicated, query: str) -> Signature:
-        return self._lookup.local_query(target, query) or super().signature_for_copy(target, query)
+    def signature_for_replica(self, target: Replicated, query: str) -> Signature:
+        return self._lookup.local_query(target, query) or super().signature_for_replica(target, query)
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
         if (running := self._objects._running) is None:
@@ -147,7 +147,7 @@ class LocalBackend(Backend):
         return await running.rollout.operator_changes.run(kind, name)
 
     async def browse(self, asked: Browse) -> Page:
-        self.route.running_core()
+        self.route.running_driver()
         await self._replica.wait_until_readable(True, None)
         lookup = self._objects.lookup
         return browse(lookup.target(asked.target), lookup.registered(asked.target), asked)
@@ -185,14 +185,14 @@ class LocalBackend(Backend):
     async def read(
         self, request: ReadRequest, deadline: Deadline, targets: Sequence[Replicated] = ()
     ) -> Reading | None:
-        core = self.route.started_core()
+        driver = self.route.started_driver()
         if request.read_index is None:
-            await core.read_barrier_in_task(deadline.seconds())
+            await driver.read_barrier_in_task(deadline.seconds())
         await self._progress.entry_ended()  # a long entry may have paused half-way (rule C8)
-        if core.stopped is not None:
-            self.route.running_core()  # raises why: the copy of a stopped node may lack a part of an entry
+        if driver.stopped is not None:
+            self.route.running_driver()  # raises why: the copy of a stopped node may lack a part of an entry
         return self._answers.reader.read(request)
 
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
-        await self.route.started_core().read_barrier(deadline.seconds())
+        await self.route.started_driver().read_barrier(deadline.seconds())
         return self._answers.reader.was_applied(number, after)

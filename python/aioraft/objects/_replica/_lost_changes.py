@@ -66,7 +66,7 @@ def find_lost_changes(method: Method, call: Callable[..., Any]) -> Callable[...,
 
 
 def _run(call: Callable[..., Any], target: Replicated, what: str, *arguments: Any) -> Any:
-    schema, copies = target._schema(), _Copies()
+    class_schema, copies = target._schema(), _Copies()
     tables = tables_of(target)
     # The object and its helpers hold these tables, so no wrapper can take their place. A hook in `Table` would slow
     # down every read outside of tests.
@@ -82,7 +82,7 @@ def _run(call: Callable[..., Any], target: Replicated, what: str, *arguments: An
         for value, before in values:
             if table_id not in names or key not in tables[names[table_id]] or (now := _encoded(value)) == before:
                 continue
-            kept = [result, *(getattr(target, name) for name in schema.fields)]
+            kept = [result, *(getattr(target, name) for name in class_schema.fields)]
             if not any(now in data for data in copies.written) and not _contains(kept, value):
                 row = f"self.{names[table_id]}[{safe_repr(key)}]"
                 raise LostChange(

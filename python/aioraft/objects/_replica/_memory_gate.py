@@ -17,7 +17,7 @@ from .._classes._memory_estimate import ENTRY_COPIES, SMALL_BYTES
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
 from .._queues._state import QueueState
-from .._replica_context import ObjectSite
+from .._replica_context import ObjectContext
 
 NO_ROOM_YET: Final = (
     "earlier commands that are not applied yet may take the memory that is left; send less at once, and check that a "
@@ -33,11 +33,11 @@ _RETRY_S: Final = 0.005
 class MemoryGate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
 
-    def __init__(self, site: ObjectSite, targets: Mapping[str, Replicated], receipts: Callable[[], Size]) -> None:
+    def __init__(self, context: ObjectContext, targets: Mapping[str, Replicated], receipts: Callable[[], Size]) -> None:
         """`receipts` returns the size of the idempotency keys and their results."""
         self._receipts = receipts
-        self.budget, self.is_common = site.budget, site.is_common
-        self._site = site
+        self.budget, self.is_common = context.budget, context.is_common
+        self._context = context
         self._targets = targets
         self._has_ended = False
         self.applied(())
@@ -48,7 +48,7 @@ class MemoryGate:
         return Size(*map(sum, zip(*sizes, self._receipts(), strict=True)))
 
     def parts(self) -> dict[str, int]:
-        where = "" if self._site.path is None else f" of group {self._site.path!r}"
+        where = "" if self._context.path is None else f" of group {self._context.path!r}"
         return {f"idempotency keys{where}": self._receipts().state_bytes} | {
             f"{it._name!r}{where}": sum(Size(*getattr(it, table)._size()).state_bytes for table in it._schema().tables)
             for it in self._targets.values()
@@ -60,7 +60,7 @@ class MemoryGate:
         return sum(len(queue._failed) for queue in queues)
 
     def is_led_here(self) -> bool:
-        return self._site.core.leads
+        return self._context.driver.leads
 
     def applied(self, entries: Sequence[Entry]) -> None:
         """Called after the objects have applied these entries, or restored a snapshot."""
@@ -93,7 +93,7 @@ class MemoryGate:
             async with asyncio.timeout(seconds), self.budget.turn:
                 self.budget.allowance_bytes = 0
                 while (size_bytes := self.check(what, [(method, data)])) is None:
-                    self._site.check_running()
+                    self._context.check_running()
                     await asyncio.sleep(_RETRY_S)
         return size_bytes
 
@@ -178,7 +178,7 @@ class MemoryGate:
         return need.growth_bytes + ENTRY_COPIES * entry_bytes if need.can_wait else 0
 
     def _voters(self) -> list[int]:
-        return [node_id for node_id, member in self._site.members().items() if member.votes]
+        return [node_id for node_id, member in self._context.members().items() if member.votes]
 
 
 def _adds(method: Method, arguments: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""`Blueprint` makes replicated objects again as the program made them: each run of a node needs unused ones."""
+"""`ObjectFactory` makes replicated objects again as the program made them: each run of a node needs unused ones."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .._classes._replicated import UNATTACHED, Replicated, check_objects, check_
 _log = logging.getLogger("aioraft.objects")
 
 
-class Blueprint:
+class ObjectFactory:
     """The classes of some objects, the arguments of their `__init__`, and the initial values of their fields.
 
     `copy.deepcopy` would not do: `Local` attributes may hold anything, such as functions that refer to their object.
@@ -54,8 +54,8 @@ class Blueprint:
     def _initialise(self, targets: dict[str, Replicated]) -> dict[str, Replicated]:
         siblings = {id(original): targets[name] for name, original in self._originals.items()}
         for name, target in targets.items():
-            schema = self._originals[name]._schema()
-            for attribute in [it for it in vars(target) if not schema.is_method(it)]:  # mocks stay
+            class_schema = self._originals[name]._schema()
+            for attribute in [it for it in vars(target) if not class_schema.is_method(it)]:  # mocks stay
                 del vars(target)[attribute]
             target._begin_unused(self._originals[name]._made_with, is_remade=True)
         for name, target in targets.items():

@@ -13,12 +13,12 @@ from typing import Any, Final, cast
 
 from ..._binding._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from ..._binding._log._route import Route
-from ..._binding._replica._checks._apply_failures import RaisedEntries
+from ..._binding._replica._checks._apply_failures import ApplyFailures
 from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._replay_check import ReplayCheck
 from ..._binding._replica._checks._state_comparison import StateComparison
-from ..._binding._replica._missing_machine_guard import MachineGuard
-from ..._binding._replica._replica_context import CopySite
+from ..._binding._replica._missing_machine_guard import MissingMachineGuard
+from ..._binding._replica._replica_context import ReplicaContext
 from ..._binding._replica._result_copies import ResultCopies
 from ..._binding._runtime import runtime
 from ..._binding._state_machine import (
@@ -54,7 +54,7 @@ from .._log._backend import Backend
 from .._log._object_log import ObjectLog
 from .._progress import Progress
 from .._queues._queue import Queue
-from .._replica_context import ObjectSite
+from .._replica_context import ObjectContext
 from .._wire._feature_levels import OPEN_COMMAND_GATE
 from .._wire._headers import split_header
 from .._wire._registry import DROP, OPEN_TYPE_GATE, REGISTER, RELEASE, Registration, TypeGate
@@ -62,11 +62,11 @@ from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded
 from ._checks._defects import log_if_defect
 from ._checks._digests import ObjectDigests
 from ._dispatcher import IN_STEPS, Dispatcher, ObjectsMismatch, Step, Wrap
-from ._drafts._undo_log import Past
-from ._eviction import Upkeep
+from ._drafts._undo_log import UndoLog
+from ._eviction import Eviction
 from ._journal import Journal
 from ._memory_gate import MemoryGate
-from ._running_replica import RunningCopy
+from ._running_replica import RunningReplica
 from ._serving._client_queries import Answers
 from ._serving._client_waits import ObjectWaits
 from ._serving._watched_queries import Results
@@ -115,7 +115,7 @@ class Objects(StateMachine[Any]):
         self.own = state_machine
         self._result_copies = None if state_machine is None else ResultCopies()
         self._progress = progress = Progress()
-        self._running: RunningCopy | None = None
+        self._running: RunningReplica | None = None
         """Set when the node starts."""
         self.open_log: ObjectLog | None = None
         self.unfinished: set[asyncio.Task[None]] = set()
@@ -131,8 +131,8 @@ class Objects(StateMachine[Any]):
         """While an entry is applied only in part: the rest of the work, and the results so far."""
         self._alarm: float | None = None
         self.replay: ReplayCheck | None = None
-        self._raised: RaisedEntries | None = None
-        self._machine_guard: MachineGuard | None = None
+        self._raised: ApplyFailures | None = None
+        self._machine_guard: MissingMachineGuard | None = None
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
@@ -143,7 +143,7 @@ class Objects(StateMachine[Any]):
         # First the objects, and what happens to them between commands
         self.targets = dict(self.declared)
         self._journal = journal = Journal(progress, self.targets)
-        self.upkeep = Upkeep(progress, journal.note_wake, self._on_dates)
+        self.upkeep = Eviction(progress, journal.note_wake, self._on_dates)
         for name, target in self.declared.items():
             self._adopt(name, target)
         initial_fields = InitialFields(self.declared)
@@ -196,26 +196,26 @@ class Objects(StateMachine[Any]):
         for table, hint in target._schema().tables.items():
             getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
 
-    def attach(self, site: CopySite) -> None:
-        site = ObjectSite.of(site)
-        self._progress.core, self.open_log = site.core, self.log
+    def attach(self, context: ReplicaContext) -> None:
+        context = ObjectContext.of(context)
+        self._progress.driver, self.open_log = context.driver, self.log
         announcements = self._announcements
-        memory_gate = MemoryGate(site, self.targets, lambda: self._ledger.receipts.size())
+        memory_gate = MemoryGate(context, self.targets, lambda: self._ledger.receipts.size())
         rollout = Rollout(
-            site,
+            context,
             announcements,
             self._command_gate,
             self.lookup,
-            self.copies.chores,
+            self.copies.background_proposals,
             has_state_machine=self.own is not None,
             machine_guard=self._machine_guard,
         )
-        watches = WatchAnnouncer(site, lambda name: announcements.encode(site.id, watched_object=name))
-        self._running = RunningCopy(site, memory_gate, rollout, watches, self._on_end)
+        watches = WatchAnnouncer(context, lambda name: announcements.encode(context.id, watched_object=name))
+        self._running = RunningReplica(context, memory_gate, rollout, watches, self._on_end)
         rollout.announcer.announce_when_led()
         self.is_frozen = True
-        self.upkeep.attach(site)
-        self.answers.attach(self._running, Past(self._journal, site.budget), self.upkeep)
+        self.upkeep.attach(context)
+        self.answers.attach(self._running, UndoLog(self._journal, context.budget), self.upkeep)
         self.client_waits.attach(rollout.operator_changes)
         self.move_alarm()
 
@@ -361,7 +361,7 @@ class Objects(StateMachine[Any]):
         if self._machine_guard is not None:
             self._machine_guard.check_snapshot()
         if self._running is not None:
-            self._announcements.forget_former_members(self._running.site.members())
+            self._announcements.forget_former_members(self._running.context.members())
         return self._snapshot_codec.take(self._progress.entry, self.copies.migrated)
 
     def restore(self, data: Any) -> None:
@@ -599,8 +599,8 @@ class Objects(StateMachine[Any]):
                 entry_at = at if entry_at is None or at < entry_at else entry_at
         self._alarm = alarm
         self._update_due()
-        if (core := self._progress.core) is not None:
-            core.set_alarm(entry_at)
+        if (driver := self._progress.driver) is not None:
+            driver.set_alarm(entry_at)
 
 
 def _describe(targets: Mapping[str, Replicated]) -> str:

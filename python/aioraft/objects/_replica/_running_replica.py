@@ -1,4 +1,4 @@
-"""`RunningCopy`: the parts of `Objects` that need a node, and so exist only once that has started."""
+"""`RunningReplica`: the parts of `Objects` that need a node, and so exist only once that has started."""
 
 from __future__ import annotations
 
@@ -9,32 +9,32 @@ from collections.abc import Callable
 from ..._binding._runtime._futures import failure_of
 from ..._binding._wire._entries import UNREACHABLE_INDEX
 from .._evolution._rollout._rollout import Rollout
-from .._replica_context import ObjectSite
+from .._replica_context import ObjectContext
 from ._memory_gate import MemoryGate
 from ._shared_watches import WatchAnnouncer
 
 
-class RunningCopy:
+class RunningReplica:
     def __init__(
         self,
-        site: ObjectSite,
+        context: ObjectContext,
         memory_gate: MemoryGate,
         rollout: Rollout,
         watches: WatchAnnouncer,
         on_end: Callable[[], None],
     ) -> None:
         """`on_end` is called when the copy stops, or moves to another node."""
-        self.site, self.memory_gate, self.rollout, self.watches = site, memory_gate, rollout, watches
+        self.context, self.memory_gate, self.rollout, self.watches = context, memory_gate, rollout, watches
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
         self._waiting: set[asyncio.Future[None]] = set()
-        site.core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._end)  # so it only ever fails
+        context.driver.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._end)  # so it only ever fails
 
     def future(self) -> asyncio.Future[None]:
         """Return a future that fails when the copy ends."""
         future: asyncio.Future[None] = self._loop.create_future()
-        if self.site.core.stopped is not None:
-            future.set_exception(copy.copy(self.site.core.stopped))
+        if self.context.driver.stopped is not None:
+            future.set_exception(copy.copy(self.context.driver.stopped))
             return future
         self._waiting.add(future)
         future.add_done_callback(self._waiting.discard)

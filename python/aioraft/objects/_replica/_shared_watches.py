@@ -14,7 +14,7 @@ from typing import Any
 from ..._binding._errors import RaftError
 from ..._binding._wire._entries import NOTE
 from .._classes._replicated import Replicated
-from .._replica_context import ObjectSite
+from .._replica_context import ObjectContext
 from .._watching._waiting import Changes
 
 
@@ -39,8 +39,8 @@ def restore_watches(targets: Mapping[str, Replicated], head: Mapping[str, Any], 
 
 
 class WatchAnnouncer:
-    def __init__(self, site: ObjectSite, announcement_for: Callable[[str], bytes]) -> None:
-        self._site, self._announcement_for = site, announcement_for
+    def __init__(self, context: ObjectContext, announcement_for: Callable[[str], bytes]) -> None:
+        self._context, self._announcement_for = context, announcement_for
         self._pending: dict[str, asyncio.Future[Any]] = {}
         """For each object, its announcement, or the wait for a leader."""
 
@@ -48,8 +48,8 @@ class WatchAnnouncer:
         """Return a future that ends when the announcement is applied, or has failed. Without a leader return None, and
         propose later: it would delay the closing of the node.
         """
-        core = self._site.core
-        version, _, leader, _ = core.leadership
+        driver = self._context.driver
+        version, _, leader, _ = driver.leadership
 
         def end(step: asyncio.Future[Any]) -> None:
             del self._pending[name]
@@ -59,10 +59,10 @@ class WatchAnnouncer:
         if name not in self._pending:
             with contextlib.suppress(RaftError):  # the watch works without it, and its next read tries again
                 if leader is None:
-                    self._pending[name] = core.wait_leadership(version)
+                    self._pending[name] = driver.wait_leadership(version)
                 else:
-                    self._pending[name] = core.propose(
-                        self._announcement_for(name), self._site.config.election_timeout, NOTE
+                    self._pending[name] = driver.propose(
+                        self._announcement_for(name), self._context.config.election_timeout, NOTE
                     )
                 self._pending[name].add_done_callback(end)
         return None if leader is None else self._pending.get(name)

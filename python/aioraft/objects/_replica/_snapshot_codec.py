@@ -14,7 +14,7 @@ from .._classes._replicated import originals_of, tables_of
 from .._compat.snapshots import MIGRATION_BARRIER, REGISTRY_BARRIER, export_barrier, originals_chunk
 from .._evolution._announcements import Announcements
 from .._evolution._command_gate import CommandGate
-from .._evolution._convert._unknown_fields import Originals
+from .._evolution._convert._unknown_fields import UnknownFields
 from .._evolution._custom_classes._initial_fields import Fields, check_fields, read_fields, write_fields
 from .._evolution._custom_classes._types import local_types_of
 from ._shared_watches import save_watches
@@ -156,7 +156,7 @@ def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
     return (encoder()(("rows", name, table, keys, values)) for keys, values in rows._snapshot())
 
 
-def _original_chunks(name: str, table: str, originals: Originals) -> Iterator[bytes]:
+def _original_chunks(name: str, table: str, originals: UnknownFields) -> Iterator[bytes]:
     return (originals_chunk(name, table, *part) for part in iter(originals.rows.snapshot().read, None))
 
 

@@ -173,7 +173,7 @@ class _ObjectReader:
         """Whether a field that this build lacks counts as removed."""
         self.keeps_originals = False
         self.revisions: Mapping[str, Any] = {}
-        """The shapes of the `Originals` of each table."""
+        """The shapes of the `UnknownFields` of each table."""
         self._name = name
         self._tables = {table: it._stage(encoded.get(table)) for table, it in tables_of(target).items()}
         self._target = target
@@ -184,15 +184,15 @@ class _ObjectReader:
 
     def read_fields(self, name: str, changed: Fields) -> None:
         self._writer.check_version()
-        schema = self._target._schema()
+        class_schema = self._target._schema()
         for field, data in changed.items():
             if field and self._writer.migrates_object:
                 self._values[field] = self._writer.for_object_migration(field, data)
-            elif field in schema.tables and isinstance(rows := decoder(Any)(data), dict):  # it was a dict
+            elif field in class_schema.tables and isinstance(rows := decoder(Any)(data), dict):  # it was a dict
                 found = cast("dict[Any, object]", rows)
                 self.read_rows(name, field, list(found), list(map(encoder(), found.values())))
             else:
-                self._check_known(name, field, ("", *schema.fields))  # "" has the result of `Replicated.save`
+                self._check_known(name, field, ("", *class_schema.fields))  # "" has the result of `Replicated.save`
                 self._writer.check_nothing_is_dropped(field, () if self.may_drop else [data])
                 self._fields[field] = self._writer.field(field, data)
 
@@ -213,8 +213,8 @@ class _ObjectReader:
             has_new_type=not self._writer.has_same_rows(table),
             is_former=self._writer.is_before_format_6,
         )
-        if self.keeps_originals and (shape := self._writer.richer_rows(table)) is not None:
-            prefix = prefix_of((staged._with_originals(self.revisions.get(table, ())).revision_of(shape),))
+        if self.keeps_originals and (schema := self._writer.richer_rows(table)) is not None:
+            prefix = prefix_of((staged._with_originals(self.revisions.get(table, ())).revision_of(schema),))
             staged._restore_originals(keys, [prefix + it for it in values], renews_rows=False)
 
     def read_originals(self, table: str, keys: list[Any], values: list[bytes]) -> None:
@@ -228,20 +228,22 @@ class _ObjectReader:
 
     def finish(self, initial: InitialFields) -> Fields:
         """Return the fields that do not have their initial values."""
-        target, writer, schema = self._target, self._writer, self._target._schema()
+        target, writer, class_schema = self._target, self._writer, self._target._schema()
         if self._values:
             stored = initial.migrated(self._name, writer.version) | self._values
-            for field, value in writer.migrate_object(stored, local_types_of(schema).version).items():
-                if field in schema.fields:
+            for field, value in writer.migrate_object(stored, local_types_of(class_schema).version).items():
+                if field in class_schema.fields:
                     [self._fields[field]] = encode_migrated(target, field, [value])
-                elif field in schema.tables:
+                elif field in class_schema.tables:
                     if type(value) is not dict:
-                        raise TypeChanged(f"the migration of {schema.cls.__name__} must return a dict for {field}")
+                        raise TypeChanged(
+                            f"the migration of {class_schema.cls.__name__} must return a dict for {field}"
+                        )
                     rows = cast("dict[Any, object]", value)
                     self._tables[field]._restore(list(rows), encode_migrated(target, field, rows.values()))
                 elif field in self._values or (field not in stored and value != {}):
                     raise TypeChanged(
-                        f"the migration of {schema.cls.__name__} returns {field!r}, which the class does not declare: "
+                        f"the migration of {class_schema.cls.__name__} returns {field!r}, which the class does not declare: "
                         "remove it from the dict"
                     )
             for _ in self.prepare_load():  # the tables were empty until now
@@ -251,9 +253,9 @@ class _ObjectReader:
 
     def _check_known(self, name: str, field: str, known: Container[str]) -> None:
         if field not in known:
-            schema = self._target._schema()
+            class_schema = self._target._schema()
             raise TypeChanged(
                 f"the snapshot holds {name}.{field}, which this build of the program does not know: "
                 "upgrade this node, keep the field as it was, or convert the state by a function with "
-                f"@aioraft.migration({schema.cls.__name__}, version={local_types_of(schema).version + 1})"
+                f"@aioraft.migration({class_schema.cls.__name__}, version={local_types_of(class_schema).version + 1})"
             )

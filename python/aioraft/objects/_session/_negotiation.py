@@ -21,7 +21,7 @@ from .._classes._methods import Method
 from .._evolution._custom_classes._argument_losses import describe_unknown_version, why_call_must_wait
 from .._evolution._custom_classes._types import EncodedTypes
 from .._log._backend import CHECK_AGAIN_S
-from .._log._shared_polling import PollingTurns, Turn
+from .._log._shared_polling import SharedPolling, Turn
 from .._wire._queries import (
     AdmitCall,
     AdmitEntries,
@@ -30,20 +30,20 @@ from .._wire._queries import (
     ReportWait,
     TryCall,
     TryEntries,
-    encode_object_question,
+    encode_object_query,
 )
 from .._wire._type_ids import ByFingerprint
-from ._polling import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
+from ._polling import QUERY_BYTES_MAX, AdmissionBatcher, Poll
 
 _Builds: TypeAlias = dict[Method, list[tuple[EncodedTypes, list[int]]]]
 
 
 class Negotiation:
-    def __init__(self, core: DriverHandle) -> None:
-        self._core = core
-        self._admission, self._trial = AdmissionBatcher(core, AdmitEntries), AdmissionBatcher(core, TryEntries)
-        self._turns_for_memory = PollingTurns(ends_for_all=False)
-        self._turns_for_values, self._turns_for_versions = PollingTurns(), PollingTurns()
+    def __init__(self, driver: DriverHandle) -> None:
+        self._core = driver
+        self._admission, self._trial = AdmissionBatcher(driver, AdmitEntries), AdmissionBatcher(driver, TryEntries)
+        self._turns_for_memory = SharedPolling(ends_for_all=False)
+        self._turns_for_values, self._turns_for_versions = SharedPolling(), SharedPolling()
         self._time = asyncio.get_running_loop().time
         self._next_reports: dict[Method, float] = {}
 
@@ -76,7 +76,7 @@ class Negotiation:
                         builds = [(types, *nodes) for types, nodes in known[method]]
                         async with asyncio.timeout(deadline.seconds()):
                             await turn.take(self._turns_for_values, seen=(method, *builds))
-                    _, answer = await poll.next(encode_object_question(ListBuilds(method.head)), deadline)
+                    _, answer = await poll.next(encode_object_query(ListBuilds(method.head)), deadline)
                 except ConfigError:  # the host lacks this object or command, which it will say at the admission
                     known[method] = []
                     break
@@ -86,9 +86,7 @@ class Negotiation:
         """Let the host show the wait to operators. Its answer does not matter."""
         if self._time() >= self._next_reports.get(method, 0.0):
             self._next_reports[method] = self._time() + CHECK_AGAIN_S
-            asked = self._core.query(
-                encode_object_question(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S
-            )
+            asked = self._core.query(encode_object_query(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S)
             ignore_failure(asked)
 
     async def _wait_for_admission(
@@ -99,11 +97,11 @@ class Negotiation:
         """
         newest, by_version = next(iter(calls)), {method.version: method for method in calls}
         candidates = [(method.version, arguments) for method, arguments in calls.items()]
-        parts = [candidates] if sum(map(len, calls.values())) <= QUESTION_BYTES_MAX else [[call] for call in candidates]
+        parts = [candidates] if sum(map(len, calls.values())) <= QUERY_BYTES_MAX else [[call] for call in candidates]
         # Poll on a timer, too, because the answer can change without a new log entry. In a group of `Node.groups`, a
         # voter that has never reported which commands it knows stops counting once it is disconnected.
         polls = [
-            (Poll(self._core, CHECK_AGAIN_S), encode_object_question(kind(newest.target._name, newest.command, part)))
+            (Poll(self._core, CHECK_AGAIN_S), encode_object_query(kind(newest.target._name, newest.command, part)))
             for part in parts
         ]
         lacking: list[int] | None = None  # until the first answer

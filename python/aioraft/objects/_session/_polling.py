@@ -11,47 +11,47 @@ from typing import Any, Final
 from ..._binding._codec._values import encoder
 from ..._binding._errors import ConfigError, RaftError, ReadTimeoutError
 from ..._binding._runtime._deadline import Deadline
-from ..._binding._runtime._failure_backoff import paced_call
+from ..._binding._runtime._failure_backoff import with_failure_backoff
 from ..._binding._runtime._futures import failure_of
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._outcomes import await_query
 from ..._core import DriverHandle
-from .._wire._queries import AdmitEntries, TryEntries, encode_object_question
+from .._wire._queries import AdmitEntries, TryEntries, encode_object_query
 
 _POLL_INTERVAL_MIN_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
 
-QUESTION_BYTES_MAX: Final = 64 * 1024
+QUERY_BYTES_MAX: Final = 64 * 1024
 """The most bytes of arguments that are combined into one question, because the size of a question is limited."""
 
 
 class Poll:
     """Repeats a question each time the node has applied an entry, which may have changed the answer."""
 
-    def __init__(self, core: DriverHandle, pause_max_s: float | None = None) -> None:
+    def __init__(self, driver: DriverHandle, pause_max_s: float | None = None) -> None:
         """After `pause_max_s`, repeat the question even without a new entry. With None, always wait for one."""
-        self._core = core
+        self._core = driver
         self._pause_max_s = pause_max_s
         self._seen_index: int | None = None
         self._asked_at = 0.0
 
-    @paced_call
+    @with_failure_backoff
     async def next(self, question: bytes, deadline: Deadline | None = None) -> tuple[int, bytes]:
         """Ask an encoded question. Return the index of the last entry that the node had applied, and the encoded
         answer.
 
         Raises TimeoutError if the node applied no new entry in time, and `ReadTimeoutError` if no node has answered.
         """
-        core, deadline, loop = self._core, deadline or Deadline(None), asyncio.get_running_loop()
+        driver, deadline, loop = self._core, deadline or Deadline(None), asyncio.get_running_loop()
         if self._seen_index is not None:
             async with asyncio.timeout(deadline.seconds()):
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._pause_max_s):
-                        await core.wait_applied(self._seen_index)
+                        await driver.wait_applied(self._seen_index)
                 await asyncio.sleep(self._asked_at + _POLL_INTERVAL_MIN_S - loop.time())
         self._asked_at = loop.time()
         try:
-            index, encoded = await await_query(core.query(question, OBJECT, True, deadline.seconds()))
+            index, encoded = await await_query(driver.query(question, OBJECT, True, deadline.seconds()))
         except ConfigError:
             self._seen_index = None  # the next question is another one, and need not wait for an entry
             raise
@@ -82,8 +82,8 @@ class AdmissionBatcher:
     itself, to learn the reason or to choose an earlier version.
     """
 
-    def __init__(self, core: DriverHandle, kind: type[AdmitEntries | TryEntries]) -> None:
-        self._core, self._kind = core, kind
+    def __init__(self, driver: DriverHandle, kind: type[AdmitEntries | TryEntries]) -> None:
+        self._core, self._kind = driver, kind
         self._loop = asyncio.get_running_loop()
         self._open_batch: _Batch | None = None
         """The newest batch, until it is sent. Commands are added only to this one, so that they keep their order."""
@@ -98,7 +98,7 @@ class AdmissionBatcher:
             caller.set_result(False)
             return caller
         batch = self._open_batch
-        if batch is None or not batch.has_timeout(seconds) or batch.bytes + len(entry) > QUESTION_BYTES_MAX:
+        if batch is None or not batch.has_timeout(seconds) or batch.bytes + len(entry) > QUERY_BYTES_MAX:
             batch = self._open_batch = _Batch(seconds)
             loop.call_soon(self._send, batch)
         batch.entries.append(entry)
@@ -110,7 +110,7 @@ class AdmissionBatcher:
         if self._open_batch is batch:
             self._open_batch = None
         try:
-            answer = self._core.query(encode_object_question(self._kind(batch.entries)), OBJECT, True, batch.seconds)
+            answer = self._core.query(encode_object_query(self._kind(batch.entries)), OBJECT, True, batch.seconds)
         except RaftError as error:
             answer = self._loop.create_future()
             answer.set_exception(error)

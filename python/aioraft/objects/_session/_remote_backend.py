@@ -57,10 +57,10 @@ from .._wire._queries import (
     Converted,
     Exported,
     Introduce,
-    ObjectQuestion,
+    ObjectQuery,
     Wait,
     WasApplied,
-    encode_object_question,
+    encode_object_query,
     encode_query,
     encode_reads,
 )
@@ -126,9 +126,9 @@ class RemoteBackend(Backend):
 
     # The life of the session
 
-    def use(self, core: DriverHandle) -> None:
+    def use(self, driver: DriverHandle) -> None:
         self._time = asyncio.get_running_loop().time
-        self._negotiation = Negotiation(core)
+        self._negotiation = Negotiation(driver)
 
     def attach(self) -> None:
         self._home_of_given.open_log = self._home_of_found.open_log = ObjectLog.of(self._session.log)
@@ -288,10 +288,8 @@ class RemoteBackend(Backend):
 
     # Queries
 
-    def _ask(
-        self, question: ObjectQuestion, hint: Any, seconds: float | None, *, stale: bool
-    ) -> Coroutine[Any, Any, Any]:
-        return self._session.ask_encoded(encode_object_question(question), hint, seconds, stale=stale)
+    def _ask(self, question: ObjectQuery, hint: Any, seconds: float | None, *, stale: bool) -> Coroutine[Any, Any, Any]:
+        return self._session.ask_encoded(encode_object_query(question), hint, seconds, stale=stale)
 
     def own(self, target: Replicated) -> Replicated:
         return target if target._home._backend is self else self.objects[target._name]
@@ -299,9 +297,14 @@ class RemoteBackend(Backend):
     async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
         target, name, args, kwargs = call
         signature = target._schema().queries[name]
-        core, arguments, began, left = self.route.started_core(), signature.encode(args, kwargs), self._time(), seconds
+        driver, arguments, began, left = (
+            self.route.started_driver(),
+            signature.encode(args, kwargs),
+            self._time(),
+            seconds,
+        )
         if self._session.log_here is not None and not stale:
-            answers = self._answers_here(core, await core.read_barrier_in_task(seconds))
+            answers = self._answers_here(driver, await driver.read_barrier_in_task(seconds))
             try:
                 if answers is not None:
                     result = answers.run_query(target._name, name, arguments, self._type_ids.of(target).number)
@@ -318,7 +321,7 @@ class RemoteBackend(Backend):
                 type_id, left = self._type_ids.of(target), Deadline(seconds, began).seconds()
             question = encode_query(target._name, name, arguments, type_id.number)
             try:
-                _, encoded = await core.query_in_task(question, OBJECT, stale, left)
+                _, encoded = await driver.query_in_task(question, OBJECT, stale, left)
             except ApplyError as error:
                 if not isinstance(cause := error.__cause__ or error, ConfigError):
                     raise revive(cause, signature.raises) from None
@@ -332,15 +335,15 @@ class RemoteBackend(Backend):
             del encoded  # the caller may keep the error, and with it these frames
             raise error.with_traceback(None) from None
 
-    def _answers_here(self, core: DriverHandle, index: int) -> Answering | None:
+    def _answers_here(self, driver: DriverHandle, index: int) -> Answering | None:
         """Only the host's copy will do: after a read of another one, a stale read at the host could go back."""
         log = self._session.log_here
-        if log is None or log.route.backend is None or not core.has_local_host:
+        if log is None or log.route.backend is None or not driver.has_local_host:
             return None
         here: Any = log.route.backend
         answers: Answering | None = here.answers_at(index)
         if answers is not None:
-            self._session.seen_here = log.route.started_core().applied
+            self._session.seen_here = log.route.started_driver().applied
         return answers
 
     async def run_query(
@@ -367,7 +370,7 @@ class RemoteBackend(Backend):
         return page
 
     def wait(self, target: Replicated) -> RemoteWait:
-        return RemoteWait(self.route.started_core, functools.partial(self.run_query, target))
+        return RemoteWait(self.route.started_driver, functools.partial(self.run_query, target))
 
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         wait = self.wait(target)
@@ -376,12 +379,12 @@ class RemoteBackend(Backend):
         return wait.answer
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
-        core = self.route.running_core()
+        driver = self.route.running_driver()
         _, answer = await await_query(self._session.wait_at_host(encoder()(Wait(kind, None, encoder()((name,))))))
         plan: Plan = decoder_of(Plan)(answer)
         for entry in plan.entries:
             with contextlib.suppress(AppliedWithoutResultError):
-                await core.propose(entry, self.config.propose_timeout, OBJECT)
+                await driver.propose(entry, self.config.propose_timeout, OBJECT)
         return plan.names
 
     def future(self) -> Never:
@@ -391,7 +394,7 @@ class RemoteBackend(Backend):
     # Transactions, and commands with a key or a fence
 
     def check_transactions(self) -> None:
-        self.route.started_core()
+        self.route.started_driver()
 
     def type_id(self, target: Replicated) -> TypeId:
         return self._type_ids.of(target)
@@ -423,13 +426,13 @@ class RemoteBackend(Backend):
     async def read(
         self, request: ReadRequest, deadline: Deadline, targets: Sequence[Replicated] = ()
     ) -> Reading | None:
-        core = self.route.started_core()
+        driver = self.route.started_driver()
         if self._session.log_here is not None:  # the host runs in this process, so its copy can be read directly
-            self.route.running_core()
+            self.route.running_driver()
             least_index = request.read_index
             if least_index is None:
-                least_index = await core.read_barrier_in_task(deadline.seconds())
-            if (answers := self._answers_here(core, least_index)) is not None:
+                least_index = await driver.read_barrier_in_task(deadline.seconds())
+            if (answers := self._answers_here(driver, least_index)) is not None:
                 return answers.read_for_client(request)
         if self._type_ids.with_unjudged_defaults:
             for target in targets:
@@ -437,7 +440,7 @@ class RemoteBackend(Backend):
         # Only an attempt's first read needs a barrier. The later ones name the state that they must show.
         is_stale = request.read_index is not None
         try:
-            _, answer = await core.query_in_task(encode_reads(request), OBJECT, is_stale, deadline.seconds())
+            _, answer = await driver.query_in_task(encode_reads(request), OBJECT, is_stale, deadline.seconds())
         except ApplyError as error:
             raise refusal_in(error) from None
         return _reading_decoder()(answer)

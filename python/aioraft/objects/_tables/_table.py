@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from itertools import islice
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
-from ..._binding._codec._schemas import shape_of
+from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._utc_offsets import in_utc, row_number
 from ..._binding._codec._values import decoder, has_floats, writer
 from ..._binding._errors import ConfigError
@@ -15,7 +15,7 @@ from ..._core import RowParts, Rows
 from .._codec._derived_fields import Deriver, deriver_of
 from .._compat.digests import UtcDigest, UtcListDigest
 from .._evolution._convert._stored_values import StoredValues, value_in
-from .._evolution._convert._unknown_fields import Originals
+from .._evolution._convert._unknown_fields import UnknownFields
 
 K = TypeVar("K", bound=str | int)
 V = TypeVar("V")
@@ -98,7 +98,7 @@ class Table(MutableMapping[K, V]):
         self._hint: Any = Any
         self._encoded: StoredValues | None = None
         """Set if the table has the values of an object in the registry. It then takes and returns them encoded."""
-        self._originals: Originals | None = None
+        self._originals: UnknownFields | None = None
         self._deriver: Deriver | None = None
         self._has_floats = self._is_list = False
         self._utc_digest: UtcDigest | UtcListDigest | None = None
@@ -243,7 +243,7 @@ class Table(MutableMapping[K, V]):
         return self._utc_digest.twin if isinstance(self._utc_digest, UtcListDigest) else None
 
     def _new_utc_digest(self) -> UtcDigest | UtcListDigest | None:
-        if self._encoded is not None or not shape_of(self._hint).has_datetimes:
+        if self._encoded is not None or not schema_of(self._hint).has_datetimes:
             return None
         return UtcListDigest() if self._is_list else UtcDigest()
 
@@ -285,7 +285,7 @@ class Table(MutableMapping[K, V]):
 
         `is_own`: a class of the application declares it.
         """
-        self._deriver = deriver_of(shape_of(hint), home) if is_own else None
+        self._deriver = deriver_of(schema_of(hint), home) if is_own else None
         self._home, self._hint = home, hint
         self._set_encoded(None)
 
@@ -328,7 +328,7 @@ class Table(MutableMapping[K, V]):
         if (
             has_new_type
             and self._encoded is None
-            and (self._has_floats or any(it.style or it.is_set for it in shape_of(self._hint).walk()))
+            and (self._has_floats or any(it.style or it.is_set for it in schema_of(self._hint).walk()))
         ):
             values = [*map(self._reencode, values)]
         if is_former and self._deriver is not None:  # as a restore by that release does
@@ -337,8 +337,8 @@ class Table(MutableMapping[K, V]):
             self._utc_digest.extend(self._rows, keys, values)
         self._rows.extend(keys, values)
 
-    def _with_originals(self, links: Iterable[Any] = ()) -> Originals:
-        self._originals = self._originals or Originals(shape_of(self._hint), links)
+    def _with_originals(self, links: Iterable[Any] = ()) -> UnknownFields:
+        self._originals = self._originals or UnknownFields(schema_of(self._hint), links)
         return self._originals
 
     def _restore_originals(self, keys: list[K], values: list[bytes], *, renews_rows: bool) -> None:

@@ -94,7 +94,7 @@ class Feed(Generic[V]):
         home = self._topic._home
         if (log := home.open_log) is None:
             raise home.refusal("Topic.subscribe")
-        _ = log.base.core().stopped, asyncio.get_running_loop()  # these raise outside of the node's event loop
+        _ = log.base.driver().stopped, asyncio.get_running_loop()  # these raise outside of the node's event loop
         inbox.start = start = Start.now(log.base, self._topic._name, self._topic, _read_position)
 
         def end(read: asyncio.Task[None]) -> None:

@@ -1,4 +1,4 @@
-"""`Audience`: a replica's side of the subscriptions to a topic. Each `Feed` is one *listener*."""
+"""`Subscribers`: a replica's side of the subscriptions to a topic. Each `Feed` is one *listener*."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class _Listener:
         self.seen_at = runtime.monotonic()
 
 
-class Audience:
+class Subscribers:
     """It is not replicated. A listener that it does not know begins anew, and reads from the topic what it lacks."""
 
     def __init__(self, owner: Replicated) -> None:

@@ -26,7 +26,7 @@ from .._wire._feature_levels import since_level
 from .._wire._registry import NO_LIMITS, REGISTRY_LEVEL, Limits
 from ._feed import Feed, Inbox
 from ._messages import END, ORIGIN, SALT, Heads, Page, check_context, check_position, check_subject, position_after
-from ._subscribers import Audience, Listening
+from ._subscribers import Listening, Subscribers
 from ._subscription import Subscription
 
 # The state depends on these numbers, so all replicas and all later releases must use the same.
@@ -75,7 +75,7 @@ class Topic(Collection[V]):
     _declared_limits: Local[Limits] = NO_LIMITS
     _cache_limits: Local[Limits] = NO_LIMITS
     """Those that hold, from the registry."""
-    _audience: Local[Audience]
+    _audience: Local[Subscribers]
     _feed: Local[Feed[V]]
 
     def __init__(self, *, keep: int = 100_000, max_bytes: int = 0, max_age: Duration = 0) -> None:
@@ -86,7 +86,7 @@ class Topic(Collection[V]):
         if type(max_age) not in (int, float) or not 0 <= max_age < 2**32:
             raise ConfigError(f"Topic(max_age={safe_repr(max_age)}): give a number of seconds, or 0 for no limit")
         self._declared_limits = Limits(keep, max_bytes, math.ceil(max_age * 1000))
-        self._audience, self._feed = Audience(self), Feed(self, self._read_page, self._read_news)
+        self._audience, self._feed = Subscribers(self), Feed(self, self._read_page, self._read_news)
 
     @command
     @since_level(REGISTRY_LEVEL)
@@ -173,7 +173,7 @@ class Topic(Collection[V]):
             raise home.refusal("Topic.subscribe")
         if (remote := home.remote_wait(self)) is not None:
             return cast("Page[V] | None", await remote.ask("messages", None, "_news", query.encode(tuple(asked), {})))
-        home._backend.route.running_core()
+        home._backend.route.running_driver()
         await self._audience.wait(asked)
         return cast("Page[V] | None", await home._backend.query((self, "_news", tuple(asked), {}), True, None))
 

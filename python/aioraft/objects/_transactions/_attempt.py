@@ -83,11 +83,11 @@ class Attempt:
     def call(self, call: Call, *, wants_result: bool) -> Coroutine[Any, Any, Any]:
         """Begin a call. It counts as unfinished from now on, so that the commit notices if it is never awaited."""
         target, method, args, kwargs = call
-        schema = target._schema()
-        if method in schema.first_puts.arguments:
-            schema.first_puts.check(method, args, kwargs)
-        is_query = method in schema.queries
-        signature = schema.queries[method] if is_query else next(iter(schema.commands[method].values()))
+        class_schema = target._schema()
+        if method in class_schema.first_puts.arguments:
+            class_schema.first_puts.check(method, args, kwargs)
+        is_query = method in class_schema.queries
+        signature = class_schema.queries[method] if is_query else next(iter(class_schema.commands[method].values()))
         if wants_result:
             if not self.unfinished_count:
                 self.prefetch.begin_concurrent()
@@ -142,8 +142,8 @@ class Attempt:
         if not self.unfinished_count:
             return
         for target, method, args, kwargs in self.prefetch.concurrent:
-            schema = target._schema()
-            signature = schema.queries.get(method) or next(iter(schema.commands[method].values()))
+            class_schema = target._schema()
+            signature = class_schema.queries.get(method) or next(iter(class_schema.commands[method].values()))
             if signature.hint is not _NO_RESULT and signature.result_at is None:
                 yield Read(target._name, scope_of(target, method), None), subject_of(signature, args, kwargs)
 

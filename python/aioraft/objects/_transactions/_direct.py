@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from ..._binding._config import Timeout, resolve_timeout
 from ..._binding._errors import ReadTimeoutError, ReentrantCallError
 from ..._binding._runtime._deadline import Deadline
-from ..._binding._runtime._failure_backoff import pause_after_failures
+from ..._binding._runtime._failure_backoff import back_off_after_failures
 from ..._binding._usage_warnings import warn_of_usage
 from .._classes._replicated import Replicated
 from .._log._backend import Call
@@ -141,10 +141,10 @@ class DirectCalls:
             reads: dict[Read, Any] = probe.reads.subjects
         except (Conflict, Exception) as error:  # the query raises it too, unless it concerns only transactions
             if isinstance(error.__cause__, ReadTimeoutError):
-                await pause_after_failures()
+                await back_off_after_failures()
                 raise error.__cause__ from None
             reads = {Read(target._name, WHOLE, None): None}
-        self._note(log, probe.reads.index or log.base.core().applied, reads)
+        self._note(log, probe.reads.index or log.base.driver().applied, reads)
         return await log.query(call, deadline.seconds(), stale)
 
     def note_nested(self, inner: Attempt) -> None:

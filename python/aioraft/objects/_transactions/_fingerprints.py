@@ -162,9 +162,9 @@ def reused_key_receipt(index: int, stored: bytes, asked: bytes) -> Receipt | Non
 # never conflicts.
 
 
-def as_read(call_digest: bytes, key_digest: str, result_shape: bytes) -> Read:
+def as_read(call_digest: bytes, key_digest: str, result_schema: bytes) -> Read:
     """Return the last read of a commit with an idempotency key."""
-    return Read(RECEIPTS, KEY, f" {call_digest.hex()}{key_digest} {base64.b64encode(result_shape).decode()}".rstrip())
+    return Read(RECEIPTS, KEY, f" {call_digest.hex()}{key_digest} {base64.b64encode(result_schema).decode()}".rstrip())
 
 
 def call_digest_in(reads: list[Read]) -> bytes:
@@ -173,11 +173,11 @@ def call_digest_in(reads: list[Read]) -> bytes:
     return ANY_CALL if found is None else bytes.fromhex(found[1])
 
 
-def result_shape_in(reads: list[Read]) -> bytes:
+def result_schema_in(reads: list[Read]) -> bytes:
     """Return the description of the result's type that `as_read` has put there; empty if there is none."""
-    _, _, shape = _text_of_last(reads)[1:].partition(" ")
+    _, _, schema = _text_of_last(reads)[1:].partition(" ")
     try:
-        return base64.b64decode(shape)
+        return base64.b64decode(schema)
     except ValueError:
         return b""
 

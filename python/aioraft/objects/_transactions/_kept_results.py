@@ -12,19 +12,19 @@ from typing import Any
 from ..._binding._codec._type_hints import hints_of
 from ..._binding._codec._values import writer
 from ..._binding._errors import ConfigError
-from .._evolution._convert._results import PackedShape, packed_shape_of, result_decoder
+from .._evolution._convert._results import PackedSchema, packed_schema_of, result_decoder
 from .._wire._transactions import RESULT_BYTES_MAX
 
 
-def encode_for_repeats(function: Any, result: object, room_bytes: int) -> tuple[bytes | None, PackedShape]:
+def encode_for_repeats(function: Any, result: object, room_bytes: int) -> tuple[bytes | None, PackedSchema]:
     """Return a result as repeats get it, and the description of its type.
 
     The result is None if it takes more than `room_bytes`, or if a repeat would not get an equal one.
     """
-    write, read, shape = _codec_of(function)
+    write, read, schema = _codec_of(function)
     with contextlib.suppress(Exception):  # a result may be any object
         if len(data := write(result)) <= min(RESULT_BYTES_MAX, room_bytes) and read(data) == result:
-            return data, shape if 2 * len(shape) <= room_bytes else b""
+            return data, schema if 2 * len(schema) <= room_bytes else b""
     return None, b""
 
 
@@ -34,7 +34,7 @@ def decoder_for(function: Any) -> Callable[[bytes], Any]:
     return decode
 
 
-def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], PackedShape]:
+def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], PackedSchema]:
     """Return the codec for the declared type of a function's result, or else for builtin types."""
     function = getattr(function, "func", function)  # of a `functools.partial`
     try:
@@ -59,5 +59,5 @@ def _resolved(annotation: str, module: str, _loaded: object) -> Any:
 
 
 @functools.lru_cache(1024)
-def _codec(hint: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], PackedShape]:
-    return writer(hint), result_decoder(hint), packed_shape_of(hint)
+def _codec(hint: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], PackedSchema]:
+    return writer(hint), result_decoder(hint), packed_schema_of(hint)

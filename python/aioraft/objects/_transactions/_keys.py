@@ -10,9 +10,9 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
-from ..._binding._codec._schemas import Shape, shape_of
+from ..._binding._codec._schemas import Schema, schema_of
 from ..._binding._codec._values import decoder, encoder
-from .._classes._replicated import Schema
+from .._classes._replicated import ClassSchema
 from .._collections._ready_made import Map, Set
 from .._evolution._convert._conversion import Conversion
 from .._evolution._custom_classes._types import local_types_of
@@ -23,7 +23,7 @@ from .._tables._history import shortened
 
 def plain_key(target: Map[Any, Any] | Set[Any], key: Any) -> Any:
     """Return the key of the table for a read; None if another build might not understand it."""
-    if _shape_unless_plain(target._schema()) is not None:
+    if _schema_unless_plain(target._schema()) is not None:
         return None
     stored = target._encode_key(key) if isinstance(target, Map) else key
     return stored if shortened(stored) == stored else None
@@ -31,12 +31,12 @@ def plain_key(target: Map[Any, Any] | Set[Any], key: Any) -> Any:
 
 def converter_of(target: Any) -> Callable[[Any], Any] | None:
     """Return the function from a plain key to the key in this build's history; None if they are the same."""
-    schema = target._schema()
-    if (shape := _shape_unless_plain(schema)) is None:
+    class_schema = target._schema()
+    if (schema := _schema_unless_plain(class_schema)) is None:
         return None
-    conversion = Conversion(first_version_of(shape), shape, "a key", local_types_of(schema).named)
-    is_map = issubclass(schema.cls, Map)
-    read = decoder(shape.hint if is_map else Any)
+    conversion = Conversion(first_version_of(schema), schema, "a key", local_types_of(class_schema).named)
+    is_map = issubclass(class_schema.cls, Map)
+    read = decoder(schema.hint if is_map else Any)
 
     def convert(key: Any) -> Any:
         try:
@@ -49,10 +49,12 @@ def converter_of(target: Any) -> Callable[[Any], Any] | None:
 
 
 @functools.cache
-def _shape_unless_plain(schema: Schema) -> Shape | None:
-    bases = schema.cls.__mro__
+def _schema_unless_plain(class_schema: ClassSchema) -> Schema | None:
+    bases = class_schema.cls.__mro__
     if Map not in bases and Set not in bases:
         return None
-    shape = shape_of(schema.tables["_items"].__args__[0] if Map in bases else schema.keys["elements"])
-    is_plain = not any(part.is_record or part.version > 1 or part.kind in ("float", "Decimal") for part in shape.walk())
-    return None if is_plain else shape
+    schema = schema_of(class_schema.tables["_items"].__args__[0] if Map in bases else class_schema.keys["elements"])
+    is_plain = not any(
+        part.is_record or part.version > 1 or part.kind in ("float", "Decimal") for part in schema.walk()
+    )
+    return None if is_plain else schema

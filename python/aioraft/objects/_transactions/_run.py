@@ -89,7 +89,7 @@ def new_run(
     log: Log, function: Callable[..., Any], key: Keyed | None, holding: Holding | None, timeout: Timeout
 ) -> Run:
     """Return the run for a call of `transact`. Raises unless the node or client runs."""
-    log.running_core()
+    log.running_driver()
     return Run(ObjectLog.of(log), function, key, holding, resolve_timeout(timeout, log.config.propose_timeout))
 
 
@@ -167,7 +167,7 @@ class Run:
             except Conflict:
                 return False
         if contention.age is None:
-            seen_index = attempt.reads.index or attempt.reads.backend.route.started_core().applied
+            seen_index = attempt.reads.index or attempt.reads.backend.route.started_driver().applied
             contention.age = seen_index, next(self._log.numbers)
         age = contention.age
         if self._log.wait_queues.by_read and contention.join_others_that_wait(attempt, age):
@@ -205,11 +205,11 @@ class Run:
         key = kept_result = None
         if self._key is not None:
             key = RequestKey(self._key.key_digest, await route.key_lifetime(self._deadline))
-            kept_result, shape = self._keep_for_repeats(result)
-            reads.append(as_read(self._key.call_digests.stored, self._key.key_digest, shape))
+            kept_result, schema = self._keep_for_repeats(result)
+            reads.append(as_read(self._key.call_digests.stored, self._key.key_digest, schema))
         number, priority_s = next(self._log.numbers), self._contention.priority_s()
         commit = Commit(number, read_index, reads, attempt.steps.encoded, age, priority_s, key, kept_result)
-        index_before = read_index or route.started_core().applied
+        index_before = read_index or route.started_driver().applied
         try:
             decision: Decision | Literal[True] = await self._log.base.send(
                 Compound(_WHAT, commit, attempt.steps.methods), self._deadline.seconds(), self._holding

@@ -10,7 +10,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from ..._binding._config import DEFAULT_TIMEOUT, Duration, check_timeout
 from ..._binding._errors import NodeClosedError, ReadTimeoutError, safe_repr
-from ..._binding._runtime._failure_backoff import paced_call
+from ..._binding._runtime._failure_backoff import with_failure_backoff
 from ..._binding._wire._outcomes import digest_of
 from .._classes._commands import Query, QueryCall
 from .._classes._replicated import Replicated
@@ -98,7 +98,7 @@ class _QueryWatch(AsyncIterator[R]):
                 raise
             raise StopAsyncIteration from None
 
-    @paced_call
+    @with_failure_backoff
     async def read(self) -> R:
         data = await wait_at(self._owner, self._read_from)
         self._seen = digest_of(data)  # first, so that the iteration can go on after a value that cannot be read

@@ -16,7 +16,7 @@ from operator import itemgetter
 from types import TracebackType
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
-from ..._binding._runtime._failure_backoff import paced_call
+from ..._binding._runtime._failure_backoff import with_failure_backoff
 from ..._binding._wire._entries import epoch_of
 from ..._core import DriverHandle
 from .._classes._replicated import Replicated
@@ -35,7 +35,7 @@ class Waiters:
         self.waiting: OrderedDict[asyncio.Future[None], None] = OrderedDict()
         """The futures of the waiting tasks, in arrival order."""
 
-    @paced_call
+    @with_failure_backoff
     async def wait(self) -> None:
         """Wait for `wake`, which wakes tasks in arrival order. Then check the object again.
 
@@ -276,7 +276,7 @@ class Changes(Generic[V]):
     def _core(self) -> DriverHandle | None:
         """None until the node has started."""
         home = self._owner._home
-        return None if home.route is None or home.open_log is None else home.route.core
+        return None if home.route is None or home.open_log is None else home.route.driver
 
     async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
         """As `step`, once there is an update. Meanwhile `cursor` advances past the changes of other keys."""
@@ -288,10 +288,10 @@ class Changes(Generic[V]):
                 )  # so that the reader's first position is one that all replicas can continue
         await self._owner._home._progress.entry_ended()
         while not (found := self.step(cursor))[0]:
-            core = self._core
-            if core is not None and (cursor.position or 0) > self._owner.entry.index:
+            driver = self._core
+            if driver is not None and (cursor.position or 0) > self._owner.entry.index:
                 # Either this node lags, or the index is from another history. Any entry can show which.
-                await core.wait_applied(core.applied)
+                await driver.wait_applied(driver.applied)
                 await self._owner._home._progress.entry_ended()
             else:
                 await self._wait(cursor)
@@ -359,8 +359,8 @@ class Changes(Generic[V]):
 
     def _is_foreign(self, index: int) -> bool:
         """Whether a reader's index may be from entries that a recovery has lost, or from a removed group."""
-        last, core = self._owner.entry.index, self._core
-        applied = last if core is None else max(last, core.applied)
+        last, driver = self._owner.entry.index, self._core
+        applied = last if driver is None else max(last, driver.applied)
         if index in (0, last):
             return False
         if index > applied:  # this node lags, unless an older backup was restored

@@ -93,7 +93,7 @@ class _Source(Generic[V]):
             return await self._ask(self._changes)
         stored = await self._changes.read(self._cursor)
         backend = owner._home._backend
-        query = owner._schema().queries[_STEP] if backend is None else backend.signature_for_copy(owner, _STEP)
+        query = owner._schema().queries[_STEP] if backend is None else backend.signature_for_replica(owner, _STEP)
         decode = functools.partial(query.read_answer, query.write(stored))
         updates, last_key = decode()
         return _Step(updates, last_key, self._cursor.is_behind, decode)

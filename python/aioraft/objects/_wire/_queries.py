@@ -80,7 +80,7 @@ class Exported(NamedTuple):
 
     command: str
     position: int
-    shape: Any
+    schema: Any
     """Their dumped shape; None if the file has none."""
     migrates: bool | None
     """Without a shape: whether they are from before the first migration, or after the last. None if not known."""
@@ -144,7 +144,7 @@ class Wait(NamedTuple):
     """An encoded `RunQuery`. The kinds "drop" and "switch" are orders, with a name in an array. They get a `Plan`."""
 
 
-ObjectQuestion: TypeAlias = (
+ObjectQuery: TypeAlias = (
     RunQuery
     | Introduce
     | AdmitCall
@@ -161,7 +161,7 @@ ObjectQuestion: TypeAlias = (
 )
 
 _TAGS: Final[dict[type, tuple[str, ...]]] = {
-    RunQuery: ("query",),  # the most frequent come first, for `decode_object_question`
+    RunQuery: ("query",),  # the most frequent come first, for `decode_object_query`
     ReadRequest: ("transaction", "read"),
     AdmitCall: ("command",),
     TryCall: ("command trial",),
@@ -177,7 +177,7 @@ _TAGS: Final[dict[type, tuple[str, ...]]] = {
 }
 
 
-def encode_object_question(question: ObjectQuestion) -> bytes:
+def encode_object_query(question: ObjectQuery) -> bytes:
     if isinstance(question, RunQuery):
         return encode_query(*question)
     return encoder()((*_TAGS[type(question)], *question))
@@ -191,11 +191,11 @@ def encode_query(target: str, query: str, arguments: bytes, type_number: int) ->
 
 
 def encode_reads(request: ReadRequest) -> bytes:
-    """As `encode_object_question`, and quicker."""
+    """As `encode_object_query`, and quicker."""
     return encoder()(("transaction", "read", *request))
 
 
-def decode_object_question(data: bytes) -> ObjectQuestion:
+def decode_object_query(data: bytes) -> ObjectQuery:
     """Raises `ConfigError` for an unknown question, or one with other fields."""
     for tags, count, decode in _decoders():
         if data.startswith(tags, 1):
@@ -208,6 +208,6 @@ def decode_object_question(data: bytes) -> ObjectQuestion:
 
 
 @functools.cache
-def _decoders() -> list[tuple[bytes, int, Callable[[bytes], ObjectQuestion]]]:
+def _decoders() -> list[tuple[bytes, int, Callable[[bytes], ObjectQuery]]]:
     """Return for each kind its encoded tags, their number, and the decoder of its fields."""
     return [(encoder()(tags)[1:], len(tags), native_decoder(kind)) for kind, tags in _TAGS.items()]

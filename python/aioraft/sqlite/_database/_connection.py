@@ -15,7 +15,12 @@ from ..._binding._log._fences import Holding
 from ..._binding._log._log import Log
 from ..._binding._log._route import before_sending
 from ..._binding._runtime._deadline import Deadline
-from ..._binding._runtime._failure_backoff import paced_calls, paced_iterator, paces_itself, pause_after_failures
+from ..._binding._runtime._failure_backoff import (
+    back_off_after_failures,
+    iterator_with_failure_backoff,
+    methods_with_failure_backoff,
+    paces_itself,
+)
 from ._errors import RowCountError, note_row, sql_error_in
 from ._format import Table, decode_answer
 from ._migrations import Plan
@@ -36,7 +41,7 @@ class ReadOptions(TypedDict, total=False):
     timeout: Timeout
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Connection:
     """Sends SQL to a cluster whose state machine is `Database`. Returned by `connect`.
 
@@ -101,7 +106,7 @@ class Connection:
             request = RequestBuilder(is_write=True).add(sql, [parameters], expect, recursive=recursive)
             return (await self._write(request, key, holding, timeout))[0]
         except Exception:
-            await pause_after_failures()
+            await back_off_after_failures()
             raise
 
     async def executemany(
@@ -147,7 +152,7 @@ class Connection:
         try:
             return await self._write(RequestBuilder(is_write=True).add_all(statements), key, holding, timeout)
         except Exception:
-            await pause_after_failures()
+            await back_off_after_failures()
             raise
 
     async def _write(
@@ -202,7 +207,7 @@ class Connection:
             [table] = await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), stale, timeout)
             return _rows(table, row)
         except Exception:
-            await pause_after_failures()
+            await back_off_after_failures()
             raise
 
     @overload
@@ -229,7 +234,7 @@ class Connection:
             del table.rows[1:]
             return next(iter(_rows(table, row)), None)
         except Exception:
-            await pause_after_failures()
+            await back_off_after_failures()
             raise
 
     @overload
@@ -262,7 +267,7 @@ class Connection:
     def watch(self, sql: str, parameters: Parameters = ..., *, row: None = ...) -> AsyncIterator[list[Row]]: ...
     @overload
     def watch(self, sql: str, parameters: Parameters = ..., *, row: type[T]) -> AsyncIterator[list[T]]: ...
-    @paced_iterator
+    @iterator_with_failure_backoff
     def watch(self, sql: str, parameters: Parameters = (), *, row: Any = None) -> AsyncIterator[list[Any]]:
         """Iterate over the rows of a query: first the current ones, and then all of them again after each change.
 
@@ -272,7 +277,7 @@ class Connection:
         return _Watch(self, RequestBuilder(is_write=False).add(sql, [parameters]), row)
 
 
-@paced_calls
+@methods_with_failure_backoff
 class _Watch(AsyncIterator[list[Any]]):
     """A class, because a cancelled wait or an error would end a generator."""
 

@@ -102,7 +102,7 @@ class Migrator:
         self._raise_unless_succeeded(task, seconds)
 
     def _current_task(self) -> asyncio.Task[None]:
-        self._node._log.running_core()
+        self._node._log.running_driver()
         task = self._task
         if task is None or (task.done() and runtime.monotonic() >= self._recheck_at_s):
             task = self._task = start_task(self._migrate(), name="aioraft: migrations")

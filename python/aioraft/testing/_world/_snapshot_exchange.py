@@ -78,15 +78,20 @@ class SnapshotExchange:
             real_init(replica, *args, **keywords)
             self._add_replica(replica)
 
-        def take(core: DriverHandle, applier: Any, capture: Capture) -> None:
-            self._add_sample(applier.own, core.version)
-            real_take(core, applier, capture)
+        def take(driver: DriverHandle, applier: Any, capture: Capture) -> None:
+            self._add_sample(applier.own, driver.version)
+            real_take(driver, applier, capture)
 
         def close(replica: Replica) -> None:
             # A state in a folder takes few snapshots, and none when its node closes.
-            core = replica.core
-            if has_folder(replica.state_machine) and core is not None and not core.stopped and not replica.is_midway:
-                self._add_sample(replica.state_machine, core.version)
+            driver = replica.driver
+            if (
+                has_folder(replica.state_machine)
+                and driver is not None
+                and not driver.stopped
+                and not replica.is_midway
+            ):
+                self._add_sample(replica.state_machine, driver.version)
             real_close(replica)
 
         with (

@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._binding._wire._status import from_core
+from aioraft._binding._wire._status import from_driver
 from aioraft._core import DriverHandle
 from core_help import (
     DEADLINE,
@@ -102,7 +102,7 @@ async def test_reads_and_status_agree_with_the_applied_entries() -> None:
     await core.propose(b"7", None)
     await later
     assert core.wait_applied(6).done()
-    status = from_core(core.status())
+    status = from_driver(core.status())
     assert (status.id, status.role, status.leader, status.python_applied) == (1, "leader", 1, 7)
     version, *leadership = core.leadership
     assert leadership == [1, 1, 1]
@@ -340,7 +340,7 @@ async def test_before_start_and_after_close() -> None:
         assert error.outcome is aioraft.Outcome.NOT_COMMITTED
     assert isinstance(core.stopped, aioraft.NodeClosedError)
     assert core.leadership[2:] == (None, None)
-    status = from_core(core.status())
+    status = from_driver(core.status())
     assert (status.role, status.term, status.leader) == ("closed", 1, None)
     await core.close(0)
 
@@ -672,7 +672,7 @@ def test_a_core_with_calls_in_flight_is_collected_with_its_loop(kind: str) -> No
     async def main() -> weakref.ref[DriverHandle]:
         machine = Machine()
         core = await started(machine, members=3)
-        machine.core = core  # a cycle
+        machine.driver = core  # a cycle
 
         async def wait(call: Callable[[], asyncio.Future[Any]]) -> None:
             await call()

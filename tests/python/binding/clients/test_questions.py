@@ -4,7 +4,7 @@ import pytest
 from msgspec import msgpack
 
 import aioraft
-from aioraft.objects._wire._queries import RunQuery, WasApplied, decode_object_question, encode_object_question
+from aioraft.objects._wire._queries import RunQuery, WasApplied, decode_object_query, encode_object_query
 
 pytestmark = pytest.mark.unit
 
@@ -18,11 +18,11 @@ pytestmark = pytest.mark.unit
     ],
 )
 def test_the_encoding(question, sent):
-    assert encode_object_question(question) == msgpack.encode(sent)
-    assert decode_object_question(msgpack.encode(sent)) == question
+    assert encode_object_query(question) == msgpack.encode(sent)
+    assert decode_object_query(msgpack.encode(sent)) == question
 
 
 @pytest.mark.parametrize("sent", [5, [], [[]], ["later"], ["builds", "text"], ["builds", b"", 1], ["transaction"]])
 def test_another_form_is_refused(sent):
     with pytest.raises(aioraft.ConfigError, match="newer"):
-        decode_object_question(msgpack.encode(sent))
+        decode_object_query(msgpack.encode(sent))

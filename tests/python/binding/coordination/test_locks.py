@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._binding._runtime._cancel_scope import Body
+from aioraft._binding._runtime._cancel_scope import CancelScope
 from aioraft.coordination import DistributedLock
 from aioraft.testing.plugin import RaftCluster
 from beside import Place, beside, for_ever
@@ -191,7 +191,7 @@ async def test_a_body_is_cancelled_even_if_a_result_arrives_with_the_loss(comes:
     begun = loop.create_future()
 
     async def work() -> bool:
-        body = Body("a lock")
+        body = CancelScope("a lock")
         try:
             for _ in range(10):
                 result = loop.create_future()
@@ -230,14 +230,14 @@ async def test_a_coroutine_that_a_cancelled_body_awaits_can_clean_up() -> None:
             has_cleaned_up = True
 
     async def work() -> bool:
-        bodies.append(Body("a lock"))
+        bodies.append(CancelScope("a lock"))
         try:
             await asyncio.wait_for(use_something(), DEADLINE)
         except asyncio.CancelledError as error:
             return has_cleaned_up and bodies[0].leave(type(error))
         return False
 
-    bodies: list[Body] = []
+    bodies: list[CancelScope] = []
     working = asyncio.create_task(work())
     await begun.wait()
     bodies[0].cancel("lost")

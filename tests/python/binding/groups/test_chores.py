@@ -5,14 +5,14 @@ import asyncio
 import pytest
 
 from aioraft._binding._runtime import _background_proposals
-from aioraft._binding._runtime._background_proposals import AT_ONCE, Chores
+from aioraft._binding._runtime._background_proposals import AT_ONCE, BackgroundProposals
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.unit]
 
 Begun = asyncio.Queue[tuple[object, asyncio.Future[None]]]
 
 
-def add(chores: Chores, begun: Begun, name: object) -> None:
+def add(chores: BackgroundProposals, begun: Begun, name: object) -> None:
     def chore() -> asyncio.Future[None]:
         proposed = asyncio.get_running_loop().create_future()
         begun.put_nowait((name, proposed))
@@ -23,7 +23,7 @@ def add(chores: Chores, begun: Begun, name: object) -> None:
 
 async def test_a_chore_waits_for_the_end_of_another_and_the_newest_goes_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_background_proposals, "_TURN_MAX_S", 3600)
-    chores, begun = Chores(), Begun()
+    chores, begun = BackgroundProposals(), Begun()
     for name in [*range(AT_ONCE), "old", "new"]:
         add(chores, begun, name)
     chores.add(lambda: None)
@@ -36,7 +36,7 @@ async def test_a_chore_waits_for_the_end_of_another_and_the_newest_goes_first(mo
 
 async def test_groups_without_a_majority_do_not_hold_back_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_background_proposals, "_TURN_MAX_S", 0.001)
-    chores, begun, names = Chores(), Begun(), range(3 * AT_ONCE)
+    chores, begun, names = BackgroundProposals(), Begun(), range(3 * AT_ONCE)
     for name in names:
         add(chores, begun, name)
     assert {(await begun.get())[0] for _ in names} == set(names)

@@ -109,7 +109,7 @@ async def test_a_new_command_waits_for_a_member_of_an_older_release_that_is_down
             raise aioraft.ReadTimeoutError("the host did not answer")
         return await ask(poll, *arguments)
 
-    monkeypatch.setattr("aioraft.objects._replica_context.ObjectSite.nodes_below", lambda node, level: [3])
+    monkeypatch.setattr("aioraft.objects._replica_context.ObjectContext.nodes_below", lambda node, level: [3])
     # These commands are older than the registry, so every member knows them for a registered object.
     monkeypatch.setattr("aioraft.objects._evolution._rollout._registrar.Registrar.may_register", lambda *_: False)
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:

@@ -11,7 +11,7 @@ import pytest_asyncio
 
 import aioraft
 from aioraft import _core
-from aioraft._binding._cluster._split_brain_guard import OneCluster
+from aioraft._binding._cluster._split_brain_guard import SplitBrainGuard
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
 from processes import DEADLINE_S, reserved_addresses
@@ -84,7 +84,7 @@ async def test_m8_no_call_is_served_while_it_asks(restore, members, monkeypatch)
         asked.set()
         return await answer
 
-    monkeypatch.setattr(OneCluster, "has_cluster", has_cluster)
+    monkeypatch.setattr(SplitBrainGuard, "has_cluster", has_cluster)
     node = node_of(1, members, restore(1))
     starting = asyncio.create_task(node.start())
     await asked.wait()

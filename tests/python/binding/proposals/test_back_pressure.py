@@ -74,9 +74,9 @@ async def test_a_burst_of_a_client_does_not_clog_a_slow_link(
 @contextlib.asynccontextmanager
 async def client_of_follower(cluster):
     """It stays there. After a partition, its commands wait at that node, and reach no log."""
-    leader, make_core = await cluster.leader(), Session.make_core
+    leader, make_core = await cluster.leader(), Session.make_driver
     follower = next(node for node in cluster.nodes if node is not leader)
-    with mock.patch.object(Session, "make_core", lambda *args, **_: make_core(*args, keeps_host=True)):
+    with mock.patch.object(Session, "make_driver", lambda *args, **_: make_core(*args, keeps_host=True)):
         async with cluster.connect(follower.address) as client:
             yield client
 

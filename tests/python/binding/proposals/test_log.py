@@ -28,14 +28,14 @@ class RefusingOnce:
     timeouts: list = dataclasses.field(default_factory=list)
 
     def __getattr__(self, name):
-        return self.call if name == self.method else getattr(self.core, name)
+        return self.call if name == self.method else getattr(self.driver, name)
 
     def call(self, *args):
         self.timeouts.append(args[{"read_barrier_in_task": 0, "query_in_task": 3}.get(self.method, 1)])
         if len(self.timeouts) == 1:
             time.sleep(2 * SLOW_S)
             raise self.error
-        return getattr(self.core, self.method)(*args)
+        return getattr(self.driver, self.method)(*args)
 
 
 def make():
@@ -51,11 +51,11 @@ def writes(calls):
 
 async def check_repeat(calls, method, call, error):
     route = calls._log.route
-    route.core = refusing = RefusingOnce(route.core, method, error)
+    route.driver = refusing = RefusingOnce(route.driver, method, error)
     try:
         await call(timeout=TIMEOUT_S)
     finally:
-        route.core = refusing.core
+        route.driver = refusing.driver
     assert refusing.timeouts[1] < TIMEOUT_S - SLOW_S
 
 

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.asyncio
 
 def node_over(core: StubCore) -> aioraft.Node[int]:
     node = aioraft.Node(id=1, members={1: "127.0.0.1:7401"}, data_dir=None, state_machine=Adder())
-    node._log.route.core = core.as_core()
+    node._log.route.driver = core.as_core()
     return node
 
 

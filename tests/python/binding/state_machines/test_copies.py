@@ -14,7 +14,7 @@ import aioraft
 from aioraft import _cli
 from aioraft._binding._replica._checks import _state_comparison as _copies
 from aioraft._binding._replica._checks._digests import value_digest
-from aioraft._binding._replica._checks._post_migration_check import Doubt
+from aioraft._binding._replica._checks._post_migration_check import PostMigrationCheck
 from aioraft._binding._wire._status import describe_doubt
 from aioraft._web._report import report
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table
@@ -253,7 +253,7 @@ async def test_status_fails_for_a_confirmed_difference_but_not_for_a_doubt(
             await until(lambda: text in (node.status().difference or ""), text)
             return await asyncio.to_thread(_cli.main, asked)
 
-        copies._doubt = Doubt(copies._ask_again)
+        copies._doubt = PostMigrationCheck(copies._ask_again)
         copies._doubt.shown = {2}
         copies._update_status(2)
         copies._group_differences[3] = {group: describe_doubt(3, group), "other": describe_doubt(3, "other")}

@@ -11,7 +11,7 @@ import pytest_asyncio
 
 import aioraft
 from aioraft._binding._cluster import _moved_directory
-from aioraft._binding._cluster._endpoint_file import Notice
+from aioraft._binding._cluster._endpoint_file import EndpointFile
 from aioraft._binding._cluster._workers._admission_record import Admission
 from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict
@@ -59,7 +59,9 @@ async def live(tmp_path):
             await asyncio.gather(*(it.start() for it in workers))
             await live.first.objects["orders"].put("one", 1, timeout=DEADLINE_S)
             await until(lambda: live.has_record(3), "member 3 is admitted")
-            await until(lambda: getattr(Notice.read(tmp_path / "3"), "lineage", 0), "its workers know the cluster")
+            await until(
+                lambda: getattr(EndpointFile.read(tmp_path / "3"), "lineage", 0), "its workers know the cluster"
+            )
             await workers[2].aclose()
             yield live
         finally:

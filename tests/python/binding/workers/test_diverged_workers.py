@@ -40,12 +40,12 @@ def test_all_workers_of_the_diverged_machine_are_unready():
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_a_worker_is_ready_if_its_node_does_not_know_the_question(tmp_path, monkeypatch):
-    def decode_as_before(data, decode=_replica.decode_node_question):
+    def decode_as_before(data, decode=_replica.decode_node_query):
         asked.append(data[1:])
         return int(data[1:]) if data[1:] == b"r" else decode(data)
 
     asked = []
-    monkeypatch.setattr(_replica, "decode_node_question", decode_as_before)
+    monkeypatch.setattr(_replica, "decode_node_query", decode_as_before)
     async with aioraft.Node.from_env(state_machine=Kept, data_dir=tmp_path) as node:
         await node.ready()
         assert await node._probe_readiness(30) == (None, False)

@@ -8,7 +8,7 @@ import types
 import pytest
 
 import aioraft
-from aioraft._binding._cluster._endpoint_file import Notice
+from aioraft._binding._cluster._endpoint_file import EndpointFile
 from aioraft._binding._cluster._workers._declaration import Build
 from aioraft._binding._cluster._workers._forwarded_calls import Operations
 from aioraft._web._report import why_not_ready
@@ -71,7 +71,7 @@ class Scene:
         return self.apps[self.guest]
 
     def at_home(self):
-        return [it._log.core().has_local_host for it in self.app.logs]
+        return [it._log.driver().has_local_host for it in self.app.logs]
 
     async def add(self):
         return await asyncio.gather(*(self.guest.call(it.add) for it in self.app.tallies))
@@ -221,7 +221,7 @@ def test_a_group_without_a_copy_here_needs_no_member_with_the_same_code():
 @pytest.mark.slow
 def test_w1_members_of_another_cluster_do_not_serve():
     async def script():
-        notice = Notice.read(scene.machine.data_dir)
+        notice = EndpointFile.read(scene.machine.data_dir)
         dataclasses.replace(notice, lineage=notice.lineage ^ 1).write(scene.machine.data_dir)
         assert await scene.waits_for_its_node()
 

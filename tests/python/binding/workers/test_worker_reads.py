@@ -95,8 +95,8 @@ async def test_a_copy_answers_only_for_its_own_clients_and_while_it_is_current()
         for _ in range(20):
             await put(other, 1)
         copy = other._log.route
-        assert copy.backend.answers_at(copy.core.applied) is not None
-        assert copy.backend.answers_at(copy.core.applied + 1) is None
+        assert copy.backend.answers_at(copy.driver.applied) is not None
+        assert copy.backend.answers_at(copy.driver.applied + 1) is None
         async with (
             aioraft.Node(objects={"stock": Dict[int]()}, **place) as host,
             aioraft.connect(host.address, objects={"stock": Dict[int]()}) as client,

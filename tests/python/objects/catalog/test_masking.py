@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from pydantic import SecretBytes, SecretStr, create_model
 
-from aioraft._binding._codec._schemas import shape_of
+from aioraft._binding._codec._schemas import schema_of
 from aioraft._binding._codec._values import builtin, writer
 from aioraft.objects._codec._masking import Mask
 from aioraft.objects._evolution._describe._encoding import describe, parse_description
@@ -33,7 +33,7 @@ class Tagged(msgspec.Struct, array_like=True, tag=True):
 
 
 def stored(hint):
-    return parse_description(describe(shape_of(hint)))
+    return parse_description(describe(schema_of(hint)))
 
 
 @pytest.mark.parametrize("is_declared", [True, False])
@@ -51,7 +51,7 @@ def stored(hint):
     ],
 )
 def test_only_the_secret_is_hidden(hint, value, is_declared):
-    mask, data = Mask(shape_of(hint) if is_declared else None, [stored(hint)]), writer(hint)(value)
+    mask, data = Mask(schema_of(hint) if is_declared else None, [stored(hint)]), writer(hint)(value)
     assert b"hunter2" in data
     shown = repr(mask.value(builtin(data)))
     assert "hunter2" not in shown
@@ -61,17 +61,17 @@ def test_only_the_secret_is_hidden(hint, value, is_declared):
 
 @pytest.mark.parametrize(("value", "reader"), [(Plain(), Login), (Login(), Plain)])
 def test_a_field_is_hidden_if_it_may_be_a_secret_in_any_build(value, reader):
-    mask = Mask(shape_of(reader), [stored(Plain), stored(Login)])
+    mask = Mask(schema_of(reader), [stored(Plain), stored(Login)])
     shown = mask.value(builtin(writer(type(value))(value)))
     assert [*shown.values()] == ["ann", "**********", "**********"]
 
 
 def test_declared_bytes_are_shown():
-    assert Mask(shape_of(bytes), [stored(bytes)]).value(b"a") == b"a"
+    assert Mask(schema_of(bytes), [stored(bytes)]).value(b"a") == b"a"
 
 
 @pytest.mark.parametrize("word", ["/pay?key=a%2Bb/0123456789abcdef%3D", "a+b/0123456789abc..."])
 def test_a_secret_is_recognised_in_a_url_and_where_it_is_cut_off(word):
-    mask = Mask(shape_of(SecretStr))
+    mask = Mask(schema_of(SecretStr))
     mask.value("a+b/0123456789abcdef=")
     assert mask.text(f"404 for {word}\nagain") == "404 for **********\nagain"

@@ -202,7 +202,7 @@ async def test_e14_an_entry_that_a_rollback_has_overtaken_drops_nothing(service)
     await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
     await service.deploy(Dict[Gone], 0)
     late = OPEN_TYPE_GATE + encoder()((TypeGate("it", (1,), last_announced_at=1),))
-    await service.world.machines[0].call(lambda node: node._log.core().propose(late, 10, OBJECT))
+    await service.world.machines[0].call(lambda node: node._log.driver().propose(late, 10, OBJECT))
     await service[0].put("a", Gone("b"))
     assert await service[1].get("a") == Noted("b", "gift")
 

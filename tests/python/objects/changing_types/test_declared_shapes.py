@@ -9,11 +9,11 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._binding._codec._schemas import shape_of
+from aioraft._binding._codec._schemas import schema_of
 from aioraft._binding._codec._values import decoder, writer
 from aioraft.objects._evolution._convert._conversion import Conversion
-from aioraft.objects._evolution._convert._history import ShapeHistory
-from aioraft.objects._evolution._convert._results import packed_shape_of, parcel_of_declared, result_decoder
+from aioraft.objects._evolution._convert._history import SchemaHistory
+from aioraft.objects._evolution._convert._results import packed_schema_of, parcel_of_declared, result_decoder
 from aioraft.objects._evolution._describe._encoding import describe, parse_description, with_gate
 from aioraft.objects._evolution._describe._migrations import TypeChanged
 from records import added, migrated, record, removed, renamed
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.unit
 class Mended(Builds):
     def __init__(self, *hints):
         super().__init__(*hints)
-        self.history = ShapeHistory(
+        self.history = SchemaHistory(
             tuple(it._replace(description=with_gate(it.description, is_open=True)) for it in self.history.revisions)
         )
 
@@ -65,7 +65,7 @@ def within(item):
 
 def converted(value, new):
     """Return a value as an own class reads it."""
-    conversion = Conversion(parse_description(describe(shape_of(type(value)))), shape_of(new), "it", {})
+    conversion = Conversion(parse_description(describe(schema_of(type(value)))), schema_of(new), "it", {})
     return decoder(new)(conversion.convert(writer(type(value))(value)))
 
 
@@ -125,7 +125,7 @@ def test_a_migration_does_not_pass_a_removed_field_on_to_its_name(is_backup):
 
 def test_kept_results_follow_the_declarations():
     old, new = record(note=str), added(removed(record(level=(int, 2), more=(int, 0)), "note"), level=1)
-    for kept in (bare := writer(old)(old("a"))), parcel_of_declared(bare, packed_shape_of(old)):
+    for kept in (bare := writer(old)(old("a"))), parcel_of_declared(bare, packed_schema_of(old)):
         assert result_decoder(new)(kept) == new(1)
 
 
@@ -152,12 +152,12 @@ def test_a_subclass_has_the_declarations_of_its_base_but_keeps_a_field_that_has_
         (lambda it: removed(it, "n"), "still a field"),
         (lambda it: removed(added(it, n=1), "n"), "still a field"),
         (lambda it: removed(it, ["a"]), "string"),
-        (lambda it: removed(shape_of(it).cls, "a"), "already"),
+        (lambda it: removed(schema_of(it).cls, "a"), "already"),
     ],
 )
 def test_a_wrong_declaration_is_refused(declare, says):
     with pytest.raises(aioraft.ConfigError, match=says):
-        describe(shape_of(declare(record(n=int, token=pydantic.SecretStr))))
+        describe(schema_of(declare(record(n=int, token=pydantic.SecretStr))))
 
 
 def test_a_declaration_corrects_a_default_from_before_a_migration():

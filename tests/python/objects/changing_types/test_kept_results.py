@@ -9,10 +9,10 @@ import pytest
 
 from aioraft._binding._codec._values import encoder
 from aioraft.objects._evolution._convert._results import (
-    SHAPE_ID_BYTES,
+    SCHEMA_ID_BYTES,
     bare,
     encode_typed,
-    packed_shape_of,
+    packed_schema_of,
     parcel_of,
     result_decoder,
 )
@@ -47,7 +47,7 @@ BOOKING = Booking(at="2027-01-01T08:00+09:00", code="1234")
 
 def read(result, hint):
     data, shapes = encode_typed(result)
-    return result_decoder(hint)(parcel_of(data, {it[:SHAPE_ID_BYTES]: it for it in shapes}.get))
+    return result_decoder(hint)(parcel_of(data, {it[:SCHEMA_ID_BYTES]: it for it in shapes}.get))
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_another_class_runs_only_the_migrations_of_the_types_that_the_result_had
 @pytest.mark.parametrize("size", range(7, 15))
 def test_a_receipt_of_any_length_keeps_its_shape_through_a_snapshot(size):
     receipts, saved, key = Receipts(), SavedLedger(), RequestKey(20 * "k", 9.0)
-    receipts.add(key, bytes(8), 0.0, Receipt(1, encoder()(size * "a")), packed_shape_of(str))
+    receipts.add(key, bytes(8), 0.0, Receipt(1, encoder()(size * "a")), packed_schema_of(str))
     for part in receipts.save():
         saved.read(*part)
     assert result_decoder(Loud)(saved.receipts.find(key.digest, 1.0, as_parcel=True).result) == size * "A"

@@ -11,9 +11,9 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._binding._codec._schemas import shape_of
+from aioraft._binding._codec._schemas import schema_of
 from aioraft._binding._codec._values import argument_writer, decoder
-from aioraft.objects._evolution._convert._history import Revision, ShapeHistory
+from aioraft.objects._evolution._convert._history import Revision, SchemaHistory
 from aioraft.objects._evolution._convert._schema_prefix import prefix_of, split_prefix
 from aioraft.objects._evolution._convert._translation import Misfit
 from aioraft.objects._evolution._describe._encoding import describe
@@ -28,8 +28,8 @@ class Builds:
 
     def __init__(self, *hints):
         self.hints = hints
-        self.history = ShapeHistory(
-            tuple(Revision(n, describe(shape_of(it)), 0, max(0, n - 1)) for n, it in enumerate(hints))
+        self.history = SchemaHistory(
+            tuple(Revision(n, describe(schema_of(it)), 0, max(0, n - 1)) for n, it in enumerate(hints))
         )
         self.stored = None
 
@@ -45,12 +45,12 @@ class Builds:
         """Also check that skipping parts of the values, as format 7 does, changes no byte."""
         merged = self.history.merge(self.stored, written, keeps_defaults=True)
         with mock.patch("aioraft.objects._evolution._convert._merging._may_keep", return_value=True):
-            assert ShapeHistory(self.history.revisions).merge(self.stored, written, keeps_defaults=True) == merged
+            assert SchemaHistory(self.history.revisions).merge(self.stored, written, keeps_defaults=True) == merged
         return self.history.merge(self.stored, written)
 
     def get(self, build):
         (tag, data), hint = split_prefix(self.stored), self.hints[build]
-        return decoder(hint)(self.history.migrating(tag, build, shape_of(hint)).of(data))
+        return decoder(hint)(self.history.migrating(tag, build, schema_of(hint)).of(data))
 
 
 Paid = record(name=str, count=int, paid=(bool, False))
@@ -71,7 +71,7 @@ def test_no_other_change_is_misread(change):
     if change in TRANSLATED:
         assert TRANSLATED[change] in repr(builds.get(1))
     else:
-        assert builds.history.migrating((0,), 1, shape_of(new)).may_fail
+        assert builds.history.migrating((0,), 1, schema_of(new)).may_fail
         with pytest.raises(Misfit, match=r"migration|newer build|in the union"):
             builds.get(1)
 

@@ -11,7 +11,7 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Dict, Objects
 from aioraft.objects._evolution._rollout._members import Members
-from aioraft.objects._log._shared_polling import PollingTurns, Turn
+from aioraft.objects._log._shared_polling import SharedPolling, Turn
 from aioraft.objects._session._polling import Poll
 from aioraft.testing import TEST_CONFIG, Cluster
 from records import migrated, record
@@ -255,7 +255,7 @@ async def rounds_of_checks(turns, *, goes_on):
 
 @pytest.mark.asyncio
 async def test_turns_double_only_while_calls_go_on_after_a_deployment():
-    for_build, for_memory = PollingTurns(), PollingTurns(ends_for_all=False)
+    for_build, for_memory = SharedPolling(), SharedPolling(ends_for_all=False)
     assert await rounds_of_checks(for_build, goes_on=True) == [8, 16, 32]
     assert await rounds_of_checks(for_build, goes_on=False) == 7 * [8]
     assert await rounds_of_checks(for_memory, goes_on=True) == 7 * [8]
@@ -263,7 +263,7 @@ async def test_turns_double_only_while_calls_go_on_after_a_deployment():
 
 @pytest.mark.asyncio
 async def test_a_call_that_gives_up_without_a_turn_leaves_the_next_wait_few_turns():
-    turns = PollingTurns()
+    turns = SharedPolling()
     for _ in range(8):
         await turns.take(None)
     with pytest.raises(TimeoutError):

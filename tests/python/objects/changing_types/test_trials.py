@@ -7,7 +7,7 @@ from typing import Literal
 import pytest
 
 import aioraft
-from aioraft._binding._runtime._background_proposals import Chores
+from aioraft._binding._runtime._background_proposals import BackgroundProposals
 from aioraft.objects import Dict, Queue, Set
 from aioraft.objects._evolution._describe import _keys
 from aioraft.objects._evolution._rollout import _dry_run
@@ -101,7 +101,7 @@ async def test_a_node_is_not_ready_before_the_trial_that_follows_its_note(servic
     def add_late(chores, chore):
         asyncio.get_running_loop().call_later(3, lambda: noted.append(chore()))
 
-    monkeypatch.setattr(Chores, "add", add_late)
+    monkeypatch.setattr(BackgroundProposals, "add", add_late)
     await service.deploy(Dict[Parsed])
     assert noted
 

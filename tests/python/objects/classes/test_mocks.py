@@ -9,7 +9,7 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.objects import Counter, Dict
-from aioraft.objects._replica._object_factory import Blueprint
+from aioraft.objects._replica._object_factory import ObjectFactory
 
 
 class Oven(aioraft.Replicated):
@@ -68,7 +68,7 @@ async def test_a_class_that_is_first_used_under_a_patch_keeps_its_method(tmp_pat
 
 
 def test_a_patch_outlasts_the_restart_of_a_node():
-    blueprint = Blueprint({"hits": (hits := Counter())})
+    blueprint = ObjectFactory({"hits": (hits := Counter())})
     with mock.patch.object(hits, "add") as add:
         assert blueprint.reset()["hits"].add is add
 

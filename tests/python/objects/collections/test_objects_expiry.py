@@ -13,7 +13,7 @@ import pytest
 import aioraft
 from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict, Objects, Queue
-from aioraft.objects._replica._eviction import Upkeep
+from aioraft.objects._replica._eviction import Eviction
 from aioraft.testing import TEST_CONFIG, Cluster
 from deployments import Deployment
 from records import OwnDict
@@ -101,7 +101,7 @@ async def test_e10_after_an_outage_no_read_shows_an_overdue_key_before_the_log_h
         return look(t.on(cluster[2]))
 
     runs = []
-    monkeypatch.setattr(Upkeep, "_log_time", lambda upkeep, _: upkeep._set_timer())
+    monkeypatch.setattr(Eviction, "_log_time", lambda upkeep, _: upkeep._set_timer())
     async with Deployment(None, 3, it=Dict[int]) as cluster:
         await cluster[1].put("a", 1, ttl=date_in(3))
         await cluster[1].put("b", 1, ttl=date_in(600))
@@ -296,7 +296,7 @@ async def test_a_write_to_a_cache_visits_no_other_object_with_dates(monkeypatch)
     async with Cluster(1, objects=lambda: {"cache": Dict[str](maxsize=1), "dated": Dict[str]()}) as cluster:
         objects, visited = cluster.nodes[0].objects, []
         await objects["dated"].put("a", "a", ttl=date_in(900))
-        monkeypatch.setattr(Upkeep, "find_dates", lambda _, targets: visited.extend(it._name for it in targets))
+        monkeypatch.setattr(Eviction, "find_dates", lambda _, targets: visited.extend(it._name for it in targets))
         monkeypatch.setattr(Dict, "_remove_due", lambda target, _: visited.append(target._name) or ())
         await objects["cache"].update({"a": "a", "b": "b"})
         assert (visited, await objects["cache"].keys()) == (["cache"], ["b"])

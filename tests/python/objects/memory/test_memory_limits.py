@@ -117,7 +117,7 @@ async def fill_dict(node: aioraft.Calls[Any]) -> Dict[Any]:
 
 async def state_bytes(node: aioraft.Node[Any]) -> int:
     await node.read_barrier()
-    budget = node._copy("").site.budget
+    budget = node._copy("").context.budget
     budget.renew(measures=True)
     return budget._state_bytes
 
@@ -449,7 +449,7 @@ async def test_a_transaction_that_only_deletes_waits_for_no_memory(monkeypatch: 
         node = cluster.nodes[0]
         keys = Dict[Any].on(node, "dict")
         await keys.put(VALUE, 1)
-        node._copy("").site.budget.promise([b"in flight"], [512 * MIB])
+        node._copy("").context.budget.promise([b"in flight"], [512 * MIB])
         assert await node.transact(lambda t: t.on(keys).delete(VALUE), timeout=5)
 
 

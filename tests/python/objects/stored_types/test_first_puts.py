@@ -21,7 +21,7 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.objects import Dict, List, Map, Queue, Set, Topic
-from aioraft.objects._classes._replicated import Schema
+from aioraft.objects._classes._replicated import ClassSchema
 
 T = TypeVar("T")
 
@@ -99,7 +99,7 @@ def read_page():
 
 
 def put(kind, *values):
-    first_puts = Schema(kind).first_puts
+    first_puts = ClassSchema(kind).first_puts
     for value in values:
         first_puts.check("put", ("key", value), {})
 
@@ -147,7 +147,7 @@ def test_a_correct_program_draws_none(kind, value):
 
 
 def test_a_class_is_tried_once():
-    first_puts = Schema(Dict[Rule]).first_puts
+    first_puts = ClassSchema(Dict[Rule]).first_puts
     with pytest.warns(aioraft.UsageWarning) as caught:
         first_puts.check("put", ("a", Rule()), {})
         first_puts.check("put", ("b", Rule()), {})

@@ -14,7 +14,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._codec._composite_decoding import Reading
-from aioraft._binding._codec._schemas import shape_of
+from aioraft._binding._codec._schemas import schema_of
 from aioraft._binding._codec._values import decoder, encoder, writer
 from aioraft.objects import Dict, List, Map, Objects, Table
 from aioraft.objects._evolution._custom_classes._methods import Methods
@@ -187,7 +187,7 @@ def test_a_value_keeps_its_class_when_a_union_gains_or_loses_a_member(value):
 @pytest.mark.parametrize(("held", "count"), [(uuid.UUID | str | None, 0), (uuid.UUID, 1), (datetime.date | str, 1)])
 def test_only_a_build_that_knows_its_label_can_hold_a_member(held, count):
     value = decoder(Any)(writer(uuid.UUID | str)(uuid.UUID(int=1)))
-    assert len([*losses(value, shape_of(uuid.UUID | str), shape_of(held), "id")]) == count
+    assert len([*losses(value, schema_of(uuid.UUID | str), schema_of(held), "id")]) == count
 
 
 class Login(pydantic.BaseModel):

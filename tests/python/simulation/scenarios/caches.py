@@ -8,13 +8,13 @@ from unittest import mock
 
 from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict
-from aioraft.objects._replica._eviction import Upkeep
+from aioraft.objects._replica._eviction import Eviction
 from aioraft.testing import World
 
 from . import config_of, despite_faults, in_small_steps, node_or_client
 
 BUGS = {
-    "dates-never-checked": (mock.patch.object(Upkeep, "find_dates", lambda *_: None), "outlived"),
+    "dates-never-checked": (mock.patch.object(Eviction, "find_dates", lambda *_: None), "outlived"),
     "limit-never-set": (
         mock.patch(
             "aioraft.objects._evolution._registry._registered_object.RegisteredObject.set_limits", lambda *_: None

@@ -9,7 +9,7 @@ import random
 import time
 from unittest import mock
 
-from aioraft._binding._runtime._cancel_scope import Body
+from aioraft._binding._runtime._cancel_scope import CancelScope
 from aioraft.objects import Queue
 from aioraft.testing import World
 
@@ -18,7 +18,7 @@ from . import config_of, despite_faults, node_or_client
 LEASE_S, STEP_S, STEPS = 2, 0.2, 22
 
 
-def spare_jobs(body, reason, cancel=Body.cancel):
+def spare_jobs(body, reason, cancel=CancelScope.cancel):
     if "job" not in reason:
         cancel(body, reason)
 
@@ -37,7 +37,7 @@ BUGS = {
         mock.patch("aioraft._binding._log._claims.Claim.mark_lost", lambda _: None),
         "lock.* successor",
     ),
-    "handler-outlives-its-lease": (mock.patch.object(Body, "cancel", spare_jobs), "job .* successor"),
+    "handler-outlives-its-lease": (mock.patch.object(CancelScope, "cancel", spare_jobs), "job .* successor"),
 }
 
 

@@ -17,7 +17,7 @@ from . import Outcomes, config_of, node_or_client
 
 BUGS = {
     "ready-before-the-trial": (
-        mock.patch("aioraft.objects._evolution._rollout._compatibility.Judge.may_refuse", False),
+        mock.patch("aioraft.objects._evolution._rollout._compatibility.CompatibilityCheck.may_refuse", False),
         "is ready",
     ),
 }

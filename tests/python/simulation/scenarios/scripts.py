@@ -9,7 +9,7 @@ from unittest import mock
 
 import aioraft
 from aioraft._binding._replica._machine_record import MachineRecord
-from aioraft._binding._replica._missing_machine_guard import MachineGuard
+from aioraft._binding._replica._missing_machine_guard import MissingMachineGuard
 from aioraft.sqlite import Database, connect
 from aioraft.testing import World
 
@@ -20,13 +20,13 @@ class ScriptsHostFreely(contextlib.ExitStack):
     def __enter__(self):
         self.enter_context(mock.patch.object(MachineRecord, "read", lambda _: MachineRecord.NONE))
         self.enter_context(mock.patch.object(MachineRecord, "write"))
-        self.enter_context(mock.patch.object(MachineGuard, "check_command"))
+        self.enter_context(mock.patch.object(MissingMachineGuard, "check_command"))
 
 
 DAMAGE = "writes are lost|differ|diverged|no such table|no state_machine|do not accept SQL"
 BUGS = {
     "scripts-host-freely": (ScriptsHostFreely(), DAMAGE),
-    "peers-not-considered": (mock.patch.object(MachineGuard, "check_command"), DAMAGE),
+    "peers-not-considered": (mock.patch.object(MissingMachineGuard, "check_command"), DAMAGE),
 }
 
 

@@ -31,20 +31,20 @@ class Arrival:
         self._index: int | None = None
         self._is_complete = False
 
-    def is_complete(self, core: DriverHandle, may_refuse_build: Callable[[], bool]) -> bool:
+    def is_complete(self, driver: DriverHandle, may_refuse_build: Callable[[], bool]) -> bool:
         """Return whether they have arrived. Call this after a read barrier."""
         if not self._is_complete:
-            index = self._index = self._index or core.status()["applied"]
-            self._is_complete = core.has_replicas_through(index) and not may_refuse_build()
+            index = self._index = self._index or driver.status()["applied"]
+            self._is_complete = driver.has_replicas_through(index) and not may_refuse_build()
         return self._is_complete
 
 
-async def host_has_copies(client: Session, timeout: float | None) -> bool:
+async def host_has_replicas(client: Session, timeout: float | None) -> bool:
     """Return `Arrival.is_complete` of a worker's own node."""
     return bool(await client.ask(HasCopies(), bool, timeout, stale=False, local=True))
 
 
-async def wait_for_copies(node: str, has_copies: Callable[[], Awaitable[bool]], deadline: Deadline) -> None:
+async def wait_for_replicas(node: str, has_copies: Callable[[], Awaitable[bool]], deadline: Deadline) -> None:
     while not await has_copies():
         left_s = deadline.seconds()
         # The last question must have time for its answer, or the error would blame the leader.

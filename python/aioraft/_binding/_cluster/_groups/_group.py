@@ -78,7 +78,7 @@ class Group(ReplicaCalls[Any], Generic[S]):
 
     def members(self) -> dict[int, MemberInfo]:
         """Return the nodes that have a replica of the group, as `Node.members` does for the cluster."""
-        return self._copy("members()").site.members()
+        return self._copy("members()").context.members()
 
     def _lock_metrics(self) -> LockMetrics:
         return LockMetrics() if (held := self._log.nearest.held) is None else held.metrics()

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from ..._log._group_log import MovingLog
 from ..._replica._replica import Replica
-from ..._runtime._failure_backoff import paced_calls
+from ..._runtime._failure_backoff import methods_with_failure_backoff
 from ..._session._session import Session
 from .._calls import Calls
 from ._group import Group
@@ -16,7 +16,7 @@ from ._remote_group import RemoteGroup
 S = TypeVar("S")
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Handle(Group[S]):
     """A group as a node's application holds it, wherever its copies are."""
 
@@ -26,13 +26,13 @@ class Handle(Group[S]):
         kind: str,
         name: str,
         route: Replica | RemoteGroup[S],
-        staying_copy: Callable[[str, int], Replica | None],
+        staying_replica: Callable[[str, int], Replica | None],
         session_for: Callable[[str, int], RemoteGroup[S]],
         *,
         is_object: bool,
     ) -> None:
         """The two functions get the name and the id of the group."""
-        self._staying_copy, self._session_for = staying_copy, session_for
+        self._staying_copy, self._session_for = staying_replica, session_for
         self._remote = None if isinstance(route, Replica) else route
         first = route if isinstance(route, Replica) else route.session
         self._moving = MovingLog(first, self._find_copy, self._open_session)
@@ -50,7 +50,7 @@ class Handle(Group[S]):
         return self._remote.session
 
     async def aclose(self) -> None:
-        if self._remote is not None and not self._moving.has_had_copy:  # a move must not change what this call does
+        if self._remote is not None and not self._moving.has_had_replica:  # a move must not change what this call does
             await self._remote.aclose()
 
     @property

@@ -11,7 +11,7 @@ from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, resolve_timeout
 from ..._errors import (
     AppliedWithoutResultError,
 )
-from ..._runtime._failure_backoff import paced_calls
+from ..._runtime._failure_backoff import methods_with_failure_backoff
 from .._calls import Calls
 from ._group import Group
 from ._group_table import check_group_id, outcome_timeout, remove_group
@@ -21,7 +21,7 @@ from ._state_factory import StateFactory
 S = TypeVar("S")
 
 
-@paced_calls
+@methods_with_failure_backoff
 class ClientGroups(Generic[S]):
     """The groups of one kind, for a client. Returned by `Client.groups`."""
 
@@ -50,13 +50,13 @@ class ClientGroups(Generic[S]):
         again = f"{self._kind} {name!r} may still be created: call open() again"
         async with outcome_timeout(seconds, again, lambda: self._connections.obstacle(name)):
             while True:
-                core = self._client._log.running_core()
+                driver = self._client._log.running_driver()
                 if (group := self._connections.get_open(name)) is not None:
                     return group
                 self._states.check(self._kind, name)
                 await self._client._wait_for_kind(self._kind)
                 with contextlib.suppress(AppliedWithoutResultError):
-                    group_id = check_group_id(await _core.Groups(core).create(self._kind, name))
+                    group_id = check_group_id(await _core.Groups(driver).create(self._kind, name))
                     group = await self._connections.get(name, group_id, self._addresses)
                     if group is not None:
                         return group
@@ -66,7 +66,7 @@ class ClientGroups(Generic[S]):
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
         former = self._connections.get_open(name)
-        await remove_group(_core.Groups(self._client._log.running_core()), self._kind, name, seconds, force=force)
+        await remove_group(_core.Groups(self._client._log.running_driver()), self._kind, name, seconds, force=force)
         if former is not None:  # it can still look open, because its node may report the removal later
             self._connections.forget(former)
 

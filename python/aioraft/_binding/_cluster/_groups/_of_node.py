@@ -18,11 +18,11 @@ from ..._log._route import Route
 from ..._replica._checks._replay_check import ReplayCheck
 from ..._replica._replica import Placement, Replica
 from ..._replica._upgrades import upgrade_digest
-from ..._runtime._failure_backoff import paced_calls
+from ..._runtime._failure_backoff import methods_with_failure_backoff
 from ..._runtime._job_queue import JobQueue
 from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
-from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
+from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_driver
 from .._calls import Calls
 from ._arrival import Arrival
 from ._group import Group, display_name
@@ -42,7 +42,7 @@ _SESSION_TTL_S: Final = 60.0
 _log = logging.getLogger("aioraft.groups")
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Groups(Generic[S]):
     """The groups of one kind on a node, by name. Returned by `Node.groups`."""
 
@@ -96,7 +96,7 @@ class Groups(Generic[S]):
         """
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._kind.node_groups.node.config.propose_timeout)
-        await remove_group(self._kind.node_groups.core, self._kind.name, name, seconds, force=force)
+        await remove_group(self._kind.node_groups.driver, self._kind.name, name, seconds, force=force)
 
     def __getitem__(self, name: str) -> Group[S]:
         """Return the group called `name`. Raises KeyError if this node has no replica of it."""
@@ -164,7 +164,7 @@ class Kind(Generic[S]):
         again = f"{self.name} {name!r} may still be created: call open() again"
         async with outcome_timeout(seconds, again, lambda: self.connections.obstacle(name)):
             while True:
-                core = self.node_groups.core  # raises if the node has ended, also for a group that exists
+                driver = self.node_groups.driver  # raises if the node has ended, also for a group that exists
                 if self.replicas:
                     await self.node_groups.catch_up()
                 if (group := await self.find(name)) is not None:
@@ -176,7 +176,7 @@ class Kind(Generic[S]):
                     raise ConfigError(f"{self.name} {name!r} has no state on this node: {error}") from cause
                 self._states.check(self.name, name)
                 with contextlib.suppress(AppliedWithoutResultError):
-                    check_group_id(await core.create(self.name, name, self.replicas))
+                    check_group_id(await driver.create(self.name, name, self.replicas))
 
     def get(self, name: str) -> Handle[S] | None:
         """Return the handle of a group, unless that needs a new connection."""
@@ -224,7 +224,7 @@ class Kind(Generic[S]):
             handle._moving.on_change()
 
     def _addresses(self, is_here_first: bool) -> list[str]:
-        node = self.node_groups.first.site
+        node = self.node_groups.first.context
         addresses = [peer.address for peer in node.status().peers]
         if is_here_first and (own := node.members().get(node.id)) is not None:
             addresses.insert(0, own.address)
@@ -270,7 +270,7 @@ class Kind(Generic[S]):
         """Let the peers know the version of this kind, given one of its states or their class (rule E18)."""
         if not self._has_stated_version and (version := getattr(state, "_aioraft_version", 1)) > 1:
             made_class = state if isinstance(state, type) else type(state)
-            self.node_groups.core.state_build(self.name, version, upgrade_digest(made_class))
+            self.node_groups.driver.state_build(self.name, version, upgrade_digest(made_class))
         self._has_stated_version = True
 
     def state_version_without_copy(self) -> None:
@@ -311,16 +311,16 @@ class NodeGroups:
         self.before_start: Callable[[object], None] | None = None
         """Gets the state machine of each copy. Set by `aioraft.testing`."""
 
-    def offer_kinds(self, core: _core.DriverHandle) -> None:
+    def offer_kinds(self, driver: _core.DriverHandle) -> None:
         """Pass the declared kinds to a starting driver. If the loop is busy, it serves clients before `attach` runs."""
         for of_kind in self.kinds.values():
             if of_kind.can_have_groups:
-                _core.Groups(core).offer(of_kind.name, of_kind.replicas)
+                _core.Groups(driver).offer(of_kind.name, of_kind.replicas)
 
     def attach(self, first: Replica) -> None:
         """Called by the node once it runs."""
         self.first = first
-        self._core = _core.Groups(first.started_core())
+        self._core = _core.Groups(first.started_driver())
         self.ready_builds = ReadyBuilds(first, self._core)
         self._slices = JobQueue(asyncio.get_running_loop())
         if first.known_version > 1:
@@ -330,8 +330,8 @@ class NodeGroups:
             of_kind.allow_clients()
 
     @property
-    def core(self) -> _core.Groups:
-        self.node._log.running_core()
+    def driver(self) -> _core.Groups:
+        self.node._log.running_driver()
         if self._core is None:
             raise self.node._log.route.not_running_error()
         return self._core
@@ -346,7 +346,7 @@ class NodeGroups:
 
     def has_copies(self) -> bool:
         """See `Arrival.is_complete`."""
-        return self._arrival.is_complete(self.node._log.running_core(), self._may_refuse_build)
+        return self._arrival.is_complete(self.node._log.running_driver(), self._may_refuse_build)
 
     def _may_refuse_build(self) -> bool:
         for of_kind in self.kinds.values():
@@ -400,7 +400,7 @@ class NodeGroups:
 
     def start(self, machine: StateMachine[Any], group_id: int, kind: str, name: str) -> Replica:
         """Start this node's copy of a group: `machine` applies its log."""
-        table, first = self.core, self.first
+        table, first = self.driver, self.first
         if self.before_start is not None:
             self.before_start(machine)
         leftovers = functools.partial(self.leftovers_of, group_id)
@@ -422,24 +422,24 @@ class NodeGroups:
             raise ConfigError(f"order = {safe_repr(order)}: it must be 'name', 'size' or 'rate'")
         if not is_whole(limit, 1, 1_000_000):
             raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
-        rows, total = await self.core.table(kind or "", search, order, limit)
-        return [group_info_from_core(row, self.first.node.id) for row in rows], total
+        rows, total = await self.driver.table(kind or "", search, order, limit)
+        return [group_info_from_driver(row, self.first.node.id) for row in rows], total
 
     def leftovers_of(self, group_id: int) -> Leftovers:
-        numbers_for_copy = functools.partial(self.routes.claims_for_replica, group_id)
-        return self.leftovers.setdefault(group_id, Leftovers(numbers_for_copy))
+        numbers_for_replica = functools.partial(self.routes.claims_for_replica, group_id)
+        return self.leftovers.setdefault(group_id, Leftovers(numbers_for_replica))
 
     def why_stopped(self, group_id: int) -> str | None:
         """Return why this node's copy of a group has stopped, if it has."""
         group = self.copy_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
-        error = None if group is None else group.site.core.stopped
+        error = None if group is None else group.context.driver.stopped
         return None if error is None else f"on node {self.first.node.id}, {error}"
 
     def metrics(self) -> tuple[GroupMetrics, ...]:
         """Return the metrics for each kind of group. Any thread may call this."""
 
         def metrics_of(of_kind: Kind[Any]) -> GroupMetrics:
-            led = sum(group.site.core.leads for group in list(of_kind.copies.values()))
+            led = sum(group.context.driver.leads for group in list(of_kind.copies.values()))
             return GroupMetrics(kind=of_kind.name, known=len(of_kind.groups), led=led)
 
         return tuple(metrics_of(of_kind) for of_kind in list(self.kinds.values()))

@@ -77,13 +77,13 @@ class ReadyBuilds:
     def _must_wait(self, kind: KindOfBuild) -> bool:
         if kind.line in self._ready_lines:
             return False
-        core, now = self._first.running_core(), asyncio.get_running_loop().time()
+        driver, now = self._first.running_driver(), asyncio.get_running_loop().time()
         until = now + _ELECTIONS_UNTIL_PEERS_ARE_READY * self._first.config.election_timeout
         # A node without a leader may lack the reports of its peers. Or it is stopping, and its groups have ended.
-        if core.status()["leader"] is None:
+        if driver.status()["leader"] is None:
             self._held_until = dict.fromkeys(self._held_until, until)
             return True
-        if core.has_ready_peer_with_other_types(kind.name, kind.types):
+        if driver.has_ready_peer_with_other_types(kind.name, kind.types):
             self._held_until[kind.name] = until
         return now < self._held_until.get(kind.name, now) and kind.is_unaccepted()
 

@@ -12,10 +12,10 @@ from weakref import WeakValueDictionary
 
 from ...._core import DriverHandle
 from ... import _objects_layer
-from ..._compat.errors import says_copy_stopped
+from ..._compat.errors import says_replica_stopped
 from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, RaftError
 from ..._runtime import runtime
-from ..._runtime._failure_backoff import paced_calls
+from ..._runtime._failure_backoff import methods_with_failure_backoff
 from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._state_machine import StateMachine
@@ -33,7 +33,7 @@ _SWEEP_THRESHOLD_MIN: Final = 16
 """`Connections._add` looks for ended connections only if there are at least this many."""
 
 
-@paced_calls
+@methods_with_failure_backoff
 class RemoteGroup(Group[S]):
     """A group of which this process has no copy, or only one that is moving away."""
 
@@ -61,9 +61,9 @@ class RemoteGroup(Group[S]):
 
     async def connect(self, addresses: list[str]) -> None:
         """Open a session in the group, on one of the nodes at `addresses`."""
-        core = self._make_core(addresses)
+        driver = self._make_driver(addresses)
         try:
-            await self._start(core)
+            await self._start(driver)
             self.session.attach()
         except BaseException:
             await self.session.abandon()
@@ -71,31 +71,31 @@ class RemoteGroup(Group[S]):
 
     def begin_to_connect(self, addresses: list[str]) -> None:
         """As `connect`, without waiting: calls wait for the session instead, and raise its errors."""
-        core = self._make_core(addresses)
-        core.start().cancel()
+        driver = self._make_driver(addresses)
+        driver.start().cancel()
         self.session.attach()
 
     def leading(self) -> Never:
         """A client never gets a copy, so the iteration would wait for ever. A node waits for one, in its `Handle`."""
         raise ConfigError(f"lead() and leading(): this process has no replica of {self._display_name}; use an election")
 
-    def _make_core(self, addresses: list[str]) -> DriverHandle:
+    def _make_driver(self, addresses: list[str]) -> DriverHandle:
         self._address = ", ".join(addresses)
-        return self.session.make_core(addresses, self._cluster, self._home._core)
+        return self.session.make_driver(addresses, self._cluster, self._home._core)
 
-    async def _start(self, core: DriverHandle) -> None:
+    async def _start(self, driver: DriverHandle) -> None:
         """Wait for the session. Meanwhile find out whether it waits for copies that have stopped."""
-        asking = start_task(self._find_obstacle(core))
+        asking = start_task(self._find_obstacle(driver))
         try:
-            await core.start()
+            await driver.start()
         finally:
             asking.cancel()
 
-    async def _find_obstacle(self, core: DriverHandle) -> None:
+    async def _find_obstacle(self, driver: DriverHandle) -> None:
         while True:
             await asyncio.sleep(_OBSTACLE_POLL_S)
-            if says_copy_stopped(core.obstacle):
-                self.obstacle = core.obstacle
+            if says_replica_stopped(driver.obstacle):
+                self.obstacle = driver.obstacle
                 if isinstance(client := self._home._log.route, Session):
                     with contextlib.suppress(RaftError):
                         why = await client.ask(WhyStopped(self.group_id), str | None, None, stale=True)
@@ -173,7 +173,7 @@ class Connections(Generic[S]):
                 try:
                     await group.connect(addresses)
                 except FatalError:
-                    self._home._log.running_core()  # raises if it was the node or client that has ended
+                    self._home._log.running_driver()  # raises if it was the node or client that has ended
                     return None
                 except asyncio.CancelledError:
                     if group.obstacle is not None:

@@ -14,7 +14,7 @@ from ...._core import recorded
 from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._system import files
-from .._endpoint_file import DEFAULT_DIR, FOLDER, LOCK_FILE, Notice
+from .._endpoint_file import DEFAULT_DIR, FOLDER, LOCK_FILE, EndpointFile
 from .._env_settings import variable_name
 from ._environment import Environment
 from ._lock_file import try_lock
@@ -64,7 +64,7 @@ def why_unfit(data_dir: str, environment: Environment, *, is_main: bool) -> str 
 
 
 def _is_of_member(data_dir: str) -> bool:
-    notice = Notice.read(data_dir)
+    notice = EndpointFile.read(data_dir)
     if notice is not None:
         return notice.has_peers and len(notice.members) > 1
     with contextlib.suppress(RaftError, OSError):

@@ -34,7 +34,7 @@ class Declaration:
                 f"state_machine = {safe_repr(make_machine)}: each start of the node needs a new instance: pass its "
                 "class, or a function that creates it"
             )
-        self.blueprint = None if objects is None else _objects_layer.Blueprint(objects)
+        self.blueprint = None if objects is None else _objects_layer.ObjectFactory(objects)
         self.classes: dict[str, type] = {} if self.blueprint is None else self.blueprint.classes()
         self.make_machine = make_machine
         self.kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}

@@ -87,7 +87,7 @@ class Environment:
 def member_of(settings: Mapping[str, Any]) -> str:
     """Return which member the arguments of a `Node` describe.
 
-    Messages show this text. `Notice` and `Admission` also store and compare it, so its wording must stay.
+    Messages show this text. `EndpointFile` and `Admission` also store and compare it, so its wording must stay.
     """
     return f"node {settings['name']!r}" if "name" in settings else f"node {settings.get('id')}"
 

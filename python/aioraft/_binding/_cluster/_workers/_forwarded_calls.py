@@ -2,7 +2,7 @@
 
 A worker repeats the question `Operate` until the answer has the result. After a takeover, that begins the operation
 again, which all of them allow. A node that has removed itself answers no more, so it leaves its last answers in its
-`Notice`.
+`EndpointFile`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from ..._runtime._futures import has_succeeded, ignore_failure
 from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._wire._queries import Operate
-from .._endpoint_file import Notice
+from .._endpoint_file import EndpointFile
 from .._node import Node
 
 _PAUSE_S: Final = 0.02
@@ -116,7 +116,7 @@ async def _ask_until_answered(
     deadline = Deadline(seconds)
     patience = Deadline(None if seconds is None else seconds + _ANSWER_S)
     while patience.seconds() != 0:
-        secret = "" if (notice := Notice.read(data_dir)) is None else notice.secret
+        secret = "" if (notice := EndpointFile.read(data_dir)) is None else notice.secret
         question = Operate(json.dumps([secret, number, method, deadline.seconds(), *args], default=repr))
         try:
             answer = await session.ask(question, Any, patience.seconds(), stale=True, local=True)
@@ -130,7 +130,7 @@ async def _ask_until_answered(
 
 def _answer_of_removed(data_dir: str, number: int) -> Any:
     """Return the answer that a removed node has left, or None. Raises `RemovedError` if no answer will ever come."""
-    if (notice := Notice.read(data_dir)) is None:
+    if (notice := EndpointFile.read(data_dir)) is None:
         return None
     answer = dict(notice.last_answers).get(number)
     if answer is None and notice.removal is not None:

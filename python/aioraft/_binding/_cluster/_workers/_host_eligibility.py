@@ -60,7 +60,7 @@ class WaitForHost:
     @property
     def reason(self) -> str | None:
         """None while the worker is connected, to its own node or to another member."""
-        if not self._session.is_open or not self._session.started_core().obstacle:
+        if not self._session.is_open or not self._session.started_driver().obstacle:
             return None
         return (
             f"this process waits for another one to run the node in {self._data_dir}, because it lacks that node's "

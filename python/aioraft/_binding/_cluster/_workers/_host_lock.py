@@ -1,4 +1,4 @@
-"""`Seat`: the files through which the workers of a data directory agree on the one that runs its node.
+"""`HostLock`: the files through which the workers of a data directory agree on the one that runs its node.
 
 That one holds the lock of a file, which the system frees however its holder ends. A worker that should have the node
 instead writes the holder's process id into that file. So the node never moves for the sake of a worker that hangs. The
@@ -16,18 +16,18 @@ from typing import Any, Final
 from ..._runtime import runtime
 from .._endpoint_file import LOCK_FILE
 from ._host_selection import Card
-from ._lock_file import HeldFile, read_all, remove, try_lock
+from ._lock_file import LockFile, read_all, remove, try_lock
 
 _SUFFIX: Final = ".card"
 
 
-class Seat:
+class HostLock:
     def __init__(self, data_dir: str, card: Card) -> None:
         """Raises OSError."""
         self._data_dir = data_dir
         self._lock = runtime.open_file(os.path.join(data_dir, LOCK_FILE), os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            self._own = HeldFile(data_dir, _SUFFIX)
+            self._own = LockFile(data_dir, _SUFFIX)
         except OSError:
             runtime.close_file(self._lock)
             raise
@@ -92,7 +92,7 @@ class Seat:
 
 
 def living_cards(data_dir: str) -> set[str]:
-    """Return the `Seat.name` of each worker that takes part."""
+    """Return the `HostLock.name` of each worker that takes part."""
     return {os.path.basename(path) for path, _, lives in read_all(data_dir, _SUFFIX) if lives}
 
 

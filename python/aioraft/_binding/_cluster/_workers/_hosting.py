@@ -17,12 +17,12 @@ from ..._runtime._futures import wait_uninterrupted
 from ..._runtime._tasks import start_task
 from ..._wire._members import MemberInfo, members_from_status
 from ..._wire._queries import HasCode, Operate
-from .._endpoint_file import Notice
+from .._endpoint_file import EndpointFile
 from ._admission_record import Admission
 from ._declaration import Build
 from ._environment import member_of
 from ._forwarded_calls import Operations
-from ._host_lock import Seat
+from ._host_lock import HostLock
 from ._orphaned_sessions import end_sessions_of_killed
 from ._shared_lifetime import MachineRun
 
@@ -33,19 +33,26 @@ _log: Final = logging.getLogger("aioraft.node")
 
 class Hosting:
     def __init__(
-        self, build: Build, seat: Seat, run: MachineRun, settings: dict[str, Any], *, has_peers: bool, is_apart: bool
+        self,
+        build: Build,
+        seat: HostLock,
+        run: MachineRun,
+        settings: dict[str, Any],
+        *,
+        has_peers: bool,
+        is_apart: bool,
     ) -> None:
         """`is_apart`: this is the node's own thread, on which the application's code must not run."""
         self._build, self._seat, self._settings, self._has_peers = build, seat, settings, has_peers
         self._run, self._is_apart = run, is_apart
-        self._published: Notice | None = None
+        self._published: EndpointFile | None = None
         self._must_move: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.node = build.make(settings)
         self._operations = Operations(self.node, self._publish)
         self._admission = Admission(settings)
         self._removal: str | None = None
         # This run may begin before a worker has read them.
-        former = Notice.read(settings["data_dir"])
+        former = EndpointFile.read(settings["data_dir"])
         self._last_answers = [] if former is None else former.last_answers
         self.standing = self.node._use_in_worker(self)
         self.standing.drain = run.drain
@@ -56,8 +63,8 @@ class Hosting:
             return question.code.items() <= self._seat.card.code.items()
         return self._operations.answer(question)
 
-    def on_core(self, core: DriverHandle, *, has_joined: bool) -> None:
-        self._run.on_core(self.standing, core, has_joined=has_joined)
+    def on_driver(self, driver: DriverHandle, *, has_joined: bool) -> None:
+        self._run.on_driver(self.standing, driver, has_joined=has_joined)
 
     def offer_kinds(self) -> None:
         self._build.refresh()
@@ -119,11 +126,11 @@ class Hosting:
         """Also during the start: `aioraft status` says why a node waits."""
         with contextlib.suppress(NodeClosedError, OSError):  # the next poll tries again
             listen, status = self.node.address, self.node.status()
-            if self.node._log.core().is_refused:
+            if self.node._log.driver().is_refused:
                 self._admission.delete()
             elif any(it.connected for it in status.peers):
                 self._admission.record()
-            notice = Notice(
+            notice = EndpointFile(
                 card=self._seat.name,
                 cluster=self.node.cluster,
                 has_peers=self._has_peers,
@@ -133,7 +140,7 @@ class Hosting:
                 address=status.address if self.node.config.tls else _dialled(listen),  # as in its certificate
                 members=[(id, _fields_of(it)) for id, it in members_from_status(status).items()],
                 secret=self._operations.secret,
-                lineage=self.node._log.core().lineage,
+                lineage=self.node._log.driver().lineage,
                 peers=[it.address for it in sorted(status.peers, key=lambda it: not it.connected) if it.address],
                 id=status.id,
                 configured_as=member_of(self._settings),

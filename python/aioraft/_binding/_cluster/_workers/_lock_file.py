@@ -1,4 +1,4 @@
-"""`HeldFile`: a file that its process keeps locked. So other processes can tell whether that one has ended."""
+"""`LockFile`: a file that its process keeps locked. So other processes can tell whether that one has ended."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ..._runtime import runtime
 from .._endpoint_file import FOLDER
 
 
-class HeldFile:
+class LockFile:
     def __init__(self, data_dir: str, suffix: str) -> None:
         """Raises OSError."""
         while True:

@@ -1,4 +1,4 @@
-"""`Keeper` runs a machine's node in this process whenever it is its turn, and starts it again after a failure.
+"""`NodeSupervisor` runs a machine's node in this process whenever it is its turn, and starts it again after a failure.
 
 It does so on a thread of its own, so that the other workers do not depend on this one's event loop. Only a node that
 runs the application's code stays on that loop: such code need not be safe for threads.
@@ -28,16 +28,16 @@ from ._data_directory import is_log_locked, prepare_directory
 from ._declaration import Build
 from ._environment import Environment
 from ._host_eligibility import Eligibility, WaitForHost, eligibility_of
-from ._host_lock import Seat
+from ._host_lock import HostLock
 from ._host_selection import MACHINE, Card, chosen
 from ._hosting import Hosting
 from ._shared_lifetime import MachineRun
 from ._socket import prepare_socket
-from ._startup_errors import Obstacles
-from ._takeover_signal import Bell
+from ._startup_errors import StartupErrors
+from ._takeover_signal import TakeoverSignal
 
 _POLL_S: Final = 0.05
-"""The pause between two looks at the lock, while no `Bell` can be awaited."""
+"""The pause between two looks at the lock, while no `TakeoverSignal` can be awaited."""
 _REVIEW_S: Final = 1.0
 """The pause between two looks at the other workers, while the node runs."""
 _VACANT_S: Final = 1.0
@@ -62,7 +62,7 @@ def may_run_node_here() -> bool:
         return False
 
 
-class Keeper:
+class NodeSupervisor:
     def __init__(
         self,
         build: Build,
@@ -78,14 +78,14 @@ class Keeper:
             prepare_directory(data_dir, environment)
             prepare_socket(settings["client_socket"])
             self._run = MachineRun(data_dir)
-            self._seat = Seat(data_dir, card)
+            self._seat = HostLock(data_dir, card)
         except OSError as error:
             raise ConfigError(
                 f"data_dir = {data_dir!r} cannot be used ({error}): specify a writable directory"
             ) from error
-        self._bell = Bell(settings["client_socket"])
+        self._bell = TakeoverSignal(settings["client_socket"])
         self._session = session
-        self._obstacles = Obstacles(settings, build.code.get(MACHINE)) if self._has_peers else None
+        self._obstacles = StartupErrors(settings, build.code.get(MACHINE)) if self._has_peers else None
         self._loop = self._callers_loop = asyncio.get_running_loop()
         """Where the work is done; and where the futures and the task below belong."""
         self._hosting: Hosting | None = None

@@ -1,6 +1,6 @@
 """Frees the locks of a worker that was killed while no node could see it, as when it ran the node itself (rule L4).
 
-Before a worker works under a lock, it writes its session into a `HeldFile`. The node ends a session only if that file
+Before a worker works under a lock, it writes its session into a `LockFile`. The node ends a session only if that file
 has lost its lock, and so the process has exited. Without a mark, locks wait for their `ttl`.
 """
 
@@ -14,9 +14,9 @@ from typing import Any, Final
 from .... import _core
 from ..._errors import RaftError
 from ..._log._claims import Claims
-from .._endpoint_file import Notice
+from .._endpoint_file import EndpointFile
 from .._node import Node
-from ._lock_file import HeldFile, file_id, read_all, remove
+from ._lock_file import LockFile, file_id, read_all, remove
 
 _SUFFIX: Final = ".sessions"
 _MARK: Final = re.compile(rb"<(\w+) (\d{1,19}) (\d{1,20})>")
@@ -26,24 +26,24 @@ _CHECK_S: Final = 1.0
 _CLOSE_S: Final = 10.0
 
 
-class SessionMarks:
+class OrphanedSessions:
     def __init__(self, data_dir: str) -> None:
         self._data_dir = data_dir
-        self._file: HeldFile | None = None
+        self._file: LockFile | None = None
         self._marks: dict[Claims, tuple[int, bytes]] = {}
         self._room = 0
         """How many marks are appended until the file is written anew, without the sessions that have no claims."""
 
     def add(self, group: int, claims: Claims) -> None:
         """Called for each claim that the cluster has accepted."""
-        session: int = claims.core.status()["id"]
-        if self._marks.get(claims, (0,))[0] == session or (notice := Notice.read(self._data_dir)) is None:
+        session: int = claims.driver.status()["id"]
+        if self._marks.get(claims, (0,))[0] == session or (notice := EndpointFile.read(self._data_dir)) is None:
             return
         mark = f"<{notice.identity} {group} {session}>".encode()
         with contextlib.suppress(OSError):
             if self._file is None or not self._room:
                 self._marks = {it: found for it, found in self._marks.items() if it.has_claims}
-                former, self._file = self._file, HeldFile(self._data_dir, _SUFFIX)
+                former, self._file = self._file, LockFile(self._data_dir, _SUFFIX)
                 self._room = len(self._marks) + _SPARE_MARKS
                 if former is not None:
                     former.close()
@@ -79,6 +79,6 @@ async def _end_sessions(node: Node[Any], marks: bytes) -> None:
         copy = node._groups.copy_of(int(group)) if int(group) else node._groups.first
         if identity == own and copy is not None and int(session) < 2**64:
             with contextlib.suppress(RaftError):  # this copy has stopped
-                closing.append(_core.Claims(copy.running_core()).close_session(int(session)))
+                closing.append(_core.Claims(copy.running_driver()).close_session(int(session)))
     with contextlib.suppress(TimeoutError):  # a group has no majority; the node keeps trying
         await asyncio.wait_for(asyncio.gather(*closing, return_exceptions=True), _CLOSE_S)

@@ -1,6 +1,6 @@
 """Gives a worker's client the members that it may use in place of its own node (src/core/client/failover.rs).
 
-They come from the node's last `Notice`, so a worker that starts while its node is down has them too. It gets
+They come from the node's last `EndpointFile`, so a worker that starts while its node is down has them too. It gets
 them only while the node's `Admission` is valid.
 """
 
@@ -15,8 +15,8 @@ from ..._errors import ReadTimeoutError
 from ..._runtime._cross_loop_calls import post_soon
 from ..._runtime._deadline import Deadline
 from ..._session._session import Session
-from ..._wire._queries import HasCode, encode_question
-from .._endpoint_file import Notice
+from ..._wire._queries import HasCode, encode_query
+from .._endpoint_file import EndpointFile
 from ._admission_record import Admission
 from ._declaration import Build
 
@@ -47,14 +47,14 @@ class Roaming:
         """Any thread may call this."""
         if asyncio._get_running_loop() is not self._loop:
             post_soon(self._loop, self.refresh)
-        elif self._session.is_open and (notice := Notice.read(self._data_dir)) is not None and notice.lineage:
+        elif self._session.is_open and (notice := EndpointFile.read(self._data_dir)) is not None and notice.lineage:
             self._build.refresh()
-            terms = *self._members_to_use(notice), notice.id, encode_question(HasCode(self._build.code))
+            terms = *self._members_to_use(notice), notice.id, encode_query(HasCode(self._build.code))
             if (terms, notice.secret) != (self._terms, self._node_run):
                 self._terms, self._node_run = terms, notice.secret
-                self._session.started_core().enable_failover(*terms)
+                self._session.started_driver().enable_failover(*terms)
 
-    def _members_to_use(self, notice: Notice) -> tuple[int, list[str]]:
+    def _members_to_use(self, notice: EndpointFile) -> tuple[int, list[str]]:
         """Return their lineage and addresses. A lineage of 0 makes the worker leave those that it uses already."""
         if self._admission.is_valid():
             self._was_admitted = True
@@ -69,7 +69,7 @@ class Roaming:
 
     def _warn_if_waiting(self) -> None:
         """Only once the cluster has formed, which is when there are terms."""
-        if self._terms is None or self._was_admitted or self._has_warned or not self._session.started_core().obstacle:
+        if self._terms is None or self._was_admitted or self._has_warned or not self._session.started_driver().obstacle:
             return
         self._has_warned = True
         _log.warning(
@@ -81,7 +81,7 @@ class Roaming:
 
 async def wait_for_own_node(session: Session, deadline: Deadline) -> None:
     """Call this after a read barrier. A worker returns only to a node that has caught up with it (rule W3)."""
-    while not session.running_core().has_local_host:
+    while not session.running_driver().has_local_host:
         if deadline.seconds() == 0:
             raise AwayError(
                 "this machine's node is unavailable, so this worker uses another member: see the node's log"

@@ -17,10 +17,10 @@ from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._runtime._tasks import start_task
 from ..._shortages import is_out_of_descriptors
-from .._endpoint_file import FOLDER, Notice
+from .._endpoint_file import FOLDER, EndpointFile
 from .._voter_policy import Standing
 from ._host_lock import living_cards
-from ._lock_file import HeldFile, read_all, remove
+from ._lock_file import LockFile, read_all, remove
 
 _DRAINS: Final = ("closes", "leaves")
 _JOINED: Final = "joined"
@@ -37,7 +37,7 @@ class MachineRun:
         """Call this before the worker has a card: two that start together would each take the other for a survivor."""
         self._data_dir = data_dir
         self._watch: asyncio.Task[None] | None = None
-        self._closing: HeldFile | None = None
+        self._closing: LockFile | None = None
         self._forget_if_over()
 
     @property
@@ -50,7 +50,7 @@ class MachineRun:
         if not self._may_lend():
             return
         with contextlib.suppress(OSError):
-            self._closing = HeldFile(self._data_dir, _CLOSING_SUFFIX)
+            self._closing = LockFile(self._data_dir, _CLOSING_SUFFIX)
             self._closing.append(card.encode())
         began = runtime.monotonic()
         while self._has(_JOINED) and (waited := runtime.monotonic() - began) < timeout:
@@ -76,17 +76,17 @@ class MachineRun:
             self._closing.close()
         self._forget_if_over()
 
-    def on_core(self, node: Standing, core: DriverHandle, *, has_joined: bool) -> None:
+    def on_driver(self, node: Standing, driver: DriverHandle, *, has_joined: bool) -> None:
         if has_joined and not node.hands_over:
             with contextlib.suppress(OSError):
                 self._path(_JOINED).touch()
-        self._watch = start_task(self._record_drains(node, core))
+        self._watch = start_task(self._record_drains(node, driver))
 
-    async def _record_drains(self, node: Standing, core: DriverHandle) -> None:
+    async def _record_drains(self, node: Standing, driver: DriverHandle) -> None:
         recorded = node.drain
         with contextlib.suppress(RaftError):  # the core has ended
             while True:
-                _, leaves = await core.watch_drain(recorded)
+                _, leaves = await driver.watch_drain(recorded)
                 drain = node.drain = _DRAINS[leaves[0]] if leaves else None  # it may join anew
                 try:
                     self._record(drain)
@@ -102,7 +102,7 @@ class MachineRun:
                 self._path(other).unlink(missing_ok=True)
 
     def _may_lend(self) -> bool:
-        notice = Notice.read(self._data_dir) if self._has(_JOINED) else None
+        notice = EndpointFile.read(self._data_dir) if self._has(_JOINED) else None
         return notice is not None and len(notice.members) > _TOLERANT_VOTERS
 
     def _lend(self, node: Standing) -> None:

@@ -27,7 +27,7 @@ def is_disk_full(error: BaseException | None) -> bool:
     return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
-class Obstacles:
+class StartupErrors:
     def __init__(self, settings: dict[str, Any], machine_code: str | None) -> None:
         """The state machine counts as a setting, because `Node.start` raises `ConfigError` for its mistakes too."""
         self._data_dir: str = settings["data_dir"]

@@ -1,4 +1,4 @@
-"""`Bell` wakes the waiting workers when the holder of the `Seat` leaves it, or is killed.
+"""`TakeoverSignal` wakes the waiting workers when the holder of the `HostLock` leaves it, or is killed.
 
 A thread that waited for the seat's lock could not be cancelled. So the holder listens on a Unix socket, and accepts
 nothing: the system resets the waiting connections when that socket closes. Where there is none, as on Windows or beside
@@ -21,7 +21,7 @@ _RELEASE_S: Final = 0.01
 """How long a holder has after its bell to release the lock and, if it was killed, its port and its log."""
 
 
-class Bell:
+class TakeoverSignal:
     def __init__(self, client_socket: str) -> None:
         self._path = client_socket.removesuffix(".sock") + BELL_SUFFIX
         self._listener: int | None = None

@@ -18,23 +18,23 @@ from ..._errors import (
     TransferTimeoutError,
 )
 from ..._runtime._deadline import Deadline
-from ..._runtime._failure_backoff import paced_calls
+from ..._runtime._failure_backoff import methods_with_failure_backoff
 from ..._wire._members import MemberInfo
 from ..._wire._queries import ProbeReadiness
 from ..._wire._status import GroupInfo, GroupOrder
 from .._calls import Calls
 from .._changes import ChangesMembers, EncodedChange
 from .._client import Client, _check_addresses
-from .._endpoint_file import Notice
+from .._endpoint_file import EndpointFile
 from .._groups import ClientGroups
-from .._groups._arrival import host_has_copies, wait_for_copies
+from .._groups._arrival import host_has_replicas, wait_for_replicas
 from .._node import Node
 from ._data_directory import why_unfit
 from ._declaration import Build, Declaration
 from ._environment import member_of
 from ._forwarded_calls import operate
-from ._node_supervisor import Keeper
-from ._orphaned_sessions import SessionMarks
+from ._node_supervisor import NodeSupervisor
+from ._orphaned_sessions import OrphanedSessions
 from ._roaming import Roaming, wait_for_own_node
 
 S = TypeVar("S")
@@ -45,7 +45,7 @@ _START_S: Final = 5.0
 _log: Final = logging.getLogger("aioraft.node")
 
 
-@paced_calls
+@methods_with_failure_backoff
 class Worker(Client, ChangesMembers):
     """One of an application's processes on a machine, possibly the only one. Returned by `Node.from_env`.
 
@@ -63,8 +63,8 @@ class Worker(Client, ChangesMembers):
         """Private: use `Node.from_env`."""
         self._declaration = declaration
         found = self._environment = declaration.environment()
-        self._keeper: Keeper | None = None
-        self._marks: SessionMarks | None = None
+        self._keeper: NodeSupervisor | None = None
+        self._marks: OrphanedSessions | None = None
         self._roaming: Roaming | None = None
         self._was_ready = False
         super().__init__(found.addresses, objects=objects, cluster=found.cluster, config=found.config)
@@ -86,7 +86,7 @@ class Worker(Client, ChangesMembers):
         found, declaration, deadline = self._declaration.environment(), self._declaration, Deadline(_START_S)
         data_dir, addresses, cluster = found.data_dir, found.addresses, found.cluster
         unfit = None if data_dir is None else why_unfit(data_dir, found, is_main=declaration.is_main)
-        if unfit and data_dir and (notice := Notice.read(data_dir)):
+        if unfit and data_dir and (notice := EndpointFile.read(data_dir)):
             cluster = notice.cluster
             if notice.is_current(data_dir):  # that of a copied directory never is, and names the live node's socket
                 addresses = [f"unix:{notice.socket}"]
@@ -111,7 +111,7 @@ class Worker(Client, ChangesMembers):
             elif unfit:
                 raise ConfigError(f"no node responds in {data_dir}, and this process must not run it, because {unfit}")
             elif found.node is None:
-                self._session.started_core().keep_dialling()
+                self._session.started_driver().keep_dialling()
         except BaseException:
             await self.aclose()
             raise
@@ -119,9 +119,9 @@ class Worker(Client, ChangesMembers):
     async def _take_part(self, settings: dict[str, Any], deadline: Deadline) -> None:
         """Connect only after this, so that no call reaches a node with outdated code."""
         build = Build(self._declaration)
-        keeper = self._keeper = Keeper(build, self._environment, settings, self._session)
+        keeper = self._keeper = NodeSupervisor(build, self._environment, settings, self._session)
         if self._config.release_locks_on_exit:
-            self._marks = SessionMarks(settings["data_dir"])
+            self._marks = OrphanedSessions(settings["data_dir"])
             self._loops.on_claim = self._marks.add
         await asyncio.wait([keeper.settled], timeout=deadline.seconds())
         if self._closing:
@@ -175,7 +175,7 @@ class Worker(Client, ChangesMembers):
         if self._environment.has_peers:
             await wait_for_own_node(self._session, deadline)
         if self._environment.node is not None:
-            await wait_for_copies("the node", lambda: host_has_copies(self._session, deadline.seconds()), deadline)
+            await wait_for_replicas("the node", lambda: host_has_replicas(self._session, deadline.seconds()), deadline)
 
     async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
         answer: tuple[str | None, bool] = None, False
@@ -287,9 +287,9 @@ class Worker(Client, ChangesMembers):
             raise ConfigError("with AIORAFT_CONNECT this machine has no node: use the command `aioraft` for this")
         return data_dir
 
-    def _notice(self) -> Notice:
-        self._session.started_core()
-        if (notice := Notice.read(self._data_dir())) is None:
+    def _notice(self) -> EndpointFile:
+        self._session.started_driver()
+        if (notice := EndpointFile.read(self._data_dir())) is None:
             raise NodeClosedError("the node of this machine has not started yet: wait for ready()")
         return notice
 
@@ -308,7 +308,7 @@ class Worker(Client, ChangesMembers):
 def _check_member(settings: dict[str, Any], *, is_connected: bool) -> None:
     """Processes with one data directory share one node, so a second id or name there starts no second member."""
     data_dir, member = settings["data_dir"], member_of(settings)
-    notice = Notice.read(data_dir)
+    notice = EndpointFile.read(data_dir)
     if notice is None or notice.configured_as in ("", member) or not notice.is_current(data_dir):
         return
     problem = (

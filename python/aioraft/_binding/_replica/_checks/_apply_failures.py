@@ -154,7 +154,7 @@ def judge(
 
 
 class Comparison(Protocol):
-    """What `RaisedEntries` needs of the `StateComparison` of its log."""
+    """What `ApplyFailures` needs of the `StateComparison` of its log."""
 
     @property
     def overdue_s(self) -> float: ...
@@ -166,7 +166,7 @@ class Comparison(Protocol):
 
 
 class Observer(Protocol):
-    """What `RaisedEntries` tells the node's `Readiness`."""
+    """What `ApplyFailures` tells the node's `Readiness`."""
 
     def load(self, stored: Mapping[str, Any], start: int) -> None: ...
     def save(self) -> dict[str, Any]: ...
@@ -175,7 +175,7 @@ class Observer(Protocol):
     def on_verdict(self, peer: int, before: Verdict, verdict: Verdict, theirs: History | None) -> bool: ...
 
 
-class RaisedEntries:
+class ApplyFailures:
     """The history of one log on this node, and the verdicts about its peers.
 
     The core calls `begin`, `add` and the methods `on_*` (`replay_check.rs`), with plain indexes.
@@ -215,8 +215,8 @@ class RaisedEntries:
         """A comparison has covered the entries through this one, or was asked for."""
         self._timer: asyncio.TimerHandle | None = None
 
-    def attach(self, core: DriverHandle) -> None:
-        self._core = core
+    def attach(self, driver: DriverHandle) -> None:
+        self._core = driver
 
     def begin(self, memos: Mapping[str, bytes], snapshot: int, source: int) -> None:
         """Continue the history of the last run. With a `source`, this run begins with that node's state instead."""

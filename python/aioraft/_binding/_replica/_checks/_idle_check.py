@@ -1,4 +1,4 @@
-"""`Quiet`: asks for a comparison of the copies when no command has caused the one that was due."""
+"""`IdleCheck`: asks for a comparison of the copies when no command has caused the one that was due."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _PAUSE_S: Final = 2.0
 _PAUSE_MAX_S: Final = 60.0
 
 
-class Quiet:
+class IdleCheck:
     """The first command of each period is compared, so the last commands before a silence never would be."""
 
     __slots__ = ("_ask", "_pause_s", "_timer")

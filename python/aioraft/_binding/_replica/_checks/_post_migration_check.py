@@ -1,4 +1,4 @@
-"""`Doubt`: after a migration, a node asks for a comparison until it knows that its peers have come to its state."""
+"""`PostMigrationCheck`: after a migration, a node asks for a comparison until it knows that its peers have come to its state."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _PAUSE_S: Final = 1.0
 _PAUSE_MAX_S: Final = 20.0
 
 
-class Doubt:
+class PostMigrationCheck:
     """The members whose reports this node still needs. Its own is among them, because the peers need that one.
 
     An idle log has no comparisons. So one lost request, report or repair would leave the copies different for good.

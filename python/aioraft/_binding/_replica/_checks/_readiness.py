@@ -24,8 +24,8 @@ from ..._errors import FatalError, NodeClosedError
 from ..._runtime import runtime
 from ..._runtime._futures import ignore_failure
 from ..._wire._digest_reports import DigestReport
-from ..._wire._status import Status, from_core
-from ._apply_failures import History, RaisedEntries, Verdict, sum_of_digests
+from ..._wire._status import Status, from_driver
+from ._apply_failures import ApplyFailures, History, Verdict, sum_of_digests
 from ._digests import DIFFERING_PART, are_in_conflict
 from ._state_comparison import StateComparison
 
@@ -56,7 +56,7 @@ class Readiness:
     """Exists for a state machine in the cluster's own log. All indexes are plain ones."""
 
     def __init__(
-        self, comparison: StateComparison, raised: RaisedEntries, is_declared: Callable[[BaseException], bool]
+        self, comparison: StateComparison, raised: ApplyFailures, is_declared: Callable[[BaseException], bool]
     ) -> None:
         self._comparison, self._raised, self._is_declared = comparison, raised, is_declared
         self._failures: deque[_Failure] = deque(maxlen=_FAILURES_MAX)
@@ -73,7 +73,7 @@ class Readiness:
         self._transfer_at_s, self._transfer_backoff_s = -math.inf, _TRANSFER_BACKOFF_S
         self._logged_reason: str | None = None
 
-    # What `RaisedEntries` calls
+    # What `ApplyFailures` calls
 
     def load(self, stored: Mapping[str, Any], start: int) -> None:
         """The entries after `start` will be applied again, perhaps by another build."""
@@ -144,32 +144,32 @@ class Readiness:
 
     # The decision
 
-    def review(self, core: DriverHandle) -> str | None:
+    def review(self, driver: DriverHandle) -> str | None:
         """Do what is due, and return why the node is not ready. Called about once a second, and after each probe."""
-        now_s, (_, _, leader, _) = runtime.monotonic(), core.leadership
+        now_s, (_, _, leader, _) = runtime.monotonic(), driver.leadership
         if self._needs_comparison and leader is not None and now_s >= self._requested_s + _REQUEST_INTERVAL_S:
             self._needs_comparison, self._requested_s = False, now_s
             if self._has_uncompared_failure() or self._raised.differing():
-                self._comparison.request_once()  # if this is lost, `RaisedEntries` asks again later
+                self._comparison.request_once()  # if this is lost, `ApplyFailures` asks again later
         if self._must_announce() and (self._announcement is None or self._announcement.done()):
             self._announcement = self._comparison.announce({})
         if not self._witnesses:
             self._transfer_at_s, self._transfer_backoff_s = -math.inf, _TRANSFER_BACKOFF_S
-        elif core.leads and now_s >= self._transfer_at_s:
-            self._transfer_leadership(core)
-        reason = self._why_unready(core)
+        elif driver.leads and now_s >= self._transfer_at_s:
+            self._transfer_leadership(driver)
+        reason = self._why_unready(driver)
         if reason not in (None, self._logged_reason):
             _log.error("/readyz fails: %s", reason, extra={"aioraft": {"node": self._comparison.node}})
         self._logged_reason = reason
         return reason
 
-    def answer_probe(self, core: DriverHandle) -> tuple[str | None, bool]:
+    def answer_probe(self, driver: DriverHandle) -> tuple[str | None, bool]:
         """Return why the node is not ready, and whether the probe should ask again before it reports success."""
         if self._first_probe_s is None:
             self._first_probe_s, self._requested_s = runtime.monotonic(), -math.inf
-        asyncio.get_running_loop().call_soon(self.review, core)  # the answer to a worker's question must not propose
+        asyncio.get_running_loop().call_soon(self.review, driver)  # the answer to a worker's question must not propose
         is_starting = runtime.monotonic() < self._first_probe_s + _STARTUP_S
-        return self._why_unready(core), is_starting and (self._has_uncompared_failure() or self._must_announce())
+        return self._why_unready(driver), is_starting and (self._has_uncompared_failure() or self._must_announce())
 
     def _has_uncompared_failure(self) -> bool:
         return bool(self._failures) and not self._raised.is_compared(self._failures[-1].at)
@@ -177,10 +177,10 @@ class Readiness:
     def _must_announce(self) -> bool:
         return self._comparison.differing_peers() != self._announced.get(self._comparison.node, [])
 
-    def _why_unready(self, core: DriverHandle) -> str | None:
+    def _why_unready(self, driver: DriverHandle) -> str | None:
         if not self._witnesses:
             return None
-        status = from_core(core.status())
+        status = from_driver(driver.status())
         if not (majority := self._agreeing_majority(status, _working_peers(status))):
             return None
         failure = max(self._witnesses[peer] for peer in majority)
@@ -190,14 +190,14 @@ class Readiness:
             f"`aioraft repair --from {majority[0]}`"
         )
 
-    def _transfer_leadership(self, core: DriverHandle) -> None:
+    def _transfer_leadership(self, driver: DriverHandle) -> None:
         """A leader sends its state to each member that needs a snapshot, such as a witness that is down now."""
-        status = from_core(core.status())
+        status = from_driver(driver.status())
         if successors := _working_peers(status).intersection(self._agreeing_majority(status, self._witnesses)):
             self._transfer_at_s = runtime.monotonic() + self._transfer_backoff_s
             self._transfer_backoff_s = min(2 * self._transfer_backoff_s, _TRANSFER_BACKOFF_MAX_S)
             with contextlib.suppress(NodeClosedError, FatalError):
-                ignore_failure(core.transfer_leader(min(successors), _TRANSFER_BACKOFF_S))
+                ignore_failure(driver.transfer_leader(min(successors), _TRANSFER_BACKOFF_S))
 
     def _agreeing_majority(self, status: Status, candidates: Iterable[int]) -> tuple[int, ...]:
         """Return witnesses among `candidates` that are a majority of the voters and do not differ, or nothing."""

@@ -128,8 +128,8 @@ class ReplayCheck:
         self._changed_at_s = 0.0
         """When a command or a restore has last changed the state; 0 before the first one."""
 
-    def attach(self, core: DriverHandle) -> None:
-        self._core = core
+    def attach(self, driver: DriverHandle) -> None:
+        self._core = driver
         self._machine.copies.on_doubt = self._schedule_check
 
     def _schedule_check(self) -> None:

@@ -23,7 +23,7 @@ from ..._runtime._futures import has_succeeded
 from ..._runtime._timeouts import call_later_weakly
 from ..._wire._entries import plain_index
 from ..._wire._row_checks import REPORT_PART, REQUEST_PART, RangeReport, RangeRequest
-from ._apply_failures import History, RaisedEntries
+from ._apply_failures import ApplyFailures, History
 from ._paced_scan import BUDGET_MIN_BYTES, PacedScan
 from ._pass_schedule import RANGE_INTERVAL_S, PassSchedule
 from ._state_comparison import StateComparison
@@ -52,7 +52,7 @@ class RowChecks:
     """The core calls `begin` and `on_restore` (`replay_check.rs`). All indexes are plain ones."""
 
     def __init__(
-        self, comparison: StateComparison, raised: RaisedEntries, scanner: RowScanner, max_entry_bytes: int
+        self, comparison: StateComparison, raised: ApplyFailures, scanner: RowScanner, max_entry_bytes: int
     ) -> None:
         self.scan = PacedScan(scanner, self._end_scan)
         self.schedule = PassSchedule(runtime.monotonic())
@@ -76,10 +76,10 @@ class RowChecks:
             self._differences.handle_own_snapshot(self._raised.history)  # a run without checks may have been repaired
             self._publish()
 
-    def attach(self, core: DriverHandle) -> None:
-        self._core = core
+    def attach(self, driver: DriverHandle) -> None:
+        self._core = driver
         # The reports on these entries may be from before a repair, or from before the last difference was found.
-        self._replays_through = plain_index(core.status()["last_index"])
+        self._replays_through = plain_index(driver.status()["last_index"])
         self._set_timer()
 
     def require_pass(self) -> None:

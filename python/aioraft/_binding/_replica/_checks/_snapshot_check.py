@@ -49,16 +49,16 @@ class SnapshotCheck:
         if memo.get("code") == self._code:
             self._expected = memo["index"], memo["digest"]
 
-    def on_capture(self, core: DriverHandle, index: int) -> None:
+    def on_capture(self, driver: DriverHandle, index: int) -> None:
         if (digest := state_digest_of(self._machine)) is not None:
-            core.store_memo(_MEMO, json.dumps({"index": index, "code": self._code, "digest": digest}).encode())
+            driver.store_memo(_MEMO, json.dumps({"index": index, "code": self._code, "digest": digest}).encode())
 
-    def on_restore(self, core: DriverHandle, index: int) -> str | None:
+    def on_restore(self, driver: DriverHandle, index: int) -> str | None:
         """Return what is wrong with the restored state, or None."""
         expected, self._expected = self._expected, None
         if expected is None or expected[0] != index:
             # This may be another node's snapshot, which a repair can send for the very index of the memo.
-            core.store_memo(_MEMO, b"{}")
+            driver.store_memo(_MEMO, b"{}")
             return None
         if state_digest_of(self._machine) == expected[1]:
             return None

@@ -20,15 +20,15 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from ...._core import DriverHandle, Entry
 from ..._errors import FatalError, NodeClosedError, WrongLoopError
-from ..._runtime._background_proposals import Chores
+from ..._runtime._background_proposals import BackgroundProposals
 from ..._runtime._futures import has_succeeded, ignore_failure
 from ..._wire._digest_reports import ANNOUNCEMENT, DigestReport
 from ..._wire._entries import NOTE, plain_index
 from ..._wire._status import describe_doubt, is_only_doubt
-from ._apply_failures import History, RaisedEntries
+from ._apply_failures import ApplyFailures, History
 from ._digests import DIFFERING_PART, RAISED_PART, Digests, differs, has_equal_digest, history_in
-from ._idle_check import Quiet
-from ._post_migration_check import Doubt
+from ._idle_check import IdleCheck
+from ._post_migration_check import PostMigrationCheck
 
 FindKey: TypeAlias = Callable[[str, int], "str | int | None"]
 """Returns the key of a table's row, given the part's name and the row's number in `Table._digest`."""
@@ -97,9 +97,9 @@ class StateComparison:
         """Whether the last restore has run migrations. The nodes should then compare their states."""
         self.on_doubt: Callable[[], None] = lambda: None
         """Called when `is_in_doubt` may have changed."""
-        self.chores = Chores()
+        self.background_proposals = BackgroundProposals()
         """All groups of a node share them."""
-        self.raised: RaisedEntries | None = None
+        self.raised: ApplyFailures | None = None
         """Set if the application has a state machine of its own."""
         self.rows: RowObserver | None = None
         self.on_report: Callable[[int, DigestReport], None] | None = None
@@ -107,9 +107,9 @@ class StateComparison:
         self._is_requested = False
         self._election: asyncio.Future[None] | None = None
         self._repair: asyncio.Future[int] | None = None
-        self._doubt: Doubt | None = None
+        self._doubt: PostMigrationCheck | None = None
         """Only for a state with migrations."""
-        self._quiet: Quiet | None = None
+        self._quiet: IdleCheck | None = None
         self._encode_note = encode_note
         self._find_key = find_key
         self._core: DriverHandle | None = None
@@ -125,9 +125,9 @@ class StateComparison:
         self._group_differences: dict[int, dict[str, str]] = {}
         """The differences in this node's groups, by the other node and the group."""
 
-    def attach(self, core: DriverHandle) -> None:
+    def attach(self, driver: DriverHandle) -> None:
         """Called by the node once it runs."""
-        self._core, self._loop = core, asyncio.get_running_loop()
+        self._core, self._loop = driver, asyncio.get_running_loop()
         for node in self.differing_peers():
             self._update_status(node)
 
@@ -152,20 +152,20 @@ class StateComparison:
     def begin_group(self, group: str, of_node: StateComparison) -> None:
         """This is the state of `group`, "kind/name", on the node whose own state has the comparison `of_node`."""
         self.node, self._group, self._of_node = of_node.node, group, of_node
-        self.chores = of_node.chores
+        self.background_proposals = of_node.background_proposals
 
     def compare_when_quiet(self) -> None:
         """Not for groups: each of thousands would wake again after its last command."""
-        self._quiet = Quiet(self._ask_when_quiet)
+        self._quiet = IdleCheck(self._ask_when_quiet)
 
     def _ask_when_quiet(self, is_first: bool) -> None:
-        if (core := self._core) is None or self._quiet is None:
+        if (driver := self._core) is None or self._quiet is None:
             return
         with contextlib.suppress(NodeClosedError, FatalError, WrongLoopError):
-            if core.stopped is not None or not self.peers():  # a node that joins asks by itself
+            if driver.stopped is not None or not self.peers():  # a node that joins asks by itself
                 self._quiet.rest()
-            elif core.leads or (not is_first and core.leadership[2] is not None):
-                _ = self._propose(core, 0, {})
+            elif driver.leads or (not is_first and driver.leadership[2] is not None):
+                _ = self._propose(driver, 0, {})
 
     def forget_group(self, group: str) -> None:
         """This node has no copy of `group` any more."""
@@ -214,9 +214,11 @@ class StateComparison:
             return
         self._is_requested = True
         if self.migrated is not None and (peers := self.peers()):
-            self._doubt = Doubt(self._ask_again) if self._doubt is None or not self._doubt.unsettled else self._doubt
+            self._doubt = (
+                PostMigrationCheck(self._ask_again) if self._doubt is None or not self._doubt.unsettled else self._doubt
+            )
             self._doubt.add([self.node, *peers])
-        self.chores.add(functools.partial(self._propose_request, self._core))
+        self.background_proposals.add(functools.partial(self._propose_request, self._core))
 
     def request_once(self) -> None:
         """As `request`, without further attempts."""
@@ -232,16 +234,16 @@ class StateComparison:
                 return self._propose(self._core, index, parts)
         return None
 
-    def _propose_request(self, core: DriverHandle) -> asyncio.Future[Any] | None:
+    def _propose_request(self, driver: DriverHandle) -> asyncio.Future[Any] | None:
         with contextlib.suppress(NodeClosedError, FatalError):
-            version, _, leader, _ = core.leadership
-            self._is_requested = leader is None or bool(core.status()["peers"])
+            version, _, leader, _ = driver.leadership
+            self._is_requested = leader is None or bool(driver.status()["peers"])
             if self._doubt is not None:
                 self._doubt.remind(asyncio.get_running_loop())
             if leader is not None:
-                return self._propose(core, 0, {}) if self._is_requested else None
+                return self._propose(driver, 0, {}) if self._is_requested else None
             if self._election is None or self._election.done():
-                self._election = core.wait_leadership(version)
+                self._election = driver.wait_leadership(version)
                 self._election.add_done_callback(self._request_after)
         return None
 
@@ -256,13 +258,13 @@ class StateComparison:
         return {peer["id"]: peer["id"] in connected for peer in own}
 
     def _ask_again(self) -> None:
-        doubt, core = self._doubt, self._core
-        if doubt is None or core is None or core.stopped is not None:
+        doubt, driver = self._doubt, self._core
+        if doubt is None or driver is None or driver.stopped is not None:
             return
         with contextlib.suppress(WrongLoopError):  # this is a forked child
             before = doubt.unsettled - {self.node}
             if doubt.review(self.node, self.peers()):
-                self.chores.add(functools.partial(self._propose_request, core))
+                self.background_proposals.add(functools.partial(self._propose_request, driver))
             else:
                 doubt.remind(asyncio.get_running_loop())
             for node in before:
@@ -325,11 +327,11 @@ class StateComparison:
         if max(self._digests_by_index) > index:
             self._report()
 
-    def _propose(self, core: DriverHandle, index: int, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any]:
+    def _propose(self, driver: DriverHandle, index: int, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any]:
         if self.on_report is not None and index != 0:
             parts = {**parts, DIFFERING_PART: self.differing_peers()}
         report = json.dumps(DigestReport(index, parts), separators=(",", ":")).encode()
-        proposed = core.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
+        proposed = driver.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
         ignore_failure(proposed)  # a failed report does no harm
         return proposed
 
@@ -430,7 +432,7 @@ class StateComparison:
 
     def _take_state(self, node: int, index: int) -> None:
         """If this fails, the difference stays reported, and the next comparison tries again."""
-        self._doubt = self._doubt or Doubt(self._ask_again)
+        self._doubt = self._doubt or PostMigrationCheck(self._ask_again)
         self._doubt.add([node])
         self._doubt.remind(asyncio.get_running_loop())
         if self._core is None or not (self._repair is None or self._repair.done()):

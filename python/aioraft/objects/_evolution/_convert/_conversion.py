@@ -1,6 +1,6 @@
 """`Conversion`: converts the state and the arguments of an own class from another build's shape to this build's.
 
-It runs the migrations in between, and refuses values that a decoder would misread. There is no `ShapeHistory` here:
+It runs the migrations in between, and refuses values that a decoder would misread. There is no `SchemaHistory` here:
 only the two shapes are known, so a renamed field needs a migration.
 
 The shapes are compared once. That makes a *plan*: a converter for each pair of parts, which each value then passes.
@@ -15,7 +15,7 @@ from typing import Any
 
 from ...._binding._codec._composite_decoding import Reading
 from ...._binding._codec._lowering import revealing_encoder, unchanged
-from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Origin, Shape, is_labelled, shape_of
+from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Origin, Schema, is_labelled, schema_of
 from ...._binding._codec._type_hints import Field
 from ...._binding._codec._values import builtin, checked_decoder, encoder, writer
 from .._describe._encoding import dump, first_version_of, load
@@ -41,10 +41,10 @@ class Conversion:
 
     def __init__(
         self,
-        old: Shape,
-        new: Shape,
+        old: Schema,
+        new: Schema,
         subject: str,
-        named: Mapping[str, Shape],
+        named: Mapping[str, Schema],
         *,
         is_old_certain: bool = True,
         is_for_migration: bool = False,
@@ -66,7 +66,7 @@ class Conversion:
         self._adds_fields = False
         self._new, self._subject, self._named = new, subject, named
         self._is_old_certain, self._is_for_migration = is_old_certain, is_for_migration
-        self._converters: dict[tuple[Shape, Shape | None, bool], Converter] = {}
+        self._converters: dict[tuple[Schema, Schema | None, bool], Converter] = {}
         self._runner = MigrationRunner()
         self._convert = self._plan(old, new, Place(subject), is_for_migration=is_for_migration)
 
@@ -105,7 +105,7 @@ class Conversion:
 
     # The plan. Each method returns the converter for one pair of parts, and records in the attributes what it finds.
 
-    def _plan(self, old: Shape, new: Shape | None, place: Place, *, is_for_migration: bool) -> Converter:
+    def _plan(self, old: Schema, new: Schema | None, place: Place, *, is_for_migration: bool) -> Converter:
         """Return the converter for a pair of parts, and plan each pair only once. `new` is None if `old` is gone."""
         # A union has no present form of its own: `_plan_inner_classes` looks up each of its members.
         if is_for_migration and old.kind != "union":
@@ -123,14 +123,14 @@ class Conversion:
                 self._converters[key] = self._plan_pair(old, new, place)
         return self._converters[key]
 
-    def _plan_inner_classes(self, old: Shape, new: Shape | None, place: Place) -> Converter:
+    def _plan_inner_classes(self, old: Schema, new: Schema | None, place: Place) -> Converter:
         """Plan for a part that stays as it is stored, apart from the classes in it that this build still has."""
         if old.kind == "union":
             converters = {member: self._plan(member, new, place, is_for_migration=True) for member in old.members}
             return by_member(old, converters)
         return self._plan_parts(old, new, place, is_for_migration=True)
 
-    def _plan_pair(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan_pair(self, old: Schema, new: Schema, place: Place) -> Converter:
         """Choose the plan that suits the kinds and versions of two parts, where the values must fit `new`."""
         if old.kind == "Any" and new.kind != "Any":
             # Such values are older than the type, and so older than its migrations. Each may or may not fit.
@@ -157,7 +157,7 @@ class Conversion:
         convert_parts = self._plan_parts(old, new, place, is_for_migration=False)
         return _chain(*checks, convert_parts, *self._plan_declared_fields(old, new))
 
-    def _plan_parts(self, old: Shape, new: Shape | None, place: Place, *, is_for_migration: bool) -> Converter:
+    def _plan_parts(self, old: Schema, new: Schema | None, place: Place, *, is_for_migration: bool) -> Converter:
         """Plan for the fields of a record, or the items of a container. A part that is gone need not fit anything."""
         converters = dict[str, Converter]()
         for key, (part, new_part) in paired_parts(old, new).items():
@@ -170,7 +170,7 @@ class Conversion:
             )
         return over_parts(old, converters)
 
-    def _plan_declared_fields(self, old: Shape, new: Shape) -> list[Converter]:
+    def _plan_declared_fields(self, old: Schema, new: Schema) -> list[Converter]:
         """Plan for `aioraft.added` and `aioraft.removed`. The list is empty if they say nothing about these values."""
         declared, removed = declared_fields(new)
         # A field that reuses the name of a removed one is new, although the stored record has that key.
@@ -191,7 +191,7 @@ class Conversion:
 
         return [add_and_remove]
 
-    def _plan_member(self, old_union: Shape, old: Shape, new_union: Shape, place: Place) -> Converter:
+    def _plan_member(self, old_union: Schema, old: Schema, new_union: Schema, place: Place) -> Converter:
         """Plan for the values of `old`, one member of `old_union`, and mark them as `new_union` marks its members."""
         new = counterpart(old_union, old, new_union)
         if new is None:
@@ -210,7 +210,7 @@ class Conversion:
             return _tagging(convert, old.name, new.name)
         return convert
 
-    def _plan_lost_member(self, old_union: Shape, old: Shape, new_union: Shape, place: Place) -> Converter:
+    def _plan_lost_member(self, old_union: Schema, old: Schema, new_union: Schema, place: Place) -> Converter:
         """Plan for a member that the union has lost. That is allowed as long as no stored value is of it."""
         if old.kind == "record" and new_union.records:
             # The decoder might take such a value for another record, so it is refused here.
@@ -232,7 +232,7 @@ class Conversion:
         findings.append(change_message(old_union, new_union, place))
         return unchanged  # the decoder refuses these values
 
-    def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan_migration(self, old: Schema, new: Schema, place: Place) -> Converter:
         """Plan for a type whose stored version is older: convert the classes inside it, then run the migrations."""
         self._needs_converter = True
         convert_inner = self._plan_parts(old, new if new.kind == old.kind else None, place, is_for_migration=True)
@@ -258,7 +258,9 @@ class Conversion:
 
         return migrate
 
-    def _run_migrations(self, value: Any, old: Shape, new: Shape, *, is_outermost: bool) -> tuple[Any, dict[str, Any]]:
+    def _run_migrations(
+        self, value: Any, old: Schema, new: Schema, *, is_outermost: bool
+    ) -> tuple[Any, dict[str, Any]]:
         """Run the migrations from the version of `old` to that of `new`. Also return the fields of all their arguments.
 
         `is_outermost`: no other type's migration gets the result.
@@ -279,7 +281,7 @@ class Conversion:
             result = self._runner.run_for_type(call, new, version, is_last=is_last)
             base = base_with_migration(new.cls, version + 1) if is_record and is_map(result) else None
             if base is not None:  # the function was written for a base class
-                result = with_fields_of_subclass(result, value, shape_of(base), new)
+                result = with_fields_of_subclass(result, value, schema_of(base), new)
             value = result
             former_keys |= call.former_keys
         if former_keys:
@@ -288,7 +290,7 @@ class Conversion:
 
     # The changes after which a decoder would return a wrong value, and no error
 
-    def _plan_checks(self, old: Shape, new: Shape, place: Place) -> list[Converter]:
+    def _plan_checks(self, old: Schema, new: Schema, place: Place) -> list[Converter]:
         """Return the converters that refuse the values of `old` which the decoder of `new` would silently misread."""
         if new.kind == "record" and old.kind == "dict":  # the decoder would drop the keys that are no fields
 
@@ -308,7 +310,7 @@ class Conversion:
             return self._plan_field_checks(old, new)
         return []
 
-    def _plan_field_checks(self, old: Shape, new: Shape) -> list[Converter]:
+    def _plan_field_checks(self, old: Schema, new: Schema) -> list[Converter]:
         """As `_plan_checks`, for two records: fields that are reused, moved, swapped or new, or have other defaults."""
         declared, removed = declared_fields(new)
         checks = self._plan_reused_names(old, new)
@@ -330,7 +332,7 @@ class Conversion:
                 self._check_default(new, field)
         return checks + self._plan_omitted_defaults(old, new)
 
-    def _plan_reused_names(self, old: Shape, new: Shape) -> list[Converter]:
+    def _plan_reused_names(self, old: Schema, new: Schema) -> list[Converter]:
         """Plan for a field that `new` declares as removed while it has another of that name, unlike `old`."""
         # A record without traits is from a release of aioraft that stored none. Its field may be the new one already.
         if not (self._is_old_certain and old.traits):
@@ -350,7 +352,7 @@ class Conversion:
             checks.append(functools.partial(_without_field, key) if can_reset else refuse)
         return checks
 
-    def _plan_positions(self, old: Shape, new: Shape) -> list[Converter]:
+    def _plan_positions(self, old: Schema, new: Schema) -> list[Converter]:
         """Plan for two rows, which are stored by positions. A field may get another name, but not another position."""
         _, removed = declared_fields(new)
         moved = [
@@ -366,7 +368,7 @@ class Conversion:
             self._narrowings.append(f"{new}.{[*old.parts][-1]} is gone: {remedy_for(new)}")
         return checks
 
-    def _check_default(self, record: Shape, field: Field) -> None:
+    def _check_default(self, record: Schema, field: Field) -> None:
         """Add a refusal unless a new field has a default for older values that is the same on every node."""
         remedy = remedy_for_added(record, field.key)
         if field.default is None:
@@ -377,7 +379,7 @@ class Conversion:
                 f"constant default, or {remedy}"
             )
 
-    def _plan_omitted_defaults(self, old: Shape, new: Shape) -> list[Converter]:
+    def _plan_omitted_defaults(self, old: Schema, new: Schema) -> list[Converter]:
         """A Struct with `omit_defaults` does not store a default. If that changes, such values would change with it."""
         if not self._is_old_certain:  # the value may be from this build, and mean the new default
             return []
@@ -407,19 +409,19 @@ class Conversion:
         return refuse_affected
 
 
-def _with_trivial_origins(shape: Shape) -> Shape:
+def _with_trivial_origins(schema: Schema) -> Schema:
     """Return a copy of a stored shape in which each field is its own origin.
 
     `MigrationCall` finds the fields by those.
     """
-    copy = load(dump(shape, {}), [])
+    copy = load(dump(schema, {}), [])
     for record in copy.walk():
         if record.is_record:
             record.origins = {key: Origin(key, None, part) for key, part in record.parts.items()}
     return copy
 
 
-def _unset_keys(migrated: Any, stored: Mapping[str, Any], model: Shape) -> list[str]:
+def _unset_keys(migrated: Any, stored: Mapping[str, Any], model: Schema) -> list[str]:
     """Return the fields of a migrated model that stay out of its `model_fields_set`: those that still have defaults."""
     unset = list[str]()
     for field in model.fields:
@@ -432,7 +434,7 @@ def _unset_keys(migrated: Any, stored: Mapping[str, Any], model: Shape) -> list[
     return unset
 
 
-def _row_with_declared_fields(row: list[Any], old: Shape, new: Shape, added: dict[str, bytes], gone: set[str]) -> Any:
+def _row_with_declared_fields(row: list[Any], old: Schema, new: Schema, added: dict[str, bytes], gone: set[str]) -> Any:
     """Follow `added` and `removed` in a record that is stored by positions, and so can only change at its end."""
     start = first_position(new)
     class_defaults = traits_in(new)[0].get("defaults", {})
@@ -487,7 +489,7 @@ def _tagging(convert: Converter, old_name: str, new_name: str) -> Converter:
     return convert_and_tag
 
 
-def _labelling(convert: Converter, member: Shape, label: str) -> Converter:
+def _labelling(convert: Converter, member: Schema, label: str) -> Converter:
     """Return a converter that runs `convert` on a scalar, and wraps it with the label of this member of a union."""
     read = Reading().of(member)
 

@@ -1,4 +1,4 @@
-"""`ShapeHistory`: the shapes that the values of one registered object have had, each as a numbered *revision*.
+"""`SchemaHistory`: the shapes that the values of one registered object have had, each as a numbered *revision*.
 
 It is replicated, so every replica can translate and merge any stored value, whichever types its build has (rule E6).
 """
@@ -10,9 +10,9 @@ import itertools
 import zlib
 from typing import Any, Final, NamedTuple
 
-from ...._binding._codec._schemas import Shape
+from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin, encoder
-from .._describe._encoding import is_gate_open, parse_description, shape_digest, with_gate
+from .._describe._encoding import is_gate_open, parse_description, schema_digest, with_gate
 from .._describe._field_identity import (
     inherit_origins,
     is_removed,
@@ -21,7 +21,7 @@ from .._describe._field_identity import (
     possible_renames,
     unmatched_keys,
 )
-from ._merging import BlockedEdit, EditingEveryItem, Merging, combined_shape, removed_by_all
+from ._merging import BlockedEdit, EditingEveryItem, Merging, combined_schema, removed_by_all
 from ._migrating import Migrating
 from ._schema_prefix import NIL, Writers, split_prefix, with_prefix
 from ._translation import Mode, Translation
@@ -41,25 +41,25 @@ class Revision(NamedTuple):
     """The number of the revision from which its fields descend. The first revision has its own number here."""
 
 
-class ShapeHistory:
+class SchemaHistory:
     """It never changes, so the objects of thousands of groups share one, together with the translations it caches."""
 
     def __init__(self, revisions: tuple[Revision, ...]) -> None:
         self.revisions = revisions
         self.numbers = {revision.fingerprint: number for number, revision in enumerate(revisions)}
         """The number of each revision, by its fingerprint."""
-        self.shapes = [parse_description(revision.description) for revision in revisions]
+        self.schemas = [parse_description(revision.description) for revision in revisions]
         self.is_gate_open = bool(revisions) and is_gate_open(revisions[0].description)
         """Whether its object has had the entry `OPEN_TYPE_GATE`."""
 
-        descents = list[tuple[Shape, Shape]]()
+        descents = list[tuple[Schema, Schema]]()
         for number, revision in enumerate(revisions):
             if revision.parent != number:
-                parent, child = self.shapes[revision.parent], self.shapes[number]
+                parent, child = self.schemas[revision.parent], self.schemas[number]
                 inherit_origins(parent, child, is_gate_open=is_gate_open(revision.description))
                 descents.append((parent, child))
 
-        parts = [part for root in self.shapes for part in root.walk()]
+        parts = [part for root in self.schemas for part in root.walk()]
         classes_in_unions = {frozenset(member.name for member in part.members if member.name) for part in parts}
         fields_in_doubt = [names for parent, child in descents for names in possible_renames(parent, child)]
         self._distinct_names = {
@@ -70,7 +70,7 @@ class ShapeHistory:
         self.may_have_prefixes = self.has_named_types or len(revisions) > 1
 
         # These caches belong to the instance, so that they end with it.
-        self.shape = functools.cache(self._shape)
+        self.schema = functools.cache(self._schema)
         self.translation = functools.cache(self._translation)
         self.migrating = functools.cache(self._migrating)
         self.lacks_fields = functools.cache(self._lacks_fields)
@@ -78,7 +78,7 @@ class ShapeHistory:
         self._editing = functools.cache(self._make_editing)
         self._writers_after_merge = functools.cache(self._find_writers_after_merge)
 
-    def extended(self, revision: Revision) -> ShapeHistory:
+    def extended(self, revision: Revision) -> SchemaHistory:
         return history_of((*self.revisions, revision))
 
     @functools.cached_property
@@ -88,23 +88,23 @@ class ShapeHistory:
 
     # Reading
 
-    def _shape(self, writers: Writers) -> Shape:
+    def _schema(self, writers: Writers) -> Schema:
         """Return the shape of the values with this prefix: their writer's, with the fields that they have kept."""
-        written = self.shapes[writers[0]]
+        written = self.schemas[writers[0]]
         if len(writers) == 1:
             return written
-        return combined_shape(written, self.shape(writers[1:]), self._distinct_names)
+        return combined_schema(written, self.schema(writers[1:]), self._distinct_names)
 
     def _translation(self, writers: Writers, reader: int, mode: Mode = Mode.PLAIN) -> Translation:
         """Return what shows the values of `writers` in the revision `reader`, as far as that needs no migration."""
-        return Translation(self.shape(writers), self.shapes[reader], self._distinct_names, mode)
+        return Translation(self.schema(writers), self.schemas[reader], self._distinct_names, mode)
 
     def _migrating(
-        self, writers: Writers, reader: int, local: Shape, mode: Mode = Mode.PLAIN, kind: type[Migrating] = Migrating
+        self, writers: Writers, reader: int, local: Schema, mode: Mode = Mode.PLAIN, kind: type[Migrating] = Migrating
     ) -> Migrating:
         """As `_translation`, with migrations. `local` is this build's type, which the revision `reader` describes."""
-        local_parts = dict(zip(self.shapes[reader].walk(), local.walk(), strict=True))
-        return kind(self.shape(writers), self.shapes[reader], self._distinct_names, local_parts, mode)
+        local_parts = dict(zip(self.schemas[reader].walk(), local.walk(), strict=True))
+        return kind(self.schema(writers), self.schemas[reader], self._distinct_names, local_parts, mode)
 
     def equals(self, stored: bytes, expected: bytes) -> bool:
         """Whether the writer of `expected` reads `stored` as an equal value. Raises `Misfit`."""
@@ -141,14 +141,14 @@ class ShapeHistory:
                 return written
         value: Any = builtin(written_data)
         merging = self._merging(stored_writers, member_revisions, keeps_defaults=keeps_defaults)
-        merged = merging.merge(builtin(stored_data), self.shape(stored_writers), value, self.shape(writers))
+        merged = merging.merge(builtin(stored_data), self.schema(stored_writers), value, self.schema(writers))
         if merged is value:
             return written
         return with_prefix(self._writers_after_merge(stored_writers, writers[0]), encoder()(merged))
 
     def _make_merging(self, stored: Writers, member_revisions: tuple[int, ...], *, keeps_defaults: bool) -> Merging:
         """Return what merges writes into the values with the prefix `stored`. See `merge` for the other arguments."""
-        removed = removed_by_all([self.shapes[number] for number in member_revisions], self.shape(stored))
+        removed = removed_by_all([self.schemas[number] for number in member_revisions], self.schema(stored))
         return Merging(self._distinct_names, removed, keeps_defaults=keeps_defaults)
 
     def _find_writers_after_merge(self, stored: Writers, writer: int) -> Writers:
@@ -159,7 +159,7 @@ class ShapeHistory:
         writers = writer, *stored
         for position in range(len(stored), 0, -1):
             shorter = writers[:position] + writers[position + 1 :]
-            if shape_digest(self.shape(shorter)) == shape_digest(self.shape(writers)):
+            if schema_digest(self.schema(shorter)) == schema_digest(self.schema(writers)):
                 writers = shorter
         return writers
 
@@ -171,13 +171,13 @@ class ShapeHistory:
 
     def may_block_edits(self, writer: int) -> bool:
         """Whether a revision lacks a field within the items of a list, and does not declare its removal."""
-        root = self.shapes[writer]
+        root = self.schemas[writer]
         lists = [part for part in root.walk() if part.kind == "list"]
         records_in_lists = {part for outer in lists for part in outer.walk() if part.is_record}
         return bool(records_in_lists) and any(
             new in records_in_lists and key not in matching_keys(old, new) and not is_removed(old, key, new)
-            for shape in self.shapes
-            for old, new in matching_records(shape, root)
+            for schema in self.schemas
+            for old, new in matching_records(schema, root)
             for key in old.parts
         )
 
@@ -186,7 +186,7 @@ class ShapeHistory:
         writers, data = split_prefix(stored)
         try:
             if self.translation(writers, writer).drops_fields:
-                self._editing(writers, writer).check(builtin(data), self.shape(writers), self.shapes[writer])
+                self._editing(writers, writer).check(builtin(data), self.schema(writers), self.schemas[writer])
         except BlockedEdit as blocked:
             return blocked.field
         except (TypeError, ValueError):  # the writer cannot even read this value, which its reads will report
@@ -195,21 +195,21 @@ class ShapeHistory:
 
     def _make_editing(self, stored: Writers, writer: int) -> EditingEveryItem:
         """Return what tries the edits of `writer`, once all members declare the removals that it declares."""
-        return EditingEveryItem(self._distinct_names, removed_by_all([self.shapes[writer]], self.shape(stored)))
+        return EditingEveryItem(self._distinct_names, removed_by_all([self.schemas[writer]], self.schema(stored)))
 
     # Declared removals (rule E14)
 
     @functools.cached_property
     def removing_revisions(self) -> frozenset[int]:
         """The revisions that declare the removal of a field which another revision has."""
-        if not any(map(_declares_added_or_removed, self.shapes)):
+        if not any(map(_declares_added_or_removed, self.schemas)):
             return frozenset()
-        shapes = self.with_open_gate().shapes
+        schemas = self.with_open_gate().schemas
         return frozenset(
             number
-            for number, root in enumerate(shapes)
+            for number, root in enumerate(schemas)
             if any(part.field_history.removed for part in root.walk())
-            and any(removed_by_all([root], other) for other in shapes)
+            and any(removed_by_all([root], other) for other in schemas)
         )
 
     def last_keeps_field_removed_by(self, number: int) -> bool:
@@ -217,13 +217,13 @@ class ShapeHistory:
 
         That tells a build from before a removal from one that adds a new field of that name: see `_ancestry`.
         """
-        parent, last = self.shapes[self.revisions[-1].parent], self.shapes[-1]
+        parent, last = self.schemas[self.revisions[-1].parent], self.schemas[-1]
         continued = {(old, key) for old, new in matching_records(parent, last) for key in matching_keys(old, new)}
-        return not continued.isdisjoint(removed_by_all([self.shapes[number]], parent))
+        return not continued.isdisjoint(removed_by_all([self.schemas[number]], parent))
 
     # The type gate (rule R2)
 
-    def with_open_gate(self) -> ShapeHistory:
+    def with_open_gate(self) -> SchemaHistory:
         """Return this history after the entry `OPEN_TYPE_GATE`.
 
         The first revision is marked, to record that entry, and so are those that declare `added` or `removed`. The
@@ -231,7 +231,7 @@ class ShapeHistory:
         """
         revisions = list(self.revisions)
         for number, revision in enumerate(revisions):
-            if number == 0 or _declares_added_or_removed(self.shapes[number]):
+            if number == 0 or _declares_added_or_removed(self.schemas[number]):
                 revisions[number] = revision._replace(description=with_gate(revision.description, is_open=True))
         return history_of(tuple(revisions))
 
@@ -240,8 +240,8 @@ class ShapeHistory:
         """Whether an `added` or `removed` has no effect yet, as when a host of format 6 has entered it for a client."""
         return any(
             self.gated_behaviour(number) != self.with_open_gate().gated_behaviour(number)
-            for number, shape in enumerate(self.shapes)
-            if _declares_added_or_removed(shape)
+            for number, schema in enumerate(self.schemas)
+            if _declares_added_or_removed(schema)
         )
 
     def gated_behaviour(self, number: int) -> list[object]:
@@ -250,8 +250,8 @@ class ShapeHistory:
         It serves only to be compared.
         """
         found = list[object]()
-        for shape in self.shapes:
-            for old, new in matching_records(shape, self.shapes[number]):
+        for schema in self.schemas:
+            for old, new in matching_records(schema, self.schemas[number]):
                 keys = matching_keys(old, new)
                 refused_as_renames = [
                     (gone, added)
@@ -270,16 +270,16 @@ class ShapeHistory:
         return found
 
 
-def _declares_added_or_removed(root: Shape) -> bool:
+def _declares_added_or_removed(root: Schema) -> bool:
     """Whether any record in a shape has `aioraft.added` or `aioraft.removed`, which count only behind the type gate."""
     return any("added" in part.traits or "removed" in part.traits for part in root.walk())
 
 
-history_of: Final = functools.lru_cache(256)(ShapeHistory)
+history_of: Final = functools.lru_cache(256)(SchemaHistory)
 """Use this instead of the constructor, so that equal histories share their caches."""
 
 
 @functools.lru_cache(64)
-def unpack_history(packed: bytes) -> ShapeHistory:
-    """Reverse `ShapeHistory.packed`."""
+def unpack_history(packed: bytes) -> SchemaHistory:
+    """Reverse `SchemaHistory.packed`."""
     return history_of(tuple(Revision(*revision) for revision in builtin(zlib.decompress(packed))))

@@ -15,14 +15,14 @@ from collections.abc import Sequence, Set
 from typing import Any, TypeAlias
 
 from ...._binding._codec._lowering import as_key
-from ...._binding._codec._schemas import TAG, UNSET_KEY, FieldHistory, Shape
+from ...._binding._codec._schemas import TAG, UNSET_KEY, FieldHistory, Schema
 from ...._binding._codec._values import builtin, encoder
 from .._describe._field_identity import is_removed, matching_keys, matching_records
 from .._describe._pairing import counterpart
 from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation
 from ._values import fields_in, is_map, member_of, record_of
 
-FieldSet: TypeAlias = Set[tuple[Shape, str]]
+FieldSet: TypeAlias = Set[tuple[Schema, str]]
 """Fields, each as its record and its key."""
 
 
@@ -33,17 +33,17 @@ class BlockedEdit(Misfit):
         super().__init__(f"this build has no field {field}, and has changed an item of a list that has it", field)
 
 
-def removed_by_all(shapes: Sequence[Shape], stored: Shape) -> FieldSet:
-    """Return the fields of the shape `stored` whose removal each of `shapes` declares (rule E14)."""
-    if not shapes:
+def removed_by_all(schemas: Sequence[Schema], stored: Schema) -> FieldSet:
+    """Return the fields of the shape `stored` whose removal each of `schemas` declares (rule E14)."""
+    if not schemas:
         return frozenset()
-    return set[tuple[Shape, str]].intersection(*(_removed_by(shape, stored) for shape in shapes))
+    return set[tuple[Schema, str]].intersection(*(_removed_by(schema, stored) for schema in schemas))
 
 
-def _removed_by(shape: Shape, stored: Shape) -> set[tuple[Shape, str]]:
+def _removed_by(schema: Schema, stored: Schema) -> set[tuple[Schema, str]]:
     """Return the fields of the shape `stored` whose removal one shape declares."""
-    removed, remaining = set[tuple[Shape, str]](), set[tuple[Shape, str]]()
-    for old, new in matching_records(stored, shape):
+    removed, remaining = set[tuple[Schema, str]](), set[tuple[Schema, str]]()
+    for old, new in matching_records(stored, schema):
         for key in old.parts:
             if key not in matching_keys(old, new) and is_removed(old, key, new):
                 removed.add((old, key))
@@ -53,11 +53,11 @@ def _removed_by(shape: Shape, stored: Shape) -> set[tuple[Shape, str]]:
     return removed - remaining
 
 
-def combined_shape(new: Shape, old: Shape, distinct_names: DistinctNames) -> Shape:
+def combined_schema(new: Schema, old: Schema, distinct_names: DistinctNames) -> Schema:
     """Return the shape of a value that was written as `new` over one of the shape `old`: it has the fields of both."""
-    made: dict[tuple[Shape, Shape], Shape] = {}  # for the types that contain themselves
+    made: dict[tuple[Schema, Schema], Schema] = {}  # for the types that contain themselves
 
-    def combine(new: Shape, old: Shape) -> Shape:
+    def combine(new: Schema, old: Schema) -> Schema:
         if (new, old) in made:
             return made[new, old]
         if "union" in (new.kind, old.kind):
@@ -87,8 +87,8 @@ def combined_shape(new: Shape, old: Shape, distinct_names: DistinctNames) -> Sha
                 both.traits["unknown"] = "kept"
         return both
 
-    def combine_members(new: Shape, old: Shape) -> Shape:
-        combined = dict[Shape, Shape]()
+    def combine_members(new: Schema, old: Schema) -> Schema:
+        combined = dict[Schema, Schema]()
         for old_member in old.members:
             new_member = counterpart(old, old_member, new)
             if new_member is not None:
@@ -100,7 +100,7 @@ def combined_shape(new: Shape, old: Shape, distinct_names: DistinctNames) -> Sha
     return combine(new, old)
 
 
-def _key_to_keep_under(key: str, old: Shape, new: Shape) -> str:
+def _key_to_keep_under(key: str, old: Schema, new: Schema) -> str:
     """Return the key under which a field of the record `old` stays in a value of `new`, which lacks that field."""
     # By `removed` or `rename`, either build may have given the name to another field, which needs the key for itself.
     histories = old.field_history, new.field_history
@@ -110,7 +110,7 @@ def _key_to_keep_under(key: str, old: Shape, new: Shape) -> str:
     return key
 
 
-def _continues(old: Shape, new: Shape, distinct_names: DistinctNames) -> bool:
+def _continues(old: Schema, new: Schema, distinct_names: DistinctNames) -> bool:
     """Whether the parts of a value of `old` have places in one of `new`. Otherwise the write replaces it whole."""
     if old.version != new.version:  # only the migration knows where the fields have gone
         return False
@@ -121,7 +121,7 @@ def _continues(old: Shape, new: Shape, distinct_names: DistinctNames) -> bool:
     return old.kind == new.kind and len(old.parts) == len(new.parts) > 0  # a scalar has no parts to keep
 
 
-def _may_keep(old: Shape, new: Shape, distinct_names: DistinctNames) -> bool:
+def _may_keep(old: Schema, new: Schema, distinct_names: DistinctNames) -> bool:
     """Whether `Merging.merge` can do anything but return the written value, for any values of these shapes.
 
     It follows the branches of that method on the shapes alone, so that a merge can skip the parts that have not
@@ -167,12 +167,12 @@ class Merging:
         self._distinct_names, self._removed, self._keeps_defaults = distinct_names, removed, keeps_defaults
         self._without_defaults = Merging(distinct_names, removed) if keeps_defaults else self
         """Keeps only the fields whose loss is a reason to refuse a write."""
-        self._translations: dict[tuple[Shape, Shape], Translation] = {}
+        self._translations: dict[tuple[Schema, Schema], Translation] = {}
         self._may_keep = functools.cache(functools.partial(_may_keep, distinct_names=distinct_names))
         self._last_kept_field = ""
         """Its name, for the message of a refusal."""
 
-    def merge(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+    def merge(self, stored: Any, old: Schema, written: Any, new: Schema) -> Any:
         """Return `written` with the stored fields that its writer lacks. Raises `Misfit` if their place is unclear."""
         # Only behind the type gate: format 6 visits every part, and refuses the write if it cannot translate one.
         if self._keeps_defaults and not self._may_keep(old, new):
@@ -195,7 +195,7 @@ class Merging:
         is_unchanged = all(item is written_item for item, written_item in zip(items, written, strict=True))
         return written if is_unchanged else items
 
-    def _merge_members(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+    def _merge_members(self, stored: Any, old: Schema, written: Any, new: Schema) -> Any:
         """Merge two values of unions. If the writer has chosen another member, nothing of the stored value stays."""
         old_member, stored = member_of(old, stored)
         new_member, unlabelled = member_of(new, written)
@@ -205,13 +205,13 @@ class Merging:
         # Only scalars have labels, and they keep nothing. So a merged value never needs its label back.
         return written if merged is unlabelled else merged
 
-    def _as_read(self, value: Any, old: Shape, new: Shape) -> Any:
+    def _as_read(self, value: Any, old: Schema, new: Schema) -> Any:
         """Return a value of the shape `old` as a reader with the shape `new` gets it, in a comparable form."""
         if (old, new) not in self._translations:
             self._translations[old, new] = Translation(old, new, self._distinct_names, Mode.CANONICAL | Mode.LENIENT)
         return self._translations[old, new].convert(value)
 
-    def _merge_record(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+    def _merge_record(self, stored: Any, old: Schema, written: Any, new: Schema) -> Any:
         """Merge the fields that both values have, and add the stored ones that the writer does not know."""
         keys = matching_keys(old, new)
         stored_fields, written_fields = fields_in(old, stored), fields_in(new, written)
@@ -244,7 +244,7 @@ class Merging:
         return record_of(new, written_fields | kept)
 
     def _keep_field(
-        self, key: str, item: Any, old: Shape, new_key: str | None, new: Shape, written_fields: dict[str, Any]
+        self, key: str, item: Any, old: Schema, new_key: str | None, new: Schema, written_fields: dict[str, Any]
     ) -> dict[str, Any]:
         """Return what to add to the written record for one stored field that its writer does not know: it, or nothing.
 
@@ -266,28 +266,28 @@ class Merging:
             return {}
         return {kept_key: item}
 
-    def _merge_dict(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+    def _merge_dict(self, stored: Any, old: Schema, written: Any, new: Schema) -> Any:
         """Merge the items with equal keys. A stored key that the written dict lacks was deleted by the writer."""
-        old_key_shape, old_item_shape = old.parts.values()
-        new_key_shape, new_item_shape = new.parts.values()
+        old_key_schema, old_item_schema = old.parts.values()
+        new_key_schema, new_item_schema = new.parts.values()
         encode = encoder()
         # Keys are compared as the writer reads them, since a key may be a record with unknown fields too.
         stored_pairs = {
-            encode(self._as_read(key, old_key_shape, new_key_shape)): (key, item) for key, item in stored.items()
+            encode(self._as_read(key, old_key_schema, new_key_schema)): (key, item) for key, item in stored.items()
         }
         merged, has_kept = dict[Any, Any](), False
         for key, item in written.items():
             merged_key, merged_item = key, item
-            stored_pair = stored_pairs.get(encode(self._as_read(key, new_key_shape, new_key_shape)))
+            stored_pair = stored_pairs.get(encode(self._as_read(key, new_key_schema, new_key_schema)))
             if stored_pair is not None:
                 stored_key, stored_item = stored_pair
-                merged_key = self.merge(stored_key, old_key_shape, key, new_key_shape)
-                merged_item = self.merge(stored_item, old_item_shape, item, new_item_shape)
+                merged_key = self.merge(stored_key, old_key_schema, key, new_key_schema)
+                merged_item = self.merge(stored_item, old_item_schema, item, new_item_schema)
                 has_kept |= merged_key is not key or merged_item is not item
             merged[as_key(merged_key)] = merged_item
         return merged if has_kept else written
 
-    def _merge_list(self, stored: Any, old: Shape, written: Any, new: Shape) -> list[Any]:
+    def _merge_list(self, stored: Any, old: Schema, written: Any, new: Schema) -> list[Any]:
         """Merge the items of two lists. `old` and `new` are the shapes of the items. Raises `BlockedEdit`.
 
         Items have no keys, and an edit may have moved them. So an item keeps its unknown fields only if the writer has
@@ -300,8 +300,8 @@ class Merging:
         has_unknown_writer = any("is_partial" in part.traits for part in new.walk())
         known_keys = _all_keys_in(written) if has_unknown_writer else None
 
-        def as_writer_reads(item: Any, shape: Shape) -> Any:
-            read = self._as_read(item, shape, new)
+        def as_writer_reads(item: Any, schema: Schema) -> Any:
+            read = self._as_read(item, schema, new)
             return read if known_keys is None else _with_only(known_keys, read)
 
         # Stored items that the writer cannot tell apart are twins.
@@ -335,11 +335,11 @@ class Merging:
 class EditingEveryItem(Merging):
     """Tries what would happen if a writer changed every item of every list."""
 
-    def check(self, stored: Any, old: Shape, new: Shape) -> None:
+    def check(self, stored: Any, old: Schema, new: Schema) -> None:
         """Raises `BlockedEdit`."""
         self.merge(stored, old, self._as_read(stored, old, new), new)
 
-    def _merge_list(self, stored: Any, old: Shape, written: Any, new: Shape) -> list[Any]:
+    def _merge_list(self, stored: Any, old: Schema, written: Any, new: Schema) -> list[Any]:
         """Raise `BlockedEdit` if any item has a field to keep. `written` is the same list, as the writer reads it."""
         for item, read in zip(stored, written, strict=True):
             if self.merge(item, old, read, new) is not read:
@@ -347,7 +347,7 @@ class EditingEveryItem(Merging):
         return [*written]
 
 
-def _is_unknown_to_writer(key: str, old: Shape, new_key: str | None, new: Shape) -> bool:
+def _is_unknown_to_writer(key: str, old: Schema, new_key: str | None, new: Schema) -> bool:
     """Whether a written record lacks the stored field `key` because its writer does not know it, and not on purpose.
 
     `new_key` is the field's key in the writer's shape `new`, if that has the field.
@@ -365,7 +365,7 @@ def _is_unknown_to_writer(key: str, old: Shape, new_key: str | None, new: Shape)
     return is_extra and new.kind == "record" and new.traits.get("unknown") != "kept"
 
 
-def _is_default(item: Any, record: Shape, key: str) -> bool:
+def _is_default(item: Any, record: Schema, key: str) -> bool:
     """Whether readers get the same value for a stored field if it is left out."""
     origin = record.origins.get(key)
     if origin is None:  # an extra field of a model has no default
@@ -375,7 +375,7 @@ def _is_default(item: Any, record: Shape, key: str) -> bool:
     if encoder()(item) != origin.default:
         return False
     # Equal bytes mean something else if the field's type has had a migration since. None is never migrated.
-    versions_then = [member.version for member in origin.default_shape.members]
+    versions_then = [member.version for member in origin.default_schema.members]
     versions_now = [member.version for member in record.parts[key].members]
     return item is None or versions_then == versions_now
 

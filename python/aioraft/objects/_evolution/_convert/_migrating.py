@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._schemas import TAG, UNSET_KEY, Origin, Shape, shape_of
+from ...._binding._codec._schemas import TAG, UNSET_KEY, Origin, Schema, schema_of
 from ...._binding._codec._values import builtin
-from .._describe._encoding import shape_digest
+from .._describe._encoding import schema_digest
 from .._describe._error_hints import Place, change_message, missing_migration_message, remedy_for
 from .._describe._field_identity import former_names, matching_keys
 from .._describe._migrations import TypeChanged, base_with_migration, retired
@@ -32,10 +32,10 @@ class Migrating(Translation):
 
     def __init__(
         self,
-        old: Shape,
-        new: Shape,
+        old: Schema,
+        new: Schema,
         distinct_names: DistinctNames,
-        local_parts: Mapping[Shape, Shape],
+        local_parts: Mapping[Schema, Schema],
         mode: Mode = Mode.PLAIN,
     ) -> None:
         """`new` is parsed from the log, and has no classes.
@@ -50,7 +50,7 @@ class Migrating(Translation):
         refused for these, because its stored jobs do not show which values other members will still write."""
         super().__init__(old, new, distinct_names, mode)
 
-    def _between(self, old: Shape, new: Shape) -> Translation:
+    def _between(self, old: Schema, new: Schema) -> Translation:
         """As in `Translation`, with the migrations. It converts defaults and former fields, which no mode is about."""
         return type(self)(old, new, self._distinct_names, self._local_parts)
 
@@ -59,7 +59,7 @@ class Migrating(Translation):
         self.may_fail = True
         return unchanged
 
-    def _plan_scalar(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan_scalar(self, old: Schema, new: Schema, place: Place) -> Converter:
         """As in `Translation`, and record in `narrowings` if the type takes fewer values now."""
         moved = moved_members(old, new) if old.kind == new.kind == "enum" else None
         old_values = values_of(old)  # empty unless it was an enum or literal too
@@ -72,14 +72,14 @@ class Migrating(Translation):
             self.narrowings.append(change_message(old, new, place))
         return super()._plan_scalar(old, new, place)
 
-    def _plan_member(self, old_union: Shape, old: Shape, new_union: Shape, place: Place) -> Converter:
+    def _plan_member(self, old_union: Schema, old: Schema, new_union: Schema, place: Place) -> Converter:
         """As in `Translation`, and record in `narrowings` if the union has lost this member."""
         # A record does not count, or it could never leave the union of a queue: no migration can stand in for it.
         if counterpart(old_union, old, new_union) is None and not old.is_record:
             self.narrowings.append(change_message(old_union, new_union, place))
         return super()._plan_member(old_union, old, new_union, place)
 
-    def _plan_record(self, old: Shape, new: Shape) -> Converter:
+    def _plan_record(self, old: Schema, new: Schema) -> Converter:
         """As in `Translation`. The result also finds its former fields, in case an outer migration asks for them."""
         translate = super()._plan_record(old, new)
         keys = matching_keys(old, new)
@@ -110,7 +110,7 @@ class Migrating(Translation):
 
         return translate_with_former_fields
 
-    def _plan_lost_field(self, old: Shape) -> Converter:
+    def _plan_lost_field(self, old: Schema) -> Converter:
         """Plan for a field that today's record lacks. A migration may move it, so it gets today's form too."""
         if not any(part.name in self._named for part in old.walk()):  # it contains none of today's classes
             return unchanged
@@ -126,7 +126,7 @@ class Migrating(Translation):
 
         return translate_if_possible
 
-    def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan_migration(self, old: Schema, new: Schema, place: Place) -> Converter:
         """Plan for a type whose stored version is older: bring a value into the first migration's form, and run all."""
         # A shape that this build has no type for is its own stand-in. It has no functions, and so is refused below.
         local = self._local_parts.get(new, new)
@@ -137,14 +137,14 @@ class Migrating(Translation):
                 return self._refusing(message, place)  # fails each read of such a value
         self.may_fail = True  # a migration may raise
 
-        last_shapes = _last_shape_of_each_version(new)
-        expected = _with_stray_fields(last_shapes.get(old.version, old), old, new)
+        last_schemas = _last_schema_of_each_version(new)
+        expected = _with_stray_fields(last_schemas.get(old.version, old), old, new)
         # If a migration has changed the kind, as from a tuple to a record, the parts cannot be paired by their places.
         present = new if new.kind == expected.kind else None
         prepare = self._plan(old, self._with_present_parts(expected, present, {}), place)
         migrated_types = [part for part in self._local_parts if part.version > 1]
         is_outermost = not any(new in inner.walk() for outer in migrated_types for inner in outer.parts.values())
-        chain = _MigrationChain(self._runner, old, expected, new, local, last_shapes, is_outermost=is_outermost)
+        chain = _MigrationChain(self._runner, old, expected, new, local, last_schemas, is_outermost=is_outermost)
 
         def migrate(value: Any) -> Any:
             try:
@@ -154,7 +154,7 @@ class Migrating(Translation):
 
         return migrate
 
-    def _with_present_parts(self, old: Shape, new: Shape | None, made: dict[Shape, Shape]) -> Shape:
+    def _with_present_parts(self, old: Schema, new: Schema | None, made: dict[Schema, Schema]) -> Schema:
         """Return a copy of `old` in which each inner class, at any depth, is replaced by today's form of that class.
 
         `new` is today's type at the place of `old`, if that is known. `made` ends types that contain themselves.
@@ -186,21 +186,21 @@ class _MigrationChain:
     def __init__(
         self,
         runner: MigrationRunner,
-        old: Shape,
-        expected: Shape,
-        new: Shape,
-        local: Shape,
-        last_shapes: Mapping[int, Shape],
+        old: Schema,
+        expected: Schema,
+        new: Schema,
+        local: Schema,
+        last_schemas: Mapping[int, Schema],
         *,
         is_outermost: bool,
     ) -> None:
         """`expected` is the shape of the first migration's argument, and `local` this build's type for `new`.
 
-        `last_shapes` lacks the versions that the cluster has skipped. `is_outermost`: no type with a migration contains
+        `last_schemas` lacks the versions that the cluster has skipped. `is_outermost`: no type with a migration contains
         this one, so no other migration gets the result.
         """
         self._runner, self._old, self._expected, self._new, self._local = runner, old, expected, new, local
-        self._last_shapes, self._is_outermost = last_shapes, is_outermost
+        self._last_schemas, self._is_outermost = last_schemas, is_outermost
         self._versions = range(old.version, new.version)
         self._bases = {version: base_with_migration(local.cls, version + 1) for version in self._versions}
 
@@ -217,12 +217,12 @@ class _MigrationChain:
         """Return a value in today's version. Raises `TypeChanged`."""
         earlier_fields, former_keys = dict[str, Any](), set[str]()
         for version in self._versions:
-            previous = self._last_shapes.get(version, self._old)
+            previous = self._last_schemas.get(version, self._old)
             is_record = is_map(value) and previous.kind == "record"
             if is_record:
                 value = without(value, TAG, UNSET_KEY)
                 earlier_fields |= value
-            is_exact = version in self._last_shapes or version == self._old.version
+            is_exact = version in self._last_schemas or version == self._old.version
             call = MigrationCall(value, previous, is_previous_exact=is_exact)
             value = self._run_one(call, version, value if is_record else None)
             former_keys |= call.former_keys
@@ -242,7 +242,7 @@ class _MigrationChain:
 
         `argument` has the fields that the function gets. It is None if the type was no record in `version`.
         """
-        next_shape = self._last_shapes.get(version + 1, self._new)
+        next_schema = self._last_schemas.get(version + 1, self._new)
         is_last = self._is_outermost and version == self._versions[-1]
         result = self._runner.run_for_type(call, self._local, version, is_last=is_last)
 
@@ -250,7 +250,7 @@ class _MigrationChain:
         second_call = call.with_former_meanings() if self._has_reused_names else None
         if second_call is not None:
             second_result = self._runner.run_for_type(second_call, self._local, version, is_last=False)
-            result = call.with_present_meanings(second_result, result, next_shape)
+            result = call.with_present_meanings(second_result, result, next_schema)
         if not is_map(result):  # all that follows is about fields
             return result
 
@@ -259,26 +259,26 @@ class _MigrationChain:
             result = without(result, *_left_to_class_defaults(call.returned, given_fields, self._local, self._new))
         base = self._bases[version]
         if base is not None and argument is not None:  # the function was written for a base class
-            result = with_fields_of_subclass(result, argument, shape_of(base), next_shape)
-        if version + 1 not in self._last_shapes:  # the cluster has skipped that version, so its fields are not known
+            result = with_fields_of_subclass(result, argument, schema_of(base), next_schema)
+        if version + 1 not in self._last_schemas:  # the cluster has skipped that version, so its fields are not known
             return result
         if TAG not in result:  # an instance, which has a tag, has only the fields of today's class
-            for key in _keys_of_former_fields(result, given_fields, self._expected, next_shape):
+            for key in _keys_of_former_fields(result, given_fields, self._expected, next_schema):
                 del result[key]
-        return _with_later_fields(result, next_shape)
+        return _with_later_fields(result, next_schema)
 
 
-def _last_shape_of_each_version(new: Shape) -> dict[int, Shape]:
+def _last_schema_of_each_version(new: Schema) -> dict[int, Schema]:
     """Return the last shape that a type has had in each version that the cluster has run, up to today's `new`."""
-    last_shapes = {new.version: new}
+    last_schemas = {new.version: new}
     later = new
     while later.before_migration is not None and later.before_migration.version < later.version:
         later = _with_declared_additions(later.before_migration, later)
-        last_shapes[later.version] = later
-    return last_shapes
+        last_schemas[later.version] = later
+    return last_schemas
 
 
-def _with_declared_additions(earlier: Shape, later: Shape) -> Shape:
+def _with_declared_additions(earlier: Schema, later: Schema) -> Schema:
     """Return the record `earlier`, with the defaults that `aioraft.added` declares only in `later`, after a migration.
 
     So that line also corrects what the migration gets for a value that lacks the field.
@@ -290,7 +290,7 @@ def _with_declared_additions(earlier: Shape, later: Shape) -> Shape:
         if earlier_key not in earlier.origins or earlier_key in earlier.field_history.added:
             continue  # it is no field, or had a declaration of its own
         # If the migration has changed the field's type, the declared value is no valid argument for it.
-        if shape_digest(earlier.parts[earlier_key]) == shape_digest(later.parts[key]):
+        if schema_digest(earlier.parts[earlier_key]) == schema_digest(later.parts[key]):
             corrected[earlier_key] = later.origins[key]._replace(first_key=earlier.origins[earlier_key].first_key)
     if not corrected:
         return earlier
@@ -298,7 +298,7 @@ def _with_declared_additions(earlier: Shape, later: Shape) -> Shape:
     return dataclasses.replace(earlier, origins=earlier.origins | corrected, field_history=field_history)
 
 
-def _with_stray_fields(previous: Shape, stored: Shape, new: Shape) -> Shape:
+def _with_stray_fields(previous: Schema, stored: Schema, new: Schema) -> Schema:
     """Return the shape of a migration's argument: `previous`, the last before it, with further fields of `stored`.
 
     Those are the fields of a client, or of a release that was rolled back. A field that `previous` has dropped stays
@@ -323,7 +323,7 @@ def _with_stray_fields(previous: Shape, stored: Shape, new: Shape) -> Shape:
     )
 
 
-def _left_to_class_defaults(instance: Any, argument: Any, local: Shape, record: Shape) -> list[str]:
+def _left_to_class_defaults(instance: Any, argument: Any, local: Schema, record: Schema) -> list[str]:
     """Return the fields with `aioraft.added` that a migration has not set in the `instance` that it has returned.
 
     The instance has the class's default for them, which is meant for new values. They must get the declared value
@@ -348,7 +348,7 @@ def _left_to_class_defaults(instance: Any, argument: Any, local: Shape, record: 
     return found
 
 
-def _keys_of_former_fields(result: Any, argument: Any, expected: Shape, record: Shape) -> set[str]:
+def _keys_of_former_fields(result: Any, argument: Any, expected: Schema, record: Schema) -> set[str]:
     """Return the keys in a migration's result that stand for former fields, whose names `record` has given to others.
 
     `expected` is the shape of `argument`. The new fields must not get these values. A field is a pair here, of its key
@@ -371,7 +371,7 @@ def _keys_of_former_fields(result: Any, argument: Any, expected: Shape, record: 
     }
 
 
-def _with_later_fields(result: Any, record: Shape) -> Any:
+def _with_later_fields(result: Any, record: Schema) -> Any:
     """Give a migration's result the fields that `record` has gained or renamed since that was written.
 
     Works in place.

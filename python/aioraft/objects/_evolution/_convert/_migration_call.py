@@ -14,19 +14,19 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ...._binding._codec._lowering import encoder
-from ...._binding._codec._schemas import Shape
+from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin
 from .._describe._migrations import TypeChanged
 from ._removed_fields import deep_copy, former_fields_of, successors_of, with_former_fields
 from ._translation import KEPT_SUFFIX
 from ._values import is_map, over_records
 
-_UNKNOWN: Final = Shape("Any")
+_UNKNOWN: Final = Schema("Any")
 
 
 class MigrationCall:
     def __init__(
-        self, value: Any, previous: Shape = _UNKNOWN, *, is_previous_exact: bool = True, lists_hidden: bool = False
+        self, value: Any, previous: Schema = _UNKNOWN, *, is_previous_exact: bool = True, lists_hidden: bool = False
     ) -> None:
         """`previous` is the value's shape in the previous build.
 
@@ -87,7 +87,7 @@ class MigrationCall:
             self._value, self._previous, is_previous_exact=self._is_previous_exact, lists_hidden=self._lists_hidden
         )
 
-        def add_disguised_fields(fields: Any, record: Shape) -> Any:
+        def add_disguised_fields(fields: Any, record: Schema) -> Any:
             present_keys = {*fields}
             experiment._add_former_fields(fields, record)
             for key in [key for key in fields if key not in present_keys]:
@@ -102,7 +102,7 @@ class MigrationCall:
             return error
         return None
 
-    def _add_former_fields(self, fields: Any, record: Shape) -> Any:
+    def _add_former_fields(self, fields: Any, record: Schema) -> Any:
         """Give one record of the argument the fields that it had as `record`, in the previous build. Works in place."""
         listed = fields.keys()
         former_fields, successors = former_fields_of(fields), successors_of(fields)
@@ -172,7 +172,7 @@ class MigrationCall:
     def with_former_meanings(self) -> MigrationCall | None:
         """Return a second call, in which such a name has its former field's value. None if there is no such name."""
 
-        def restore_former_fields(fields: Any, record: Shape) -> Any:
+        def restore_former_fields(fields: Any, record: Schema) -> Any:
             for key, origin in record.origins.items():
                 kept_key = origin.first_key + KEPT_SUFFIX  # where `Migrating` has put the field that lost its name
                 if kept_key in fields:
@@ -185,20 +185,20 @@ class MigrationCall:
             return None
         return MigrationCall(value, self._previous, is_previous_exact=self._is_previous_exact)
 
-    def with_present_meanings(self, second_result: Any, result: Any, shape: Shape) -> Any:
+    def with_present_meanings(self, second_result: Any, result: Any, schema: Schema) -> Any:
         """Return the second call's result, in which each reused name has its present field's value from `result` again.
 
-        `shape` is that of both results. Raises `TypeChanged` if they do not have the same records.
+        `schema` is that of both results. Raises `TypeChanged` if they do not have the same records.
         """
 
         def reused_fields_in(value: Any) -> list[tuple[Any, str]]:
             found = list[tuple[Any, str]]()
 
-            def collect(fields: Any, record: Shape) -> Any:
+            def collect(fields: Any, record: Schema) -> Any:
                 found.extend((fields, key) for key in self._reused_keys.get(record.name, ()))
                 return fields
 
-            over_records(value, shape, collect, self.former_keys)
+            over_records(value, schema, collect, self.former_keys)
             return found
 
         former, present = reused_fields_in(second_result), reused_fields_in(result)

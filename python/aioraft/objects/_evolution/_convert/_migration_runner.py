@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...._binding._codec._lowering import revealing_encoder
-from ...._binding._codec._schemas import TAG, Migrations, Shape
+from ...._binding._codec._schemas import TAG, Migrations, Schema
 from ...._binding._codec._type_hints import style_of
 from ...._binding._codec._values import builtin, encoder, writer
 from ...._binding._errors import ConfigError, safe_repr
@@ -19,7 +19,7 @@ from ...._binding._state_machine import LOCAL_ERRORS
 from .._describe._error_hints import missing_migration_message
 from .._describe._migrations import TypeChanged
 from ._migration_call import MigrationCall
-from ._removed_field_errors import merely_rejects_fields, site_of
+from ._removed_field_errors import context_of, merely_rejects_fields
 from ._values import is_map
 
 _PACKAGE_FOLDER: Final = Path(__file__).parents[3]
@@ -34,7 +34,7 @@ class MigrationRunner:
         self._repeatable: set[Callable[[Any], Any]] = set()
         """The functions that have given the same result twice for their first value."""
 
-    def run_for_type(self, call: MigrationCall, local: Shape, version: int, *, is_last: bool) -> Any:
+    def run_for_type(self, call: MigrationCall, local: Schema, version: int, *, is_last: bool) -> Any:
         """As `run`, for one of this build's types."""
         return self.run(call, local.name, local.migrations, version, has_secrets=local.has_secrets, is_last=is_last)
 
@@ -82,14 +82,14 @@ class MigrationRunner:
         """
         error = call.error_with_removed_fields
         # A function that rejects the fields does so for every value. One look at each of its lines is enough.
-        if error is None or site_of(error) in self._checked_errors:
+        if error is None or context_of(error) in self._checked_errors:
             return
         if not merely_rejects_fields(call, function, error):
             problem = f"{subject} failed with {_describe_failure(error)}"
             if self._is_trial:
                 raise TypeChanged(f"{problem}: correct it")
             _warn_once(f"{problem}, and was run again without the removed fields of inner records: correct it")
-        self._checked_errors.add(site_of(error))
+        self._checked_errors.add(context_of(error))
 
 
 @functools.cache

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...._binding._codec._schemas import TAG, Shape
+from ...._binding._codec._schemas import TAG, Schema
 from .._describe._field_identity import former_names
 from ._values import is_map, without
 
@@ -81,7 +81,7 @@ def deep_copy(value: Any) -> Any:
     return with_former_fields(copy, deep_copy(value.former_fields) | renamed, value.successors)
 
 
-def with_present_keys(fields: Any, record: Shape) -> Any:
+def with_present_keys(fields: Any, record: Schema) -> Any:
     """Give the fields in a map of unknown shape the names that they have in `record`. Works in place."""
     listed = fields.keys()  # `in fields` would also find the former fields
     for key in record.parts:
@@ -93,7 +93,7 @@ def with_present_keys(fields: Any, record: Shape) -> Any:
     return fields
 
 
-def unlist_former_fields(former_keys: set[str], fields: Any, record: Shape) -> Any:
+def unlist_former_fields(former_keys: set[str], fields: Any, record: Schema) -> Any:
     """Take the former fields out of a record that a migration has returned. Its class might refuse or keep them.
 
     A later migration still finds them by their names.
@@ -104,7 +104,7 @@ def unlist_former_fields(former_keys: set[str], fields: Any, record: Shape) -> A
     return with_former_fields(fields, {key: fields.pop(key) for key in passed_on}, {})
 
 
-def with_fields_of_subclass(result: Any, argument: Any, base: Shape, subclass: Shape) -> Any:
+def with_fields_of_subclass(result: Any, argument: Any, base: Schema, subclass: Schema) -> Any:
     """Complete the result of a base class's migration with the subclass's fields from its argument."""
     if result.get(TAG, base.name) != base.name:  # it has returned an instance of another class, on purpose
         return result

@@ -19,12 +19,12 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._schemas import TAG, UNSET_KEY, Shape, shape_of
+from ...._binding._codec._schemas import TAG, UNSET_KEY, Schema, schema_of
 from ...._binding._codec._type_hints import msgspec, style_of
 from ...._binding._codec._values import PLAIN, builtin, decoder, encoder, raw, untyped_writer, writer
-from .._describe._encoding import describe, parse_description, shape_digest, with_gate
+from .._describe._encoding import describe, parse_description, schema_digest, with_gate
 from .._describe._error_hints import WHOLE_VALUE, Place
-from ._history import Revision, ShapeHistory, history_of
+from ._history import Revision, SchemaHistory, history_of
 from ._migrating import Migrating
 from ._removed_fields import with_present_keys
 from ._translation import Mode
@@ -32,10 +32,10 @@ from ._values import Converter, is_map, member_of, parts_in
 
 _log: Final = logging.getLogger("aioraft.objects")
 
-PackedShape: TypeAlias = bytes
+PackedSchema: TypeAlias = bytes
 """The id of a shape, followed by its compressed description."""
 
-SHAPE_ID_BYTES: Final = 4
+SCHEMA_ID_BYTES: Final = 4
 
 _TYPED_MARKER: Final = b"\xc1"
 """Begins a typed result or a parcel. No MessagePack begins with this byte."""
@@ -53,34 +53,34 @@ _INSTANCES: Final = 0x6C
 
 
 @functools.lru_cache(1024)
-def _pack(shape: Shape) -> PackedShape:
+def _pack(schema: Schema) -> PackedSchema:
     """Return one of this build's types as replicas store it. The id leaves out defaults, which may vary by process."""
-    description = describe(shape)
-    return shape_digest(parse_description(description))[:SHAPE_ID_BYTES] + zlib.compress(description)
+    description = describe(schema)
+    return schema_digest(parse_description(description))[:SCHEMA_ID_BYTES] + zlib.compress(description)
 
 
-def packed_shape_of(hint: Any) -> PackedShape:
+def packed_schema_of(hint: Any) -> PackedSchema:
     """Return the shape to keep with the results of this declared type. Empty if the type says nothing about them."""
-    shape = shape_of(hint)
-    return b"" if shape.kind in ("Any", "None", "other") else _pack(shape)
+    schema = schema_of(hint)
+    return b"" if schema.kind in ("Any", "None", "other") else _pack(schema)
 
 
 def is_typed(kept: bytes) -> bool:
     return kept.startswith(_TYPED_MARKER)
 
 
-def encode_typed(result: object) -> tuple[bytes, set[PackedShape]]:
+def encode_typed(result: object) -> tuple[bytes, set[PackedSchema]]:
     """Encode each record and enum in a result by its own class, and return their shapes too. Without any it is bare."""
-    shapes = set[PackedShape]()
+    schemas = set[PackedSchema]()
 
     def wrap(value: Any, kind: type, code: int) -> Any:
-        shape, write = _codec_of(kind, code)
-        shapes.add(shape)
-        return msgspec().msgpack.Ext(code, shape[:SHAPE_ID_BYTES] + write(value))
+        schema, write = _codec_of(kind, code)
+        schemas.add(schema)
+        return msgspec().msgpack.Ext(code, schema[:SCHEMA_ID_BYTES] + write(value))
 
     def with_typed_parts(value: Any) -> Any:
         kind = value.__class__
-        if _has_shape(kind):
+        if _has_schema(kind):
             return wrap(value, kind, _INSTANCE)
         if not issubclass(kind, (dict, list, tuple, set, frozenset)):
             return value
@@ -89,25 +89,25 @@ def encode_typed(result: object) -> tuple[bytes, set[PackedShape]]:
             return value
         if is_map(value):
             return {key: with_typed_parts(item) for key, item in value.items()}
-        if kind is list and len(item_kinds) == 1 and _has_shape(value[0].__class__):
+        if kind is list and len(item_kinds) == 1 and _has_schema(value[0].__class__):
             return wrap(value, value[0].__class__, _INSTANCES)
         return [*map(with_typed_parts, value)]
 
     data = untyped_writer()(with_typed_parts(result))
-    return (_TYPED_MARKER + data if shapes else data), shapes
+    return (_TYPED_MARKER + data if schemas else data), schemas
 
 
 @functools.lru_cache(1024)
-def _has_shape(kind: type) -> bool:
+def _has_schema(kind: type) -> bool:
     """Whether a class is a record or an enum: one whose next build may read its values differently."""
     return style_of(kind) is not None or issubclass(kind, enum.Enum)
 
 
 @functools.lru_cache(1024)
-def _codec_of(kind: type, code: int) -> tuple[PackedShape, Callable[[object], bytes]]:
+def _codec_of(kind: type, code: int) -> tuple[PackedSchema, Callable[[object], bytes]]:
     """Return the shape of a class, and the encoder for one instance, or by the code `_INSTANCES` for a list of them."""
     hint = types.GenericAlias(list, kind) if code == _INSTANCES else kind
-    return _pack(shape_of(kind)), writer(hint)
+    return _pack(schema_of(kind)), writer(hint)
 
 
 # On a replica
@@ -129,7 +129,7 @@ def _over_typed_parts(value: Any, change: Callable[[bytes], Any]) -> Any:
 
 def _encode_bare(value: Any) -> bytes:
     """Encode a decoded result without its extensions: each is replaced by the value in it, without the shape's id."""
-    return encoder()(_over_typed_parts(value, lambda content: raw()(content[SHAPE_ID_BYTES:])))
+    return encoder()(_over_typed_parts(value, lambda content: raw()(content[SCHEMA_ID_BYTES:])))
 
 
 def bare(kept: bytes) -> bytes:
@@ -137,19 +137,19 @@ def bare(kept: bytes) -> bytes:
     return _encode_bare(builtin(kept[1:])) if is_typed(kept) else kept
 
 
-def parcel_of(kept: bytes, find_shape: Callable[[bytes], PackedShape | None]) -> bytes:
-    """Return a typed result with its shapes, which `find_shape` returns by their ids. A bare result stays as it is."""
+def parcel_of(kept: bytes, find_schema: Callable[[bytes], PackedSchema | None]) -> bytes:
+    """Return a typed result with its shapes, which `find_schema` returns by their ids. A bare result stays as it is."""
     if not is_typed(kept):
         return kept
-    shape_ids = set[bytes]()
-    _over_typed_parts(builtin(kept[1:]), lambda content: shape_ids.add(content[:SHAPE_ID_BYTES]))
-    shapes = [*filter(None, map(find_shape, sorted(shape_ids)))]
-    return _TYPED_MARKER + encoder()((shapes, raw()(kept[1:])))
+    schema_ids = set[bytes]()
+    _over_typed_parts(builtin(kept[1:]), lambda content: schema_ids.add(content[:SCHEMA_ID_BYTES]))
+    schemas = [*filter(None, map(find_schema, sorted(schema_ids)))]
+    return _TYPED_MARKER + encoder()((schemas, raw()(kept[1:])))
 
 
-def parcel_of_declared(data: bytes, shape: PackedShape) -> bytes:
+def parcel_of_declared(data: bytes, schema: PackedSchema) -> bytes:
     """Return the parcel for a result that an idempotency key remembers, whose shape is stored apart from it."""
-    return _TYPED_MARKER + encoder()(([shape], msgspec().msgpack.Ext(_DECLARED, shape[:SHAPE_ID_BYTES] + data)))
+    return _TYPED_MARKER + encoder()(([schema], msgspec().msgpack.Ext(_DECLARED, schema[:SCHEMA_ID_BYTES] + data)))
 
 
 # Reading
@@ -158,50 +158,50 @@ def parcel_of_declared(data: bytes, shape: PackedShape) -> bytes:
 @functools.lru_cache(1024)
 def result_decoder(hint: Any) -> Callable[[bytes], Any]:
     """Return the decoder of a parcel or a bare result, for a reader that expects the type `hint`."""
-    local, decode = shape_of(hint), decoder(hint)
+    local, decode = schema_of(hint), decoder(hint)
     has_records = any(part.kind == "record" for part in local.walk())
 
     def read(data: bytes) -> Any:
         if is_typed(data):
-            shapes, value = builtin(data[1:])
+            schemas, value = builtin(data[1:])
         elif has_records:  # even a bare result follows the renames of their fields
-            shapes, value = (), builtin(data)
+            schemas, value = (), builtin(data)
         else:
             return decode(data)
-        shapes_by_id = {shape[:SHAPE_ID_BYTES]: shape for shape in shapes}
-        return decode(_encode_bare(_fit(value, local, shapes_by_id)))
+        schemas_by_id = {schema[:SCHEMA_ID_BYTES]: schema for schema in schemas}
+        return decode(_encode_bare(_fit(value, local, schemas_by_id)))
 
     return read
 
 
-def _fit(value: Any, local: Shape, shapes: Mapping[bytes, PackedShape]) -> Any:
+def _fit(value: Any, local: Schema, schemas: Mapping[bytes, PackedSchema]) -> Any:
     """Return a decoded result, or a part of one, in the form of this build's type `local`. Works in place.
 
     A typed part is translated from its shape. The rest counts as written in this build's version, perhaps before a
     rename. Raises ValueError.
     """
     if _is_typed_part(value):
-        shape_id, data = value.data[:SHAPE_ID_BYTES], value.data[SHAPE_ID_BYTES:]
-        if shape_id not in shapes:  # the replica no longer has it, so the part counts as bare
+        schema_id, data = value.data[:SCHEMA_ID_BYTES], value.data[SCHEMA_ID_BYTES:]
+        if schema_id not in schemas:  # the replica no longer has it, so the part counts as bare
             value = builtin(data)
         elif value.code != _INSTANCES:
-            return raw()(_translator(shapes[shape_id], local, value.code)(data))
-        elif local.kind == "list" and _translator(shapes[shape_id], local.parts["0"], _INSTANCE) is unchanged:
+            return raw()(_translator(schemas[schema_id], local, value.code)(data))
+        elif local.kind == "list" and _translator(schemas[schema_id], local.parts["0"], _INSTANCE) is unchanged:
             return value  # this saves splitting the list
         else:
             items = decoder(types.GenericAlias(list, raw()))(data)
-            value = [msgspec().msgpack.Ext(_INSTANCE, shape_id + bytes(item)) for item in items]
+            value = [msgspec().msgpack.Ext(_INSTANCE, schema_id + bytes(item)) for item in items]
 
     member, _ = member_of(local, value)
     if member is not None and member.kind == "record" and is_map(value):
         _fit_bare_record(value, member)
     for index, part in parts_in(value, member):
         if part.parts or part.name:  # a scalar of a builtin type has nothing to translate
-            value[index] = _fit(value[index], part, shapes)
+            value[index] = _fit(value[index], part, schemas)
     return value
 
 
-def _fit_bare_record(fields: Any, record: Shape) -> None:
+def _fit_bare_record(fields: Any, record: Schema) -> None:
     """Follow this build's `rename`, `removed` and `added` in a map of unknown shape. Works in place."""
     parsed = _parsed(record)
     with_present_keys(fields, parsed)
@@ -220,37 +220,37 @@ def _fit_bare_record(fields: Any, record: Shape) -> None:
 
 
 @functools.lru_cache(1024)
-def _parsed(local: Shape) -> Shape:
+def _parsed(local: Schema) -> Schema:
     """Return one of this build's types as if it came from the log: only such a shape has traits and origins."""
     return parse_description(describe(local))
 
 
 @functools.lru_cache(1024)
-def _translator(packed: PackedShape, local: Shape, code: int) -> Callable[[bytes], bytes]:
+def _translator(packed: PackedSchema, local: Schema, code: int) -> Callable[[bytes], bytes]:
     """Return what converts a typed part from its writer's shape to this build's type.
 
     `code` is that of its extension.
     """
-    if local.kind == "Any" or packed[:SHAPE_ID_BYTES] == _pack(local)[:SHAPE_ID_BYTES]:
+    if local.kind == "Any" or packed[:SCHEMA_ID_BYTES] == _pack(local)[:SCHEMA_ID_BYTES]:
         return unchanged
     # A history of two revisions: the writer's, and as its child the reader's.
-    descriptions = zlib.decompress(packed[SHAPE_ID_BYTES:]), describe(local)
+    descriptions = zlib.decompress(packed[SCHEMA_ID_BYTES:]), describe(local)
     history = history_of(
         tuple(Revision(number, with_gate(text, is_open=True), 0, 0) for number, text in enumerate(descriptions))
     )
-    is_same_class = any(member.name == history.shapes[0].name for member in local.members)
+    is_same_class = any(member.name == history.schemas[0].name for member in local.members)
     if code == _DECLARED or is_same_class:  # a function's annotation is the same type, whatever its name
         return history.migrating((0,), 1, local, Mode.PLAIN, _ResultMigrating).of
     return _translator_to_other_class(history, local)
 
 
-def _translator_to_other_class(history: ShapeHistory, local: Shape) -> Callable[[bytes], bytes]:
+def _translator_to_other_class(history: SchemaHistory, local: Schema) -> Callable[[bytes], bytes]:
     """Return what converts an instance of revision 0 for a reader that expects a class of another name, `local`.
 
     `Queue.result` takes any class with fitting fields. Its version says nothing about the version of the writer's
     class, so only the inner classes that both have are migrated.
     """
-    written = history.shapes[0]
+    written = history.schemas[0]
     not_migrated = {part.name for part in local.walk() if part.version > 1} - {part.name for part in written.walk()}
     if not_migrated:
         _log.warning(
@@ -265,19 +265,19 @@ def _translator_to_other_class(history: ShapeHistory, local: Shape) -> Callable[
 
 
 class _ResultMigrating(Migrating):
-    def _plan_untyped(self, new: Shape, place: Place) -> Converter:
+    def _plan_untyped(self, new: Schema, place: Place) -> Converter:
         """Treat a part that was written as `Any` like a bare result, and run no migration on it.
 
         Today's build may have written it: an instance of a generic class does not name its parameters.
         """
         if new not in self._local_parts:  # it is a part of a former shape, on the way to a migration
             return unchanged
-        return functools.partial(_fit, local=self._local_parts[new], shapes={})
+        return functools.partial(_fit, local=self._local_parts[new], schemas={})
 
 
 class _InnerClassesMigrating(_ResultMigrating):
     """Converts only the inner classes that the reader's type has too, and leaves the outer record as it is."""
 
-    def __init__(self, old: Shape, *rest: Any) -> None:
+    def __init__(self, old: Schema, *rest: Any) -> None:
         super().__init__(old, *rest)
         self.convert = self._plan(old, self._with_present_parts(old, None, {}), Place(WHOLE_VALUE))

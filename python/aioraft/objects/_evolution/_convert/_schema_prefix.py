@@ -1,6 +1,6 @@
 """A stored value of a registered object is its writer's bytes, after a *prefix* that says which shape they have.
 
-The prefix lists numbers of revisions in the object's `ShapeHistory`. Values of revision 0 need none, so an object whose
+The prefix lists numbers of revisions in the object's `SchemaHistory`. Values of revision 0 need none, so an object whose
 type never changes stores nothing extra, and enters the registry without being rewritten.
 """
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from ...._binding._codec._values import builtin, decoder, encoder, raw, trusting_writer
 from ...._binding._errors import UnknownFieldError, UnreadableValueError, safe_repr
 from ...._binding._wire._outcomes import digest_of
-from ._history import ShapeHistory
+from ._history import SchemaHistory
 from ._schema_prefix import NIL, has_prefix, prefix_of, split_prefix
 from ._translation import Misfit, NeedsReadersCode
 
@@ -49,7 +49,7 @@ def key_for_errors(key: object) -> object:
 class StoredValues:
     __slots__ = ("history", "member_revisions", "read", "write")
 
-    def __init__(self, row_hint: Any, history: ShapeHistory) -> None:
+    def __init__(self, row_hint: Any, history: SchemaHistory) -> None:
         """`row_hint` is the type of a row: a value, or a pair that ends with one."""
         self.history = history
         self.member_revisions: tuple[int, ...] = ()
@@ -96,7 +96,7 @@ class StoredValues:
         """Whether only a stored value with the same bytes equals this one."""
         if bytes(value).startswith(TOKEN):
             return False
-        kinds = [shape.kind for shape in self.history.shapes]
+        kinds = [schema.kind for schema in self.history.schemas]
         if kinds == ["Any"]:  # there, 1 also equals 1.0 and True
             return type(builtin(value)) in (str, bytes)
         return kinds in (["str"], ["bytes"], ["int"])

@@ -14,10 +14,10 @@ from collections.abc import Callable, Set
 from typing import Any, Final, TypeAlias
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape
+from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema
 from ...._binding._codec._utc_offsets import Zoned
 from ...._binding._codec._values import builtin, decoder, encoder
-from .._describe._encoding import first_version_of, shape_digest
+from .._describe._encoding import first_version_of, schema_digest
 from .._describe._error_hints import (
     WHOLE_VALUE,
     Place,
@@ -39,7 +39,7 @@ together, or two fields of which a release has dropped one and added the other, 
 KEPT_SUFFIX: Final = " (kept)"
 """Ends the key of a field that an overwrite has kept, if its writer has another field of that name."""
 
-_ANY: Final = Shape("Any")
+_ANY: Final = Schema("Any")
 
 _FieldPlan: TypeAlias = tuple[str, str | None, Converter, Converter | None]
 """A field's new key, its stored key, the converter of its value, and what makes its value if it is missing."""
@@ -74,12 +74,12 @@ class Mode(enum.Flag):
 
 
 class Translation:
-    """From the shape `old` to the shape `new`, both of one `ShapeHistory`.
+    """From the shape `old` to the shape `new`, both of one `SchemaHistory`.
 
     Its attributes say what the plan has found.
     """
 
-    def __init__(self, old: Shape, new: Shape, distinct_names: DistinctNames, mode: Mode = Mode.PLAIN) -> None:
+    def __init__(self, old: Schema, new: Schema, distinct_names: DistinctNames, mode: Mode = Mode.PLAIN) -> None:
         self.refusals: list[str] = []
         """The changes that no value survives which has that part, each with its remedy."""
         self.may_fail = False
@@ -92,7 +92,7 @@ class Translation:
         self.lacks_migration = False
         """Whether a part of `old` has a later version than in `new`."""
         self._distinct_names, self._mode = distinct_names, mode
-        self._converters: dict[tuple[Shape, Shape], Converter] = {}
+        self._converters: dict[tuple[Schema, Schema], Converter] = {}
         self.convert = self._plan(old, new, Place(WHOLE_VALUE))
 
     def of(self, data: bytes) -> bytes:
@@ -108,13 +108,13 @@ class Translation:
         except (TypeError, ValueError):
             raise Misfit("it does not have the shape with which it was stored", WHOLE_VALUE) from None
 
-    def _between(self, old: Shape, new: Shape) -> Translation:
+    def _between(self, old: Schema, new: Schema) -> Translation:
         """Return a translation of the same kind for two other shapes, whose findings do not count for this one."""
         return Translation(old, new, self._distinct_names, self._mode)
 
     # The plan. Each method returns the converter for one pair of parts, and records in the attributes what it finds.
 
-    def _plan(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan(self, old: Schema, new: Schema, place: Place) -> Converter:
         """Return the converter for a pair of parts, and plan each pair only once."""
         if (old, new) not in self._converters:
             # A type may contain itself. Its inner use gets this stand-in, which finds the finished converter later.
@@ -122,12 +122,12 @@ class Translation:
             self._converters[old, new] = self._plan_pair(old, new, place)
         return self._converters[old, new]
 
-    def _plan_pair(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan_pair(self, old: Schema, new: Schema, place: Place) -> Converter:
         """Choose the plan that suits the kinds and versions of two parts."""
         if new.kind in ("Any", "other"):  # it takes every value, or its class decides
             return unchanged
         # The other modes change even a value that has the reader's own shape.
-        if self._mode in (Mode.PLAIN, Mode.LOSSLESS) and shape_digest(old) == shape_digest(new):
+        if self._mode in (Mode.PLAIN, Mode.LOSSLESS) and schema_digest(old) == schema_digest(new):
             return unchanged
         if old.kind in ("Any", "other"):
             return self._plan_untyped(new, place)
@@ -153,7 +153,7 @@ class Translation:
         convert = self._plan_container(old, new, place)
         return convert if has_same_form else self._checking(convert, old, new, place)
 
-    def _plan_container(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan_container(self, old: Schema, new: Schema, place: Place) -> Converter:
         """Plan for the items of a list, tuple or dict. An item without a place in `new` stays as it is."""
         converters = {
             key: self._plan(old_part, new_part or _ANY, place)
@@ -163,14 +163,14 @@ class Translation:
             return unchanged  # so that the caller need not decode the value
         return over_parts(old, converters)
 
-    def _plan_untyped(self, new: Shape, place: Place) -> Converter:
+    def _plan_untyped(self, new: Schema, place: Place) -> Converter:
         """Plan for values that were stored as `Any`, of which each may or may not fit `new`."""
         if all(part.version == 1 for part in new.walk()):
             return self._checking(self._plan(new, new, place), _ANY, new, place)
         # Such values are older than the type, and so older than its migrations.
         return self._plan(first_version_of(new), new, place)
 
-    def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan_migration(self, old: Schema, new: Schema, place: Place) -> Converter:
         """A replica has no migrations. The subclass `Migrating` runs them here."""
         return self._left_to_reader(f"it needs the migration of {new} to version {old.version + 1}", place)
 
@@ -184,7 +184,7 @@ class Translation:
 
         return refuse
 
-    def _plan_union(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan_union(self, old: Schema, new: Schema, place: Place) -> Converter:
         """Plan for two types of which at least one is a union. The other counts as a union with one member."""
         converters = {member: self._plan_member(old, member, new, place) for member in old.members}
         # If None is all that the two have in common, the type was changed, and not merely narrowed.
@@ -195,7 +195,7 @@ class Translation:
             return unchanged
         return by_member(old, converters)
 
-    def _plan_member(self, old_union: Shape, old: Shape, new_union: Shape, place: Place) -> Converter:
+    def _plan_member(self, old_union: Schema, old: Schema, new_union: Schema, place: Place) -> Converter:
         """Plan for the values of `old`, one member of `old_union`, and mark them as `new_union` marks its members."""
         new = counterpart(old_union, old, new_union)
         if new is None:
@@ -217,7 +217,7 @@ class Translation:
             return lambda value: without(convert(value), TAG)
         return convert
 
-    def _plan_scalar(self, old: Shape, new: Shape, place: Place) -> Converter:
+    def _plan_scalar(self, old: Schema, new: Schema, place: Place) -> Converter:
         """Plan for a type without parts. Its values stay, and are checked if `new` may take fewer of them."""
         convert = _canonical(new.kind) if Mode.CANONICAL in self._mode else unchanged
         # A type such as `HttpUrl` is stored as text. Only its class knows which texts it takes.
@@ -234,7 +234,7 @@ class Translation:
             return convert
         return self._checking(_whole_float_as_int if new.kind == "int" else convert, old, new, place)
 
-    def _plan_record(self, old: Shape, new: Shape) -> Converter:
+    def _plan_record(self, old: Schema, new: Schema) -> Converter:
         """Plan for two records of the same version: follow the renames, and give missing fields their defaults."""
         refusal = self._refuse_possible_rename(old, new)
         if refusal is not None:
@@ -289,7 +289,7 @@ class Translation:
 
         return translate
 
-    def _refuse_possible_rename(self, old: Shape, new: Shape) -> Converter | None:
+    def _refuse_possible_rename(self, old: Schema, new: Schema) -> Converter | None:
         """Return a refusing converter if one release has dropped a field of `old`, and added one of `new`.
 
         If that was a rename, a reader would silently get the default instead of the stored value.
@@ -304,30 +304,30 @@ class Translation:
                 return self._refusing(message, Place(f"{old}.{gone}", new))
         return None
 
-    def _plan_default(self, old: Shape, stored_key: str | None, new: Shape, key: str) -> Converter | None:
+    def _plan_default(self, old: Schema, stored_key: str | None, new: Schema, key: str) -> Converter | None:
         """Return what makes the value of the field `key` where a stored value lacks it. It ignores its argument.
 
         `stored_key` is the field's key in `old`, if that has it. The result None leaves the field to the reader's
         class.
         """
         # As a rule, such a value gets the default with which the field was first added.
-        _, default, default_shape = new.origins[key]
+        _, default, default_schema = new.origins[key]
         is_optional = key in new.traits.get("defaults", ())
         is_declared_added = key in new.field_history.added
         if stored_key is not None and stored_key in old.detail.get("defaults", ()):
             # Only a Struct with `omit_defaults` has that detail. It has left out a field that had its writer's default.
-            default, default_shape = old.traits.get("defaults", {}).get(stored_key), old.parts[stored_key]
+            default, default_schema = old.traits.get("defaults", {}).get(stored_key), old.parts[stored_key]
         elif old is new and is_declared_added:
             # A value in this very shape lacks the field. A class would have written it, so a caller without types has
             # left it out of a new value, and `added` is for older values only.
-            default, default_shape = new.traits.get("defaults", {}).get(key), new.parts[key]
+            default, default_schema = new.traits.get("defaults", {}).get(key), new.parts[key]
         elif is_optional and new.traits.get("derives") and not is_declared_added:
             return None  # the class's `__post_init__` may compute it
 
         if default is not None:
-            if stored_key is None and shape_digest(default_shape) != shape_digest(new.parts[key]):
+            if stored_key is None and schema_digest(default_schema) != schema_digest(new.parts[key]):
                 self.may_fail = True  # the field's type has changed since it got that default
-            return self._translating_default(default, default_shape, new, key)
+            return self._translating_default(default, default_schema, new, key)
         if is_optional or Mode.LENIENT in self._mode:
             return None
 
@@ -340,10 +340,10 @@ class Translation:
             self.may_fail = True
         return _raising(message, Place.of_field(new, key), lambda _: True)
 
-    def _translating_default(self, default: bytes, default_shape: Shape, new: Shape, key: str) -> Converter:
-        """Return what makes an encoded default, which has `default_shape`, into a value of the field's present type."""
+    def _translating_default(self, default: bytes, default_schema: Schema, new: Schema, key: str) -> Converter:
+        """Return what makes an encoded default, which has `default_schema`, into a value of the field's present type."""
         # Planned apart, and only when it is needed: its refusals concern only the values that lack the field.
-        translation = functools.cache(lambda: self._between(default_shape, new.parts[key]))
+        translation = functools.cache(lambda: self._between(default_schema, new.parts[key]))
 
         def make_default(_: object) -> Any:
             try:
@@ -356,7 +356,7 @@ class Translation:
 
         return make_default
 
-    def _checking(self, convert: Converter, old: Shape, new: Shape, place: Place) -> Converter:
+    def _checking(self, convert: Converter, old: Schema, new: Schema, place: Place) -> Converter:
         """Return a converter that runs `convert`, and refuses the results that `new` cannot hold."""
         self.may_fail = True
         if Mode.LENIENT in self._mode:
@@ -393,7 +393,7 @@ def _raising(message: str, place: Place, affects: Callable[[Any], bool]) -> Conv
     return refuse_affected
 
 
-def _check_rest_has_defaults(stored: dict[str, Any], old: Shape, accounted_for: Set[str]) -> None:
+def _check_rest_has_defaults(stored: dict[str, Any], old: Schema, accounted_for: Set[str]) -> None:
     """Raise `LosesField` for a stored field that the reader would drop. One with its default carries no information."""
     for key, item in stored.items():
         if key in accounted_for:
@@ -402,11 +402,11 @@ def _check_rest_has_defaults(stored: dict[str, Any], old: Shape, accounted_for: 
             raise LosesField(f"this build has no field {old}.{key}", f"{old}.{key}")
 
 
-def values_of(shape: Shape) -> set[str]:
+def values_of(schema: Schema) -> set[str]:
     """Return the repr of each value of an enum or literal. Other types have none."""
-    if shape.kind == "enum":
-        return set(shape.detail["values"].values())
-    return set(shape.detail.get("values", ()))
+    if schema.kind == "enum":
+        return set(schema.detail["values"].values())
+    return set(schema.detail.get("values", ()))
 
 
 def _whole_float_as_int(number: Any) -> Any:

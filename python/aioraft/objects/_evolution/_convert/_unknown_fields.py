@@ -1,4 +1,4 @@
-"""`Originals`: the rows of an own class's `Table` that have fields which this build lacks (rule E9).
+"""`UnknownFields`: the rows of an own class's `Table` that have fields which this build lacks (rule E9).
 
 The table has each row as this build reads it, so the copies of one build are equal. The whole row, its *original*,
 waits beside it, for a build that has those fields again. A migration of its type ends that.
@@ -12,10 +12,10 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from ...._binding._codec._schemas import Shape
+from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import encoder
 from ...._core import Rows
-from .._describe._encoding import describe, describe_loaded, parse_description, shape_digest, with_gate
+from .._describe._encoding import describe, describe_loaded, parse_description, schema_digest, with_gate
 from ._history import Revision, history_of
 from ._schema_prefix import prefix_of, split_prefix
 from ._translation import Misfit
@@ -23,15 +23,15 @@ from ._values import is_map
 
 
 @functools.lru_cache(1024)
-def drops_fields(stored: Shape, local: Shape) -> bool:
+def drops_fields(stored: Schema, local: Schema) -> bool:
     """Whether this build's type `local` lacks a field of the loaded shape `stored`."""
-    originals = Originals(local)  # its revision 0
+    originals = UnknownFields(local)  # its revision 0
     number = originals.revision_of(stored)
     return originals.history.translation((number,), 0).drops_fields
 
 
-class Originals:
-    def __init__(self, local: Shape, revisions: Iterable[Any] = ()) -> None:
+class UnknownFields:
+    def __init__(self, local: Schema, revisions: Iterable[Any] = ()) -> None:
         """`local` is this build's type of the rows, and `revisions` is from a snapshot."""
         self.rows = Rows()
         """Each original, with a prefix that names its shape in `history`."""
@@ -44,7 +44,7 @@ class Originals:
         self._offered = defaultdict[bytes, deque[bytes]](deque)
         """The originals among its arguments, by the row that this build makes of each."""
 
-    def revision_of(self, stored: Shape) -> int:
+    def revision_of(self, stored: Schema) -> int:
         """Return the number of another build's shape in `history`, and add it if it is new."""
         return self._find_or_add(describe_loaded(stored))
 
@@ -84,7 +84,7 @@ class Originals:
             self._keys_read.clear()
             self._offered.clear()
 
-    def offer(self, entry: object, arguments: Any, sent: Shape, reencode: Callable[[bytes], bytes]) -> None:
+    def offer(self, entry: object, arguments: Any, sent: Schema, reencode: Callable[[bytes], bytes]) -> None:
         """A build whose rows have the shape `sent` has written these arguments. The command may store some as rows.
 
         `reencode` returns a value as this build would store it, or unchanged if it is no row. `on_put` recognises it by
@@ -122,8 +122,8 @@ class Originals:
 
 @functools.lru_cache(1024)
 def _fingerprint_of(description: bytes) -> int:
-    """Return a number that identifies a shape in the history of some `Originals`, which snapshots store."""
-    return int.from_bytes(shape_digest(parse_description(description))[:6])
+    """Return a number that identifies a shape in the history of some `UnknownFields`, which snapshots store."""
+    return int.from_bytes(schema_digest(parse_description(description))[:6])
 
 
 def _containers_in(value: Any) -> Iterator[Any]:

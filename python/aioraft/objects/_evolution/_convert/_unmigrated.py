@@ -12,11 +12,11 @@ import functools
 from collections.abc import Iterator
 from typing import Any
 
-from ...._binding._codec._schemas import Shape
+from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin
 from .._describe._field_identity import matching_keys, matching_records
 from .._describe._pairing import counterpart, paired_parts
-from ._history import ShapeHistory
+from ._history import SchemaHistory
 from ._merging import FieldSet, removed_by_all
 from ._schema_prefix import split_prefix
 from ._values import member_of, parts_in
@@ -25,26 +25,26 @@ from ._values import member_of, parts_in
 class UnmigratedFields:
     """The fields that the writes of one revision may lose in this way."""
 
-    def __init__(self, history: ShapeHistory, writer: int, member_revisions: tuple[int, ...]) -> None:
+    def __init__(self, history: SchemaHistory, writer: int, member_revisions: tuple[int, ...]) -> None:
         """A field may go if all `member_revisions` declare its removal (rule E14)."""
-        self._history, root = history, history.shapes[writer]
+        self._history, root = history, history.schemas[writer]
         self._versions = {part.name: part.version for part in root.walk() if part.version > 1}
         """The version of each of the writer's types that has had a migration."""
-        self._richer: list[tuple[Shape, FieldSet]] = []
+        self._richer: list[tuple[Schema, FieldSet]] = []
         """Each shape that has the version of such a type, with its fields that the writer lacks."""
-        members = [history.shapes[number] for number in member_revisions]
-        for shape in history.shapes:
-            if not any(self._versions.get(part.name) == part.version for part in shape.walk()):
+        members = [history.schemas[number] for number in member_revisions]
+        for schema in history.schemas:
+            if not any(self._versions.get(part.name) == part.version for part in schema.walk()):
                 continue
             lacking = {
                 (old, key)
-                for old, new in matching_records(shape, root)
+                for old, new in matching_records(schema, root)
                 for key in old.parts
                 if key not in matching_keys(old, new)
             }
-            lacking -= removed_by_all(members, shape)
+            lacking -= removed_by_all(members, schema)
             if lacking:
-                self._richer.append((shape, lacking))
+                self._richer.append((schema, lacking))
 
     def __bool__(self) -> bool:
         """Whether any value can be affected."""
@@ -53,20 +53,20 @@ class UnmigratedFields:
     def lost_by_overwriting(self, stored: bytes) -> str | None:
         """Return the name of a field that this stored value would lose, such as "Order.note"."""
         writers, data = split_prefix(stored)
-        shape = self._history.shape(writers)
-        stored_versions = {part.name: part.version for part in shape.walk()}  # a migration may have renamed a class
+        schema = self._history.schema(writers)
+        stored_versions = {part.name: part.version for part in schema.walk()}  # a migration may have renamed a class
         if all(stored_versions.get(name, 0) >= version for name, version in self._versions.items()):
             return None  # it has had all migrations, which is the usual case, and needs no decoding
         value = builtin(data)
         for richer, lacking in self._richer:
-            for unmigrated, migrated in self._unmigrated_parts(value, shape, richer):
+            for unmigrated, migrated in self._unmigrated_parts(value, schema, richer):
                 for record in migrated.walk():
                     for key in record.parts:
                         if (record, key) in lacking and self._may_have_value(record, key, unmigrated):
                             return f"{record}.{key}"
         return None
 
-    def _unmigrated_parts(self, value: Any, stored: Shape, richer: Shape) -> Iterator[tuple[Shape, Shape]]:
+    def _unmigrated_parts(self, value: Any, stored: Schema, richer: Schema) -> Iterator[tuple[Schema, Schema]]:
         """Yield the shape of each part of a value that lacks a migration, with the part of `richer` that it becomes.
 
         The value itself is followed, since a member of a union that it does not have cannot lose anything.
@@ -90,7 +90,7 @@ class UnmigratedFields:
             if part in successors:
                 yield from self._unmigrated_parts(value[index], part, successors[part])
 
-    def _may_have_value(self, record: Shape, key: str, unmigrated: Shape) -> bool:
+    def _may_have_value(self, record: Schema, key: str, unmigrated: Schema) -> bool:
         """Whether a migration may give the field `key` of `record` a value, from a stored part of this shape.
 
         It may if any record in that part has a field of this name. Another class can have one by chance, such as
@@ -113,7 +113,7 @@ class UnmigratedFields:
         """
         history, with_migration, without = self._history, set[tuple[str, str]](), set[tuple[str, str]]()
         for number, revision in enumerate(history.revisions):
-            before, after = history.shapes[revision.parent], history.shapes[number]
+            before, after = history.schemas[revision.parent], history.schemas[number]
             if revision.migration_count != history.revisions[revision.parent].migration_count:
                 with_migration |= _fields_of(after) - _fields_of(before)
                 continue
@@ -123,13 +123,13 @@ class UnmigratedFields:
         return without - with_migration
 
 
-def _fields_of(shape: Shape) -> set[tuple[str, str]]:
+def _fields_of(schema: Schema) -> set[tuple[str, str]]:
     """Return the name of the record and the first key of each field in a shape."""
-    return {(part.name, part.origins[key].first_key) for part in shape.walk() if part.is_record for key in part.parts}
+    return {(part.name, part.origins[key].first_key) for part in schema.walk() if part.is_record for key in part.parts}
 
 
 @functools.lru_cache(256)
-def unmigrated_fields(history: ShapeHistory, writer: int, member_revisions: tuple[int, ...] = ()) -> UnmigratedFields:
+def unmigrated_fields(history: SchemaHistory, writer: int, member_revisions: tuple[int, ...] = ()) -> UnmigratedFields:
     """Return `UnmigratedFields`, which the objects of all groups with this history share."""
     return UnmigratedFields(history, writer, member_revisions)
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Set
 from typing import Any, Final, TypeAlias
 
 from ...._binding._codec._lowering import as_key, unchanged
-from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
 from .._describe._pairing import CONTAINER_ENCODINGS
 
 Converter: TypeAlias = Callable[[Any], Any]
@@ -46,7 +46,7 @@ def without(fields: Any, *keys: str) -> Any:
 # Records
 
 
-def fields_in(record: Shape, value: Any) -> dict[str, Any]:
+def fields_in(record: Schema, value: Any) -> dict[str, Any]:
     """Return the fields of a value by their keys, also if it is stored by positions. Raises TypeError for a scalar."""
     if is_map(value):
         fields: dict[str, Any] = value
@@ -56,7 +56,7 @@ def fields_in(record: Shape, value: Any) -> dict[str, Any]:
     return dict(zip(record.parts, value[first_position(record) :], strict=False))
 
 
-def record_of(record: Shape, fields: dict[str, Any]) -> Any:
+def record_of(record: Schema, fields: dict[str, Any]) -> Any:
     """Reverse `fields_in`. The fields of a row must be in their order."""
     if "tag" in record.detail:
         tag_key, class_name = record.detail["tag"]
@@ -64,15 +64,15 @@ def record_of(record: Shape, fields: dict[str, Any]) -> Any:
     return fields if record.kind == "record" else [*fields.values()]
 
 
-def first_position(shape: Shape) -> int:
+def first_position(schema: Schema) -> int:
     """Return where the first part is in an array. A Struct with a tag has the name of its class before it."""
-    return 1 if "tag" in shape.detail else 0
+    return 1 if "tag" in schema.detail else 0
 
 
 # Unions
 
 
-def member_of(union: Shape, value: Any) -> tuple[Shape | None, Any]:
+def member_of(union: Schema, value: Any) -> tuple[Schema | None, Any]:
     """Return the member of a union that a value belongs to, and the value without its label."""
     if union.kind != "union":
         return union, value
@@ -90,7 +90,7 @@ def member_of(union: Shape, value: Any) -> tuple[Shape | None, Any]:
     return (members[0] if members else None), value
 
 
-def _is_instance(record: Shape, value: Any) -> bool:
+def _is_instance(record: Schema, value: Any) -> bool:
     """Whether a map or array is of this record, among several in a union."""
     if "tag" in record.detail:  # a Struct names its class under a key of its own, or in the first item of its array
         tag_key, class_name = record.detail["tag"]
@@ -107,7 +107,7 @@ def _is_instance(record: Shape, value: Any) -> bool:
 # Converters for the parts of a value
 
 
-def by_member(union: Shape, converters: dict[Shape, Converter]) -> Converter:
+def by_member(union: Schema, converters: dict[Schema, Converter]) -> Converter:
     """Return the converter that passes each value to the converter of its member."""
     if union.kind != "union":
         return converters[union]
@@ -119,20 +119,20 @@ def by_member(union: Shape, converters: dict[Shape, Converter]) -> Converter:
     return convert
 
 
-def over_parts(shape: Shape, converters: dict[str, Converter]) -> Converter:
-    """Return the converter that passes each part of a value to the converter for its key in `shape.parts`."""
+def over_parts(schema: Schema, converters: dict[str, Converter]) -> Converter:
+    """Return the converter that passes each part of a value to the converter for its key in `schema.parts`."""
     if not converters:
         return unchanged
-    by_position = [unchanged] * first_position(shape) + [*converters.values()]
+    by_position = [unchanged] * first_position(schema) + [*converters.values()]
 
     def convert(value: Any) -> Any:
-        if shape.kind == "record" and is_map(value):
+        if schema.kind == "record" and is_map(value):
             return {key: converters.get(key, unchanged)(item) for key, item in value.items()}
-        if shape.kind == "dict" and is_map(value):
+        if schema.kind == "dict" and is_map(value):
             return {as_key(converters["0"](key)): converters["1"](item) for key, item in value.items()}
-        if CONTAINER_ENCODINGS[shape.kind] != "array" or type(value) not in (list, tuple):
+        if CONTAINER_ENCODINGS[schema.kind] != "array" or type(value) not in (list, tuple):
             return value
-        if shape.kind == "list":
+        if schema.kind == "list":
             return [*map(converters["0"], value)]
         converted = [converter(item) for converter, item in zip(by_position, value, strict=False)]
         return [*converted, *value[len(by_position) :]]
@@ -141,15 +141,15 @@ def over_parts(shape: Shape, converters: dict[str, Converter]) -> Converter:
 
 
 def over_records(
-    value: Any, shape: Shape, change: Callable[[Any, Shape], Any], foreign_keys: Set[str] = frozenset()
+    value: Any, schema: Schema, change: Callable[[Any, Schema], Any], foreign_keys: Set[str] = frozenset()
 ) -> Any:
-    """Pass each map in a value that `shape` takes for a record through `change`, outer ones first. Works in place.
+    """Pass each map in a value that `schema` takes for a record through `change`, outer ones first. Works in place.
 
     A map still counts as a member of a union if it has some of the `foreign_keys` beside that member's fields.
     """
-    member, _ = member_of(shape, value)
+    member, _ = member_of(schema, value)
     if member is None and is_map(value):
-        member, _ = member_of(shape, {key: item for key, item in value.items() if key not in foreign_keys})
+        member, _ = member_of(schema, {key: item for key, item in value.items() if key not in foreign_keys})
     if member is not None and member.kind == "record" and is_map(value):
         value = change(value, member)
     for index, part in parts_in(value, member):
@@ -158,18 +158,18 @@ def over_records(
     return value
 
 
-def parts_in(value: Any, shape: Shape | None) -> list[tuple[Any, Shape]]:
+def parts_in(value: Any, schema: Schema | None) -> list[tuple[Any, Schema]]:
     """Return the key or position of each part of a value, with its shape. Empty if the value has another form."""
-    if shape is None:
+    if schema is None:
         return []
-    encoding = CONTAINER_ENCODINGS.get(shape.kind)
+    encoding = CONTAINER_ENCODINGS.get(schema.kind)
     if encoding == "map" and is_map(value):
-        if shape.kind == "dict":
-            return [(key, shape.parts["1"]) for key in value]
-        return [(key, shape.parts[key]) for key in value if key in shape.parts]
+        if schema.kind == "dict":
+            return [(key, schema.parts["1"]) for key in value]
+        return [(key, schema.parts[key]) for key in value if key in schema.parts]
     if encoding == "array" and value.__class__ is list:
-        parts = [*shape.parts.values()]
-        if shape.kind == "list":
+        parts = [*schema.parts.values()]
+        if schema.kind == "list":
             parts *= len(value)
-        return [*zip(range(first_position(shape), len(value)), parts, strict=False)]
+        return [*zip(range(first_position(schema), len(value)), parts, strict=False)]
     return []

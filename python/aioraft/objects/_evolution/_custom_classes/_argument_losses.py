@@ -21,9 +21,9 @@ def losses_of_call(
 
     `is_elder`: the receiver was deployed before this build.
     """
-    schema = method.target._schema()
-    sent = reader_for(sender or local_types_of(schema).encoded, schema).writer_arguments(method.key)
-    received = reader_for(receiver, schema).writer_arguments(method.key)
+    class_schema = method.target._schema()
+    sent = reader_for(sender or local_types_of(class_schema).encoded, class_schema).writer_arguments(method.key)
+    received = reader_for(receiver, class_schema).writer_arguments(method.key)
     if sent is None or received is None:
         return
     parts = zip(builtin(arguments), sent.parts.values(), received.parts.values(), method.signature.hints, strict=False)

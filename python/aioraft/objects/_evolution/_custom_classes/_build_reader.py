@@ -6,9 +6,9 @@ import functools
 from collections.abc import Iterable
 from typing import Any, cast
 
-from ...._binding._codec._schemas import Shape, shape_of
+from ...._binding._codec._schemas import Schema, schema_of
 from ...._binding._codec._values import builtin, decoder, encoder
-from ..._classes._replicated import Schema
+from ..._classes._replicated import ClassSchema
 from ..._compat.classes import infer_arguments
 from .._convert._conversion import Conversion
 from .._convert._migration_call import MigrationCall
@@ -24,9 +24,9 @@ from ._types import EncodedTypes, local_types_of, parse_types
 class BuildReader:
     """The other build is called the *writer*. It may be older or newer than this one, or the same."""
 
-    def __init__(self, writer_types: EncodedTypes, schema: Schema) -> None:
-        self._schema = schema
-        local = self._local = local_types_of(schema)
+    def __init__(self, writer_types: EncodedTypes, class_schema: ClassSchema) -> None:
+        self._schema = class_schema
+        local = self._local = local_types_of(class_schema)
         writer = self._writer = parse_types(writer_types)
         self._local_parsed = parse_types(local.encoded)
         """This build's types with their traits, as another build sees them."""
@@ -95,12 +95,12 @@ class BuildReader:
         """
         return not {*self._local.vouched.get(table, ())} <= {*self._writer.vouched.get(table, ())}
 
-    def richer_rows(self, table: str) -> Shape | None:
+    def richer_rows(self, table: str) -> Schema | None:
         """Return the shape of the writer's rows in a table, if they have fields that this build lacks."""
         if table not in self._writer.keys or self.is_same or self.migrates_object:
             return None
-        shape = self._writer.state[table]
-        return shape if drops_fields(shape, self._local.state[table]) else None
+        schema = self._writer.state[table]
+        return schema if drops_fields(schema, self._local.state[table]) else None
 
     def check_nothing_is_dropped(self, name: str, values: Iterable[bytes]) -> None:
         """Raise `TypeChanged` if this build would drop a part of a field's value, or of values in a table.
@@ -122,7 +122,7 @@ class BuildReader:
             return self._state_conversions[cache_key]
         local, writer = self._local, self._writer
         old = (writer.keys if is_key else writer.state).get(name)
-        new = (local.keys if is_key else local.state).get(name) or shape_of(Any)  # only a migration gets a lost field
+        new = (local.keys if is_key else local.state).get(name) or schema_of(Any)  # only a migration gets a lost field
 
         # A field that was a `dict` may be a `Table` now. A migration of the class gets both as a dict.
         has_become_table = name in writer.state and name not in writer.keys and name in local.keys
@@ -147,7 +147,7 @@ class BuildReader:
         if version <= self.version:
             return values
         local, runner = self._local, MigrationRunner()
-        has_secrets = any(shape.has_secrets for shape in local.state.values())
+        has_secrets = any(schema.has_secrets for schema in local.state.values())
         empty_tables: dict[str, Any] = {table: {} for table in self._tables}  # a snapshot leaves those out
         result: Any = empty_tables | values
         for old_version in range(self.version, version):
@@ -175,7 +175,7 @@ class BuildReader:
             self._argument_conversions[key, is_writer_certain] = conversion
         return self._argument_conversions[key, is_writer_certain]
 
-    def writer_arguments(self, key: str) -> Shape | None:
+    def writer_arguments(self, key: str) -> Schema | None:
         """Return the shape that a command, such as "put/1", takes in the writer. None if that is not known."""
         local, writer = self._local, self._writer
         if key not in self._writer_arguments and writer.is_before_format_6 and not self.is_same:
@@ -209,5 +209,5 @@ def missed_deployment_error(problem: str) -> TypeChanged:
 
 
 @functools.cache
-def reader_for(writer_types: EncodedTypes, schema: Schema) -> BuildReader:
-    return BuildReader(writer_types, schema)
+def reader_for(writer_types: EncodedTypes, class_schema: ClassSchema) -> BuildReader:
+    return BuildReader(writer_types, class_schema)

@@ -117,9 +117,9 @@ class InitialFields:
 
     def _by_writer(self, name: str) -> list[tuple[BuildReader, Fields]]:
         """Return an object's logged values, grouped by the announcement that has added them, with a reader for each."""
-        schema, values = self._targets[name]._schema(), self.logged_values.get(name, {})
+        class_schema, values = self._targets[name]._schema(), self.logged_values.get(name, {})
         return [
-            (reader_for(types, schema), {field: values[field] for field in fields})
+            (reader_for(types, class_schema), {field: values[field] for field in fields})
             for types, fields in self.logged_types.get(name, ())
         ]
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from ...._binding._codec._schemas import Shape
+from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin
 from ...._binding._errors import name_nodes
 from ..._classes._methods import Method
@@ -151,9 +151,9 @@ class MemberTypes:
 
     def takes_other_values(self, method: Method, members: Container[int]) -> bool:
         """Whether a member declares the arguments of `method` otherwise, so that each call needs `loss`."""
-        schema = method.target._schema()
+        class_schema = method.target._schema()
         return self._has_other_builds and any(
-            reader_for(types, schema).takes_other_values(method.key)
+            reader_for(types, class_schema).takes_other_values(method.key)
             for types in self.receivers(method.target._name, members)
         )
 
@@ -180,11 +180,11 @@ class MemberTypes:
 
     def decoder(self, method: Method, node: int, *, has_registry: bool) -> Callable[[bytes], Sequence[Any]]:
         """Return the decoder for the arguments in the next entries of `method`. It may raise `TypeChanged`."""
-        name, schema, decode = method.target._name, method.target._schema(), method.signature.decode
+        name, class_schema, decode = method.target._name, method.target._schema(), method.signature.decode
         writers = self._possible_writers(method)
         if method.needs_migration:  # the migrations must run exactly once, and so by the shapes of one build
             writers = writers[:1] or [None]  # None stands for a release that has announced no types
-        readers = [reader_for(types, schema) for types in writers]
+        readers = [reader_for(types, class_schema) for types in writers]
         refusal = readers[0].refusal if readers else None
         # An entry does not name its sender's build. It is read as the eldest one's, and the conversions from the others
         # add only what is right whoever has sent it.
@@ -196,8 +196,12 @@ class MemberTypes:
         conversions = [conversion for conversion in conversions if conversion.is_needed]
         local = self.local[name]
         later = later_builds(self._builds.get(name, {}), node, local)
-        later = [types for types in later if reader_for(types, schema).takes_other_values(method.key)]
-        richer = _richer_rows(readers, schema.tables) if keeps_originals(schema, has_registry=has_registry) else {}
+        later = [types for types in later if reader_for(types, class_schema).takes_other_values(method.key)]
+        richer = (
+            _richer_rows(readers, class_schema.tables)
+            if keeps_originals(class_schema, has_registry=has_registry)
+            else {}
+        )
         if refusal is None and not conversions and not later and not richer:
             return decode
 
@@ -208,9 +212,9 @@ class MemberTypes:
                 for loss in losses_of_call(method, data, local, sender=sender):
                     if loss.kind == "dropped":
                         raise missed_deployment_error(loss.problem)
-            for table_name, shape in richer.items():
+            for table_name, schema in richer.items():
                 table = getattr(method.target, table_name)
-                table._with_originals().offer(method.target.entry, builtin(data), shape, table._reencode)
+                table._with_originals().offer(method.target.entry, builtin(data), schema, table._reencode)
             for conversion in conversions:
                 data = conversion.convert(data)
             return decode(data)
@@ -248,12 +252,12 @@ class MemberTypes:
             self._on_change()
 
 
-def _richer_rows(readers: Sequence[BuildReader], tables: Iterable[str]) -> dict[str, Shape]:
+def _richer_rows(readers: Sequence[BuildReader], tables: Iterable[str]) -> dict[str, Schema]:
     """Return for each table the shape of the eldest writer whose rows have fields that this build lacks, if one has."""
-    found = dict[str, Shape]()
+    found = dict[str, Schema]()
     for reader in reversed(readers):  # so that the eldest comes last, and wins
         for table in tables:
-            shape = reader.richer_rows(table)
-            if shape is not None:
-                found[table] = shape
+            schema = reader.richer_rows(table)
+            if schema is not None:
+                found[table] = schema
     return found

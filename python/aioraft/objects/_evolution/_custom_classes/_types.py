@@ -8,9 +8,9 @@ from __future__ import annotations
 import functools
 from typing import TypeAlias
 
-from ...._binding._codec._schemas import Shape, Traits, shape_of
+from ...._binding._codec._schemas import Schema, Traits, schema_of
 from ...._binding._codec._values import encoder
-from ..._classes._replicated import Schema
+from ..._classes._replicated import ClassSchema
 from ..._codec._determinism import vouched_in
 from ..._compat.classes import todays_types
 from ..._wire._type_ids import ByMigrations
@@ -26,59 +26,65 @@ EncodedTypes: TypeAlias = bytes | None
 class LocalTypes:
     """The shapes of the state and of the arguments of one class, in this build."""
 
-    def __init__(self, schema: Schema) -> None:
-        self.name = schema.cls.__name__
-        self.migrations = migrations_of(schema.cls)
+    def __init__(self, class_schema: ClassSchema) -> None:
+        self.name = class_schema.cls.__name__
+        self.migrations = migrations_of(class_schema.cls)
         """The migrations of the class itself, which get all its fields and tables at once."""
         self.version = max(self.migrations, default=1)
         # These tables are used only while the object is registered, and former releases must not see them.
-        registry_tables = schema.tables.keys() & schema.cls._unlisted
-        self.state = {name: shape_of(hint) for name, hint in schema.hints.items() if name not in registry_tables}
+        registry_tables = class_schema.tables.keys() & class_schema.cls._unlisted
+        self.state = {name: schema_of(hint) for name, hint in class_schema.hints.items() if name not in registry_tables}
         """The types of the fields, and of the values in the tables."""
-        self.keys = {name: shape_of(hint) for name, hint in schema.keys.items() if name in self.state}
+        self.keys = {name: schema_of(hint) for name, hint in class_schema.keys.items() if name in self.state}
         """The types of the keys of the tables."""
-        vouched = {table: vouched_in(self.state[table]) for table in self.keys if schema.is_own(table)}
+        vouched = {table: vouched_in(self.state[table]) for table in self.keys if class_schema.is_own(table)}
         self.vouched = {table: records for table, records in vouched.items() if records}
         """For each table that the application has declared: the records in it whose hooks are `deterministic`."""
 
         commands = {
             f"{name}/{version}": signature
-            for name, versions in schema.listed.items()  # the commands that an announcement lists
+            for name, versions in class_schema.listed.items()  # the commands that an announcement lists
             for version, signature in versions.items()
         }
-        self.arguments = {key: shape_of(signature.arguments) for key, signature in commands.items()}
+        self.arguments = {key: schema_of(signature.arguments) for key, signature in commands.items()}
         """The arguments of each command as one tuple, by `Method.key`."""
         stored_roots = *self.state.values(), *self.keys.values(), *self.arguments.values()
         stored_parts = [part for root in stored_roots for part in root.walk()]
         self.named = {part.name: part for part in stored_parts if part.name}
-        self.is_untyped = schema.is_bare and not self.named
+        self.is_untyped = class_schema.is_bare and not self.named
         """Whether the class takes values of any type, as a bare `Dict` does."""
 
         # Results and the arguments of queries are not stored, but a caller without their migrations would misread them.
-        passing_roots = [shape_of(signature.hint) for signature in (*commands.values(), *schema.queries.values())]
-        passing_roots += [shape_of(signature.arguments) for signature in schema.queries.values()]
+        passing_roots = [
+            schema_of(signature.hint) for signature in (*commands.values(), *class_schema.queries.values())
+        ]
+        passing_roots += [schema_of(signature.arguments) for signature in class_schema.queries.values()]
         all_parts = [*stored_parts, *(part for root in passing_roots for part in root.walk())]
         versions = {id(part.migrations): part.version for part in all_parts}  # one type can have several shapes
         self.migration_count = self.version - 1 + sum(version - 1 for version in versions.values())
         self.type_id = ByMigrations(self.migration_count)
 
         classes = {part.cls for part in stored_parts if part.style is not None or part.kind == "enum"}
-        if not schema.cls.__module__.startswith("aioraft."):
-            classes.add(schema.cls)
+        if not class_schema.cls.__module__.startswith("aioraft."):
+            classes.add(class_schema.cls)
         self.stored_classes: set[type] = classes
         """The application's classes among the state and the arguments, and the object's own."""
 
     @functools.cached_property
     def encoded(self) -> bytes:
         # Format 5 reads only the first three sections. It leaves arguments of builtin types to their decoder.
-        with_classes = {key: shape for key, shape in self.arguments.items() if any(part.name for part in shape.walk())}
-        of_builtins = {key: shape for key, shape in self.arguments.items() if key not in with_classes and shape.parts}
+        with_classes = {
+            key: schema for key, schema in self.arguments.items() if any(part.name for part in schema.walk())
+        }
+        of_builtins = {
+            key: schema for key, schema in self.arguments.items() if key not in with_classes and schema.parts
+        }
         sections = self.state, self.keys, with_classes, of_builtins
-        seen: dict[Shape, int] = {}
+        seen: dict[Schema, int] = {}
         content: dict[str, object] = {
             "generation": self.migration_count,
             "version": self.version,
-            "shapes": [{name: dump(shape, seen) for name, shape in section.items()} for section in sections],
+            "shapes": [{name: dump(schema, seen) for name, schema in section.items()} for section in sections],
             "traits": [_traits_by_name(section) for section in sections],
         }
         if self.vouched:
@@ -86,9 +92,9 @@ class LocalTypes:
         return encoder()(content)
 
 
-def _traits_by_name(shapes: dict[str, Shape]) -> dict[str, dict[int, Traits]]:
+def _traits_by_name(schemas: dict[str, Schema]) -> dict[str, dict[int, Traits]]:
     """Return the traits of those shapes that have any. Leaving out the others keeps announcements short."""
-    found = {name: traits_in(shape) for name, shape in shapes.items()}
+    found = {name: traits_in(schema) for name, schema in schemas.items()}
     return {name: traits for name, traits in found.items() if traits}
 
 
@@ -97,11 +103,11 @@ class BuildTypes:
 
     def __init__(self, encoded: EncodedTypes) -> None:
         content = todays_types(encoded)
-        seen: list[Shape] = []
+        seen: list[Schema] = []
         sections = [{name: load(dumped, seen) for name, dumped in section.items()} for section in content["shapes"]]
         for section, traits in zip(sections, content["traits"], strict=True):
-            for name, shape in section.items():
-                add_traits(shape, traits.get(name, {}))
+            for name, schema in section.items():
+                add_traits(schema, traits.get(name, {}))
         self.state, self.keys, self.arguments_with_classes, arguments_of_builtins = sections
         self.arguments = self.arguments_with_classes | arguments_of_builtins
         self.is_before_format_6: bool = content["is_former"]
@@ -117,8 +123,8 @@ class BuildTypes:
 
 
 @functools.cache
-def local_types_of(schema: Schema) -> LocalTypes:
-    return LocalTypes(schema)
+def local_types_of(class_schema: ClassSchema) -> LocalTypes:
+    return LocalTypes(class_schema)
 
 
 @functools.cache
@@ -135,7 +141,7 @@ def can_follow(eldest: EncodedTypes, later: EncodedTypes) -> bool:
     # Only the arguments that had classes count: a build may change those with builtin types only, as it always could.
     sections = (old.state, new.state), (old.keys, new.keys), (old.arguments_with_classes, new.arguments)
     return not any(
-        Conversion(old_shapes[name], new_shapes[name], name, {}).refusals
-        for old_shapes, new_shapes in sections
-        for name in old_shapes.keys() & new_shapes
+        Conversion(old_schemas[name], new_schemas[name], name, {}).refusals
+        for old_schemas, new_schemas in sections
+        for name in old_schemas.keys() & new_schemas
     )

@@ -1,6 +1,6 @@
 """Describes a type as data, so that a build can reason about the types of another one without having its code.
 
-The description is a `Shape`, which the binding derives from a type's annotations.
+The description is a `Schema`, which the binding derives from a type's annotations.
 
 | module | what |
 |---|---|

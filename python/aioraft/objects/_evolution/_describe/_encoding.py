@@ -1,4 +1,4 @@
-"""Writes a `Shape` as data for the log and for snapshots, and reads it again.
+"""Writes a `Schema` as data for the log and for snapshots, and reads it again.
 
 A *dump* is the structure of a shape as builtin types. A *description* is bytes: the dump, and the shape's traits.
 Both are stored, and other releases compute the same digests from them, so their form must not change.
@@ -12,7 +12,7 @@ import json
 import zlib
 from typing import Any, Final
 
-from ...._binding._codec._schemas import FieldHistory, Origin, Shape, shape_of
+from ...._binding._codec._schemas import FieldHistory, Origin, Schema, schema_of
 from ...._binding._codec._values import builtin, encoder
 from ._migrations import removals_of
 from ._traits import add_traits, traits_in
@@ -25,42 +25,42 @@ it. Its presence says that the type gate is open."""
 # Dumps
 
 
-def dump(shape: Shape, seen: dict[Shape, int]) -> Any:
+def dump(schema: Schema, seen: dict[Schema, int]) -> Any:
     """Return the structure of a shape as builtin types.
 
     A record may contain itself. So each record gets a number in `seen`, and is only that number when it occurs again.
     """
-    if shape in seen:
-        return seen[shape]
-    if not (shape.parts or shape.name or shape.detail):
-        return shape.kind
-    if shape.is_record:
-        seen[shape] = len(seen)
-    parts = {key: dump(part, seen) for key, part in shape.parts.items()}
-    if shape.name or shape.detail:
-        return [shape.kind, parts, shape.name, shape.version, shape.detail]
-    return [shape.kind, parts]
+    if schema in seen:
+        return seen[schema]
+    if not (schema.parts or schema.name or schema.detail):
+        return schema.kind
+    if schema.is_record:
+        seen[schema] = len(seen)
+    parts = {key: dump(part, seen) for key, part in schema.parts.items()}
+    if schema.name or schema.detail:
+        return [schema.kind, parts, schema.name, schema.version, schema.detail]
+    return [schema.kind, parts]
 
 
-def load(dumped: Any, seen: list[Shape]) -> Shape:
+def load(dumped: Any, seen: list[Schema]) -> Schema:
     """Reverse `dump`. Shapes that were dumped with one `seen` must be loaded in the same order, with one `seen`."""
     if isinstance(dumped, int):
         return seen[dumped]
     if isinstance(dumped, str):
-        return Shape(dumped)
+        return Schema(dumped)
     kind, parts, *rest = dumped
-    shape = Shape(kind)
+    schema = Schema(kind)
     if rest:
-        shape.name, shape.version, shape.detail = rest[0], rest[1], rest[2]
-    if shape.is_record:
-        seen.append(shape)
-    shape.parts.update({key: load(part, seen) for key, part in parts.items()})
-    return shape
+        schema.name, schema.version, schema.detail = rest[0], rest[1], rest[2]
+    if schema.is_record:
+        seen.append(schema)
+    schema.parts.update({key: load(part, seen) for key, part in parts.items()})
+    return schema
 
 
-def first_version_of(shape: Shape) -> Shape:
+def first_version_of(schema: Schema) -> Schema:
     """Return the shape to assume for values that were stored without one: the present one, before any migration."""
-    assumed = load(dump(shape, {}), [])
+    assumed = load(dump(schema, {}), [])
     for part in assumed.walk():
         part.version = 1
     return assumed
@@ -69,18 +69,18 @@ def first_version_of(shape: Shape) -> Shape:
 # Descriptions
 
 
-def describe(shape: Shape) -> bytes:
+def describe(schema: Schema) -> bytes:
     """Return the description of one of this build's types, whose traits are read from its classes."""
-    return encoder()((dump(shape, {}), traits_in(shape)))
+    return encoder()((dump(schema, {}), traits_in(schema)))
 
 
-def describe_loaded(shape: Shape) -> bytes:
+def describe_loaded(schema: Schema) -> bytes:
     """Return the description of a shape that was loaded from the log, and so has traits instead of classes."""
-    traits = {position: part.traits for position, part in enumerate(shape.walk()) if part.traits}
-    return encoder()((dump(shape, {}), traits))
+    traits = {position: part.traits for position, part in enumerate(schema.walk()) if part.traits}
+    return encoder()((dump(schema, {}), traits))
 
 
-def parse_description(description: bytes) -> Shape:
+def parse_description(description: bytes) -> Schema:
     """Reverse `describe`. Each field is its own origin, until `inherit_origins` connects the shape with its parent."""
     dumped, traits = builtin(description)
     root = load(dumped, [])
@@ -91,7 +91,7 @@ def parse_description(description: bytes) -> Shape:
     return root
 
 
-def _set_first_origins(record: Shape, *, is_gate_open: bool) -> None:
+def _set_first_origins(record: Schema, *, is_gate_open: bool) -> None:
     """Fill in `origins` and `field_history` of a parsed record, from its own traits alone."""
     defaults = record.traits.get("defaults", {})
     renames = record.traits.get("renames", {})
@@ -143,7 +143,7 @@ def with_gate(description: bytes, *, is_open: bool) -> bytes:
 
 
 @functools.lru_cache(4096)
-def shape_digest(root: Shape) -> bytes:
+def schema_digest(root: Schema) -> bytes:
     """Return a digest of a parsed shape, which is equal for two shapes whose values mean the same.
 
     It counts which fields have defaults, but not their values: those may differ in every process, as a host name does.
@@ -162,8 +162,8 @@ def encoding_digest(hint: Any) -> int:
 
     Nodes compare the bytes of an own class only while these digests are equal.
     """
-    shape = shape_of(hint)
-    has_models = any(part.style == "model" for part in shape.walk())  # they also store which fields are unset
+    schema = schema_of(hint)
+    has_models = any(part.style == "model" for part in schema.walk())  # they also store which fields are unset
     # A field with the name of a removed one is encoded alike, but does not get that one's values.
-    reused_keys = [field.key for part in shape.walk() for field in part.fields if field.name in removals_of(part.cls)]
-    return zlib.crc32(json.dumps([dump(shape, {}), has_models, *reused_keys]).encode())
+    reused_keys = [field.key for part in schema.walk() for field in part.fields if field.name in removals_of(part.cls)]
+    return zlib.crc32(json.dumps([dump(schema, {}), has_models, *reused_keys]).encode())

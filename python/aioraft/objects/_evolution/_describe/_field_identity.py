@@ -10,13 +10,13 @@ from __future__ import annotations
 import functools
 from collections.abc import Iterator
 
-from ...._binding._codec._schemas import FieldHistory, Shape
+from ...._binding._codec._schemas import FieldHistory, Schema
 from ._pairing import counterpart, paired_parts
 
 # A new shape and its parent
 
 
-def inherit_origins(parent: Shape, child: Shape, *, is_gate_open: bool) -> None:
+def inherit_origins(parent: Schema, child: Schema, *, is_gate_open: bool) -> None:
     """Give the records in a new shape their `origins`, and what else they must know of their ancestors."""
     for old, new in _continued_parts(parent, child, set()):
         new.before_migration = old if old.version < new.version else old.before_migration
@@ -25,7 +25,7 @@ def inherit_origins(parent: Shape, child: Shape, *, is_gate_open: bool) -> None:
             _inherit_fields(old, new, is_gate_open=is_gate_open)
 
 
-def _inherit_fields(old: Shape, new: Shape, *, is_gate_open: bool) -> None:
+def _inherit_fields(old: Schema, new: Schema, *, is_gate_open: bool) -> None:
     """Let each field of the record `new` that continues one of its parent `old` have that one's origin."""
     parent_keys = _keys_in_parent(old, new)
     inherited = {old.origins[key].first_key for key in parent_keys.values()}
@@ -51,7 +51,7 @@ def _inherit_fields(old: Shape, new: Shape, *, is_gate_open: bool) -> None:
             new.origins[key] = parent_origin
 
 
-def _continued_history(old: Shape, new: Shape, parent_keys: dict[str, str], *, is_gate_open: bool) -> FieldHistory:
+def _continued_history(old: Schema, new: Schema, parent_keys: dict[str, str], *, is_gate_open: bool) -> FieldHistory:
     """Add what the record `new` declares to what its parent `old` knows. `parent_keys` is from `_keys_in_parent`."""
     before, declared = old.field_history, new.field_history
     newly_lost = {(key, origin.first_key) for key, origin in old.origins.items() if key not in parent_keys.values()}
@@ -71,7 +71,7 @@ def _continued_history(old: Shape, new: Shape, parent_keys: dict[str, str], *, i
     return FieldHistory(lost, removed, before.rename_targets | declared.rename_targets, declared.added | still_added)
 
 
-def _continued_parts(old: Shape, new: Shape, seen: set[Shape]) -> Iterator[tuple[Shape, Shape]]:
+def _continued_parts(old: Schema, new: Schema, seen: set[Schema]) -> Iterator[tuple[Schema, Schema]]:
     """Yield each part of `new` with the part of its parent `old` that it continues. `seen` ends recursive types."""
     if "union" in (old.kind, new.kind):
         inner = [(member, counterpart(old, member, new)) for member in old.members]
@@ -96,7 +96,7 @@ def _continued_parts(old: Shape, new: Shape, seen: set[Shape]) -> Iterator[tuple
             yield from _continued_parts(old_part, new_part, seen)
 
 
-def _keys_in_parent(old: Shape, new: Shape) -> dict[str, str]:
+def _keys_in_parent(old: Schema, new: Schema) -> dict[str, str]:
     """Return for each field of the record `new` its key in the parent `old`. The fields that `new` adds are missing."""
     renames = new.traits.get("renames", {})
     continued = {key for key in old.parts if not _is_given_up(old, key, new)}
@@ -117,7 +117,7 @@ def _keys_in_parent(old: Shape, new: Shape) -> dict[str, str]:
     return found
 
 
-def _is_given_up(old: Shape, key: str, new: Shape) -> bool:
+def _is_given_up(old: Schema, key: str, new: Schema) -> bool:
     """Whether the record `new` declares that the field `key` of its parent `old` ends, even if it has that key too.
 
     A field ends if it is removed, or if another field is renamed to its key.
@@ -144,7 +144,7 @@ def _is_given_up(old: Shape, key: str, new: Shape) -> bool:
     return is_declared_removed and not is_successor
 
 
-def possible_renames(parent: Shape, child: Shape) -> Iterator[tuple[str, str]]:
+def possible_renames(parent: Schema, child: Schema) -> Iterator[tuple[str, str]]:
     """Yield the names of two fields of which a record has lost one and gained the other, without a declaration."""
     for old, new in _continued_parts(parent, child, set()):
         if old.version == new.version and old.kind == new.kind == "record":
@@ -155,7 +155,7 @@ def possible_renames(parent: Shape, child: Shape) -> Iterator[tuple[str, str]]:
 # Any two shapes of one history
 
 
-def matching_records(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
+def matching_records(old: Schema, new: Schema) -> Iterator[tuple[Schema, Schema]]:
     """Yield the records that two shapes of one history have in the same places, and in the same versions."""
     pairs = [(old, new)]
     for old_part, new_part in pairs:  # the list grows meanwhile
@@ -174,7 +174,7 @@ def matching_records(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
 
 
 @functools.lru_cache(4096)
-def matching_keys(old: Shape, new: Shape) -> dict[str, str]:
+def matching_keys(old: Schema, new: Schema) -> dict[str, str]:
     """Return for each field of the record `old` its key in the record `new`, unless that lacks it.
 
     For two containers, such as lists, it pairs the parts in the same positions.
@@ -200,7 +200,7 @@ def matching_keys(old: Shape, new: Shape) -> dict[str, str]:
     return found
 
 
-def unmatched_keys(old: Shape, new: Shape) -> Iterator[tuple[str, str]]:
+def unmatched_keys(old: Schema, new: Schema) -> Iterator[tuple[str, str]]:
     """Yield each key that only the record `old` has with each that only `new` has, unless its removal is declared."""
     keys = matching_keys(old, new)
     gone = [key for key in old.parts if key not in keys and not is_removed(old, key, new)]
@@ -208,20 +208,20 @@ def unmatched_keys(old: Shape, new: Shape) -> Iterator[tuple[str, str]]:
     return ((gone_key, added_key) for gone_key in gone for added_key in added)
 
 
-def is_removed(old: Shape, key: str, new: Shape) -> bool:
+def is_removed(old: Schema, key: str, new: Schema) -> bool:
     """Whether the record `new`, or an ancestor, declares the removal of a field of `old` that it lacks."""
     first_key = old.origins[key].first_key if key in old.origins else key
     return first_key in new.field_history.removed
 
 
-def former_names(record: Shape, key: str) -> list[str]:
+def former_names(record: Schema, key: str) -> list[str]:
     """Return the keys that a field has had before, apart from those that other fields have now."""
     first_key = record.origins[key].first_key if record.origins else key
     names = (*record.traits.get("renames", {}).get(key, ()), first_key)
     return [name for name in names if name not in record.parts]
 
 
-def _declared_renames(record: Shape) -> list[tuple[str, str]]:
+def _declared_renames(record: Schema) -> list[tuple[str, str]]:
     """Return each former key that the record declares by `aioraft.rename`, with the field's present key."""
     renames = record.traits.get("renames", {})
     return [(former, present) for present, former_keys in renames.items() for former in former_keys]

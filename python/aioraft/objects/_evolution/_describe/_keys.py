@@ -13,21 +13,21 @@ import types
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, Union, cast
 
-from ...._binding._codec._schemas import Shape
+from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin
 from ._encoding import load
 from ._losses import SCALARS, losses
 from ._pairing import moved_members
 
 
-def _builtin_kinds(shape: Shape) -> list[str]:
+def _builtin_kinds(schema: Schema) -> list[str]:
     """Return the kinds of the values of an enum or literal, such as ["str"].
 
     Empty if a replica cannot see it as those.
     """
-    if shape.kind not in ("enum", "literal") or shape.version > 1:  # a migration is the application's code
+    if schema.kind not in ("enum", "literal") or schema.version > 1:  # a migration is the application's code
         return []
-    texts = shape.detail["values"].values() if shape.kind == "enum" else shape.detail["values"]
+    texts = schema.detail["values"].values() if schema.kind == "enum" else schema.detail["values"]
     try:
         values = [ast.literal_eval(text) for text in texts]  # a shape has the repr of each value
     except (SyntaxError, ValueError):  # a value is an instance of some class
@@ -38,17 +38,17 @@ def _builtin_kinds(shape: Shape) -> list[str]:
     return sorted(kinds)
 
 
-def has_members(keys: Shape) -> bool:
+def has_members(keys: Schema) -> bool:
     """Whether a type of keys contains an enum or literal that replicas see as builtin types."""
     return any(map(_builtin_kinds, keys.walk()))
 
 
-def needs_no_code(keys: Shape) -> bool:
+def needs_no_code(keys: Schema) -> bool:
     """Whether a replica can work with this build's keys without having the build's classes."""
     return all(_builtin_kinds(part) or _is_builtin(part) for part in keys.walk())
 
 
-def _is_builtin(part: Shape) -> bool:
+def _is_builtin(part: Schema) -> bool:
     """Whether equal values of this part of a key have equal bytes, and any replica can decode them."""
     # A builtin type has a name if it has migrations. A set has no fixed order. msgspec cannot decode a foreign type.
     if part.name or part.is_set or part.is_foreign:
@@ -56,18 +56,18 @@ def _is_builtin(part: Shape) -> bool:
     return part.kind in (*SCALARS, "Any", "list", "tuple", "union")
 
 
-def _alternatives(shape: Shape) -> list[Shape]:
+def _alternatives(schema: Schema) -> list[Schema]:
     """Return the members of a union, or the type itself, with builtin types in the place of enums and literals."""
-    found = list[Shape]()
-    for member in shape.members:
-        found += [Shape(kind) for kind in _builtin_kinds(member)] or [member]
+    found = list[Schema]()
+    for member in schema.members:
+        found += [Schema(kind) for kind in _builtin_kinds(member)] or [member]
     return found
 
 
-def builtin_hint(keys: Shape) -> Any:
+def builtin_hint(keys: Schema) -> Any:
     """Return the annotation by which a replica decodes keys. Lists become tuples, since a key must be hashable."""
 
-    def hint_of(alternative: Shape) -> Any:
+    def hint_of(alternative: Schema) -> Any:
         parts = tuple(map(builtin_hint, alternative.parts.values())) if alternative.kind in ("list", "tuple") else ()
         if alternative.kind == "list":
             return types.GenericAlias(tuple, (*parts, ...))
@@ -82,8 +82,8 @@ def builtin_hint(keys: Shape) -> Any:
 def key_form(keys: bytes) -> Hashable:
     """Return a value that is equal for two `Declaration.keys` that differ only in their enums and literals."""
 
-    def form_of(shape: Shape) -> Hashable:
-        return frozenset((member.kind, *map(form_of, member.parts.values())) for member in _alternatives(shape))
+    def form_of(schema: Schema) -> Hashable:
+        return frozenset((member.kind, *map(form_of, member.parts.values())) for member in _alternatives(schema))
 
     root = load(builtin(keys), [])
     # Keys with records or other classes must be equal as a whole: a replica could not convert them.
@@ -91,12 +91,12 @@ def key_form(keys: bytes) -> Hashable:
     return keys if has_other_classes else form_of(root)
 
 
-def why_keys_misread(old_keys: bytes, new: Shape) -> str | None:
+def why_keys_misread(old_keys: bytes, new: Schema) -> str | None:
     """Return why the type `new` would take a member of an enum in `old_keys` for another member."""
     return next(key_problems(old_keys, new, ()), None)
 
 
-def key_problems(old_keys: bytes, new: Shape, stored: Iterable[object]) -> Iterator[str | None]:
+def key_problems(old_keys: bytes, new: Schema, stored: Iterable[object]) -> Iterator[str | None]:
     """Yield why the type `new` would misread keys that were stored as `old_keys`.
 
     First come the enums that have renumbered a member. Then one item follows for each stored key, so that the caller
@@ -118,7 +118,7 @@ def key_problems(old_keys: bytes, new: Shape, stored: Iterable[object]) -> Itera
             yield f"this build {loss.problem.removesuffix(' there')}: keep that member, or delete its key first"
 
 
-def _paired_enums(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
+def _paired_enums(old: Schema, new: Schema) -> Iterator[tuple[Schema, Schema]]:
     """Yield the enums that two types of keys have in the same places, and whose values have the same builtin types."""
     for old_member in old.members:
         for new_member in new.members:

@@ -13,11 +13,11 @@ import uuid
 from collections.abc import Iterator
 from typing import Annotated, Any, Final, Literal, NamedTuple, cast
 
-from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
 from ...._binding._codec._type_hints import msgspec
 from ...._binding._codec._values import builtin, decoder, encoder
 
-_ANY: Final = Shape("Any")
+_ANY: Final = Schema("Any")
 """Stands for the shape of a part about which the sender's type says nothing."""
 
 SCALARS: Final[dict[str, Any]] = {
@@ -51,7 +51,7 @@ class Loss(NamedTuple):
         return self.kind in ("dropped", "undeclared")
 
 
-def losses(value: Any, sent: Shape, receiver: Shape, place: str) -> Iterator[Loss]:
+def losses(value: Any, sent: Schema, receiver: Schema, place: str) -> Iterator[Loss]:
     """Yield what a build that declares `receiver` cannot hold of a value that was written as `sent`.
 
     `value` has builtin types, and `place` names it in messages.
@@ -82,7 +82,7 @@ def losses(value: Any, sent: Shape, receiver: Shape, place: str) -> Iterator[Los
         yield from _losses_of_array(value, sent, receiver, place)
 
 
-def _losses_of_labelled(value: Any, sent: Shape, receiver: Shape, place: str) -> list[Loss]:
+def _losses_of_labelled(value: Any, sent: Schema, receiver: Schema, place: str) -> list[Loss]:
     """In a union such as `UUID | str`, a value has a label. Only a member with the same label takes it."""
     label = value[TAG]
     sent_member = next((member for member, its_label in sent.labels.items() if its_label == label), _ANY)
@@ -94,7 +94,7 @@ def _losses_of_labelled(value: Any, sent: Shape, receiver: Shape, place: str) ->
     return min(by_member, key=len, default=[_unreadable(sent_member, receiver, place)])
 
 
-def _member_that_wrote(value: Any, union: Shape, place: str) -> Shape:
+def _member_that_wrote(value: Any, union: Schema, place: str) -> Schema:
     """Return the member of the sender's union that a value belongs to: of several, the one that it fits best."""
     candidates = _candidates(value, union)
     if not candidates:
@@ -104,14 +104,14 @@ def _member_that_wrote(value: Any, union: Shape, place: str) -> Shape:
     return min(candidates, key=lambda member: len([*losses(value, _ANY, member, place)]))
 
 
-def _candidates(value: Any, union: Shape) -> list[Shape]:
+def _candidates(value: Any, union: Schema) -> list[Schema]:
     """Return the members of a union that may take a value, judged by its outer form alone."""
     if value is None:
         return [member for member in union.members if member.kind not in _CONTAINERS and _fits_scalar(None, member)]
     return [member for member in union.members if member.kind != "None" and _may_take(value, member)]
 
 
-def _may_take(value: Any, member: Shape) -> bool:
+def _may_take(value: Any, member: Schema) -> bool:
     """Whether a value other than None has the outer form of a member of a union."""
     if member.version > 1:  # its migration may have changed the form
         return True
@@ -122,7 +122,7 @@ def _may_take(value: Any, member: Shape) -> bool:
     return isinstance(value, _CONTAINERS[member.kind])
 
 
-def _fits_scalar(value: Any, receiver: Shape) -> bool:
+def _fits_scalar(value: Any, receiver: Schema) -> bool:
     """Whether a type without parts takes a value. Shapes list the values of enums and literals by their `repr`."""
     if receiver.kind == "literal":
         # A literal may list the member of an enum, whose repr ends with its value: <Colour.RED: 1>.
@@ -149,7 +149,7 @@ def _scalar_decoder(kind: str, *limits: tuple[str, Any]) -> Any:
     return decoder(SCALARS[kind])
 
 
-def _unreadable(sent: Shape, receiver: Shape, place: str, value: object = None) -> Loss:
+def _unreadable(sent: Schema, receiver: Schema, place: str, value: object = None) -> Loss:
     """Return the loss of a value that cannot be decoded. Only an enum's member is named: other values may be secret."""
     members: dict[str, str] = sent.detail["values"] if sent.kind == "enum" else {}
     member = next((name for name, text in members.items() if text == repr(value)), None)
@@ -162,7 +162,7 @@ def _unreadable(sent: Shape, receiver: Shape, place: str, value: object = None) 
     return Loss(f"cannot read {subject} as {place}, which is {receiver} there")
 
 
-def _losses_of_record(value: Any, sent: Shape, receiver: Shape) -> Iterator[Loss]:
+def _losses_of_record(value: Any, sent: Schema, receiver: Schema) -> Iterator[Loss]:
     """Yield the fields of a map that the record `receiver` cannot hold, and those that it needs and does not find."""
     tag_key, class_name = receiver.detail.get("tag", (TAG, receiver.name))  # a Struct may have a tag of its own
     if value.get(tag_key, class_name) != class_name:
@@ -189,7 +189,7 @@ def _losses_of_record(value: Any, sent: Shape, receiver: Shape) -> Iterator[Loss
             yield Loss(f"may need the field {receiver}.{key}", "doubtful")
 
 
-def _losses_of_array(value: Any, sent: Shape, receiver: Shape, place: str) -> Iterator[Loss]:
+def _losses_of_array(value: Any, sent: Schema, receiver: Schema, place: str) -> Iterator[Loss]:
     """Yield what a list, a tuple or a row (a record that is stored by positions) cannot hold of an array."""
     if "tag" in receiver.detail:  # the first item of a tagged row names its class
         _, class_name = receiver.detail["tag"]
@@ -217,7 +217,7 @@ def _losses_of_array(value: Any, sent: Shape, receiver: Shape, place: str) -> It
         yield from losses(item, sent_part, receiver.parts[key], item_place)
 
 
-def _is_default(item: Any, sent: Shape, key: str) -> bool:
+def _is_default(item: Any, sent: Schema, key: str) -> bool:
     """Whether the sender would read `item` for this field in a value that lacks the field."""
     default = sent.traits.get("added", {}).get(key) or sent.traits.get("defaults", {}).get(key)
     return default is not None and bool(_without_unset(item) == _without_unset(builtin(default)))

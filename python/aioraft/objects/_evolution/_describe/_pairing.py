@@ -9,7 +9,7 @@ import enum
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from ...._binding._codec._schemas import Shape
+from ...._binding._codec._schemas import Schema
 from ._error_hints import remedy_for
 
 CONTAINER_ENCODINGS: Final = {"record": "map", "dict": "map", "row": "array", "list": "array", "tuple": "array"}
@@ -24,12 +24,12 @@ _ENCODED_ALIKE: Final = (
 )
 
 
-def may_fit(old: Shape, new: Shape) -> bool:
+def may_fit(old: Schema, new: Schema) -> bool:
     """Whether two kinds differ, but are encoded alike. Each stored value then decides whether it fits the new one."""
     return old.kind != new.kind and any({old.kind, new.kind} <= kinds for kinds in _ENCODED_ALIKE)
 
 
-def counterpart(old_union: Shape, old: Shape, new_union: Shape) -> Shape | None:
+def counterpart(old_union: Schema, old: Schema, new_union: Schema) -> Schema | None:
     """Return the member of `new_union` that takes the values of `old`, a member of `old_union`.
 
     A type that is no union counts as one with a single member.
@@ -57,7 +57,7 @@ def counterpart(old_union: Shape, old: Shape, new_union: Shape) -> Shape | None:
     return None
 
 
-def present_form(old: Shape, beside: Shape | None, named: Mapping[str, Shape]) -> Shape | None:
+def present_form(old: Schema, beside: Schema | None, named: Mapping[str, Schema]) -> Schema | None:
     """Return today's form of a type that occurs in a migration's argument.
 
     `beside` is the type that today's record has in the same place. The migration may have moved the type elsewhere, so
@@ -69,7 +69,7 @@ def present_form(old: Shape, beside: Shape | None, named: Mapping[str, Shape]) -
     return named.get(old.name)
 
 
-def paired_parts(old: Shape, new: Shape | None) -> dict[str, tuple[Shape, Shape | None]]:
+def paired_parts(old: Schema, new: Schema | None) -> dict[str, tuple[Schema, Schema | None]]:
     """Return each part of `old` by its key, together with the part of `new` that takes its values, if there is one."""
     return {
         key: (part, None if new is None else _paired_part(old, new, key, position))
@@ -77,7 +77,7 @@ def paired_parts(old: Shape, new: Shape | None) -> dict[str, tuple[Shape, Shape 
     }
 
 
-def _paired_part(old: Shape, new: Shape, key: str, position: int) -> Shape | None:
+def _paired_part(old: Schema, new: Schema, key: str, position: int) -> Schema | None:
     """Return the part of `new` that takes the values of the part of `old` with this key and position."""
     if new.kind == "list" and CONTAINER_ENCODINGS.get(old.kind) == "array":
         return new.parts["0"]  # a list has one part, the type of all its items
@@ -97,7 +97,7 @@ class MovedMembers(NamedTuple):
     """Whether a stored value would be misread."""
 
 
-def moved_members(old: Shape, new: Shape) -> MovedMembers | None:
+def moved_members(old: Schema, new: Schema) -> MovedMembers | None:
     """Return which values of the enum `old` the enum `new` would take for other members. None if there are none."""
     old_values, new_values = old.detail["values"], new.detail["values"]  # the repr of each value, by the member's name
     new_names = {value: name for name, value in new_values.items()}

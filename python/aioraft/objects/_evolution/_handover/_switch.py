@@ -19,7 +19,7 @@ from ...._binding._runtime import runtime
 from ...._binding._runtime._tasks import start_task
 from ...._binding._wire._entries import NOTE, OBJECT
 from ..._classes._replicated import originals_of, tables_of
-from ..._replica_context import ObjectSite
+from ..._replica_context import ObjectContext
 from ..._wire._announcements import Announcement
 from ..._wire._registry import DROP, REGISTER, Plan, Registration
 from .._announcements import Announcements
@@ -32,8 +32,8 @@ _ANSWER_S: Final = 10.0
 
 
 class OperatorChanges:
-    def __init__(self, site: ObjectSite, announcements: Announcements) -> None:
-        self._site, self._announcements, self._registry = site, announcements, announcements.registry
+    def __init__(self, context: ObjectContext, announcements: Announcements) -> None:
+        self._context, self._announcements, self._registry = context, announcements, announcements.registry
         self._answers: dict[int, dict[int, Announcement]] = {}
         """The members' answers by their ids, for each comparison that this node is waiting for."""
         self._automatic_switch: asyncio.Task[None] | None = None
@@ -51,7 +51,7 @@ class OperatorChanges:
 
         `run` does that for this node's own calls. A client proposes them itself, so that a read-only one cannot.
         """
-        await self._site.core.read_barrier(self._site.config.read_timeout)
+        await self._context.driver.read_barrier(self._context.config.read_timeout)
         return self._plan_drop(name) if kind == "drop" else await self._plan_switch()
 
     def _plan_drop(self, name: str) -> Plan:
@@ -59,9 +59,9 @@ class OperatorChanges:
 
         Raises `ConfigError` while a member declares it.
         """
-        declaring = {node for node in self._site.members() if self._announcements.declares(node, name)}
+        declaring = {node for node in self._context.members() if self._announcements.declares(node, name)}
         if name in self._registry.declared:  # this node's own announcement may not be applied yet
-            declaring.add(self._site.id)
+            declaring.add(self._context.id)
         if declaring:
             raise ConfigError(
                 f"{name!r} was not dropped: {_describe_nodes(declaring)} would add it again. First deploy a build "
@@ -79,25 +79,25 @@ class OperatorChanges:
         # A log without objects to switch still needs the entry once, so that later ones may enter by themselves.
         if self._registry.is_in_use and not self._registry.registrable_outside:
             return Plan([], [])
-        disconnected = [node for node, member in self._site.members().items() if not member.connected]
+        disconnected = [node for node, member in self._context.members().items() if not member.connected]
         if disconnected:  # this saves the wait for their answers
             raise _absence_error(disconnected)
 
         copies = {node: _copies_in(answer) for node, answer in (await self._collect_answers()).items()}
-        local = copies[self._site.id]
+        local = copies[self._context.id]
         for name in sorted({name for objects in copies.values() for name in objects}):
             fingerprints = {node: objects[name][0] if name in objects else None for node, objects in copies.items()}
-            other_types = [node for node in copies if fingerprints[node] != fingerprints[self._site.id]]
+            other_types = [node for node in copies if fingerprints[node] != fingerprints[self._context.id]]
             if other_types:
                 raise NotCommittedError(
                     f"nothing was switched: {name!r} has a different type on {_describe_nodes(other_types)} than on "
-                    f"node {self._site.id}. Finish the deployment first"
+                    f"node {self._context.id}. Finish the deployment first"
                 )
             other_rows = [node for node, objects in copies.items() if objects[name] != local[name]]
             if other_rows:
                 raise NotCommittedError(
                     f"nothing was switched: the replica of {name!r} on {_describe_nodes(other_rows)} differs from the "
-                    f"one on node {self._site.id}. `aioraft repair --from NODE` makes them equal"
+                    f"one on node {self._context.id}. `aioraft repair --from NODE` makes them equal"
                 )
         return Plan([*local], self._entries_for(local))
 
@@ -106,20 +106,20 @@ class OperatorChanges:
         declarations, fields = self._registry.registrable, self._announcements.initial_fields.fields
         registrations = [Registration(name, [declarations[name]], fields[name], takes_rows=True) for name in names]
         entry = REGISTER + encoder()((registrations,))
-        if len(entry) <= self._site.config.max_entry_bytes:
+        if len(entry) <= self._context.config.max_entry_bytes:
             return [entry]
         return [REGISTER + encoder()(([registration],)) for registration in registrations]
 
     async def _propose(self, data: bytes, kind: int) -> None:
         """Wait until an entry is applied. It has no result, so it does not matter if a snapshot has brought it."""
         with contextlib.suppress(AppliedWithoutResultError):
-            await self._site.core.propose(data, self._site.config.propose_timeout, kind)
+            await self._context.driver.propose(data, self._context.config.propose_timeout, kind)
 
     # An object that was an own class for a while returns without an operator
 
     def switch_automatically(self, candidates: Callable[[], list[str]]) -> asyncio.Task[None] | None:
         """Begin to switch the objects that `candidates` returns, as far as that loses nothing."""
-        if self._site.core.stopped is not None or not candidates():
+        if self._context.driver.stopped is not None or not candidates():
             return None
         self._automatic_switch = start_task(self._switch_lossless(candidates))
         return self._automatic_switch
@@ -152,8 +152,8 @@ class OperatorChanges:
 
     def _retry_when_connected(self, candidates: Callable[[], list[str]]) -> None:
         """Try an automatic switch again. While a member is down, only look again later: each try costs entries."""
-        is_running = self._site.core.stopped is None
-        if is_running and not all(member.connected for member in self._site.members().values()):
+        is_running = self._context.driver.stopped is None
+        if is_running and not all(member.connected for member in self._context.members().values()):
             asyncio.get_running_loop().call_later(_ANSWER_S, self._retry_when_connected, candidates)
         else:
             self.switch_automatically(candidates)  # which does nothing once the node has stopped
@@ -169,15 +169,15 @@ class OperatorChanges:
         request = runtime.random.getrandbits(63)
         answers = self._answers[request] = {}
         try:
-            await self._propose(self._announcements.encode(self._site.id, comparison_request=request), NOTE)
+            await self._propose(self._announcements.encode(self._context.id, comparison_request=request), NOTE)
             with contextlib.suppress(TimeoutError):  # the error below names the silent members
                 async with asyncio.timeout(_ANSWER_S):
-                    while self._site.members().keys() - answers.keys():
-                        await self._site.next_entry()
+                    while self._context.members().keys() - answers.keys():
+                        await self._context.next_entry()
         finally:
             del self._answers[request]
         # The caller compares with this node's answer. So that is needed even if the node has just been removed.
-        silent = {self._site.id, *self._site.members()} - answers.keys()
+        silent = {self._context.id, *self._context.members()} - answers.keys()
         if silent:
             raise _absence_error(silent)
         return answers
@@ -193,15 +193,15 @@ class OperatorChanges:
 
     def _answer(self, request: int) -> None:
         """Compute the digests of this node's copies now, at the request's entry, and propose them after `apply`."""
-        registry, site = self._registry, self._site
+        registry, context = self._registry, self._context
         copies = {
             name: (registry.registrable[name].fingerprint, self._digest(name)) for name in registry.registrable_outside
         }
         without_originals = [name for name in copies if not originals_of(registry.targets[name])]
         answer = self._announcements.encode(
-            site.id, comparison_answer=(request, copies), without_originals=without_originals
+            context.id, comparison_answer=(request, copies), without_originals=without_originals
         )
-        site.unawaited(lambda: site.core.propose(answer, _ANSWER_S, NOTE))
+        context.unawaited(lambda: context.driver.propose(answer, _ANSWER_S, NOTE))
 
     def _digest(self, name: str) -> int:
         """Return a digest of an object's state. Unlike the nodes' periodic comparison, it counts every byte."""

@@ -11,7 +11,7 @@ import functools
 import types
 from typing import Any
 
-from ...._binding._codec._schemas import Shape, shape_of
+from ...._binding._codec._schemas import Schema, schema_of
 from ...._binding._codec._values import builtin, decoder, encoder, raw
 from ..._classes._replicated import Replicated, tables_of
 from ..._ready_made_bases import key_hint
@@ -84,7 +84,7 @@ def _hand_over(name: str, registered: RegisteredObject, successor: Replicated | 
         raise TypeChanged(f"the other members have a class of their own for it now: {refusal}")
     set_overrides_suspended(successor, is_suspended=False)
     staged: dict[str, Table[Any, Any]] = {
-        table: getattr(successor, table)._stage() for table in registered.schema.tables
+        table: getattr(successor, table)._stage() for table in registered.class_schema.tables
     }
     _decode_rows(name, registered, successor, staged)
     for table in registered.value_tables:
@@ -94,7 +94,7 @@ def _hand_over(name: str, registered: RegisteredObject, successor: Replicated | 
         pass  # an entry cannot pause here
     for table in staged:
         getattr(successor, table)._take_staged()
-    for field in registered.schema.fields:
+    for field in registered.class_schema.fields:
         setattr(successor, field, getattr(registered.target, field))
     successor.load(builtin(encoder()(successor.save())))  # it rebuilds its `Local` attributes, as after a restore
 
@@ -124,9 +124,9 @@ def _decode_rows(
 
 def _key_conversion(name: str, registered: RegisteredObject, successor: Replicated) -> Conversion:
     """Return the conversion from the registered type of an object's keys to the successor's."""
-    schema = successor._schema()
-    old, new = load(builtin(registered.keys), []), shape_of(key_hint(schema))
-    return Conversion(old, new, f"a key of {name!r}", local_types_of(schema).named)
+    class_schema = successor._schema()
+    old, new = load(builtin(registered.keys), []), schema_of(key_hint(class_schema))
+    return Conversion(old, new, f"a key of {name!r}", local_types_of(class_schema).named)
 
 
 def _keep_unknown_fields(
@@ -138,16 +138,16 @@ def _keep_unknown_fields(
     as it would have in the registry (rule E9).
     """
     history, number = revision_for(registered, successor)
-    row_shape = shape_of(successor._schema().tables[table])
+    row_schema = schema_of(successor._schema().tables[table])
     read_pair = decoder(types.GenericAlias(tuple, (raw(), raw())))
 
     @functools.cache
     def prefix_in_originals(writers: Writers, is_pair: bool) -> bytes:
         """The originals have a history of their own, whose shapes describe whole rows, and not only their values."""
-        shape = history.shape(writers)
+        schema = history.schema(writers)
         if is_pair:
-            shape = Shape("tuple", parts=row_shape.parts | {"1": shape})
-        return prefix_of((staged._with_originals().revision_of(shape),))
+            schema = Schema("tuple", parts=row_schema.parts | {"1": schema})
+        return prefix_of((staged._with_originals().revision_of(schema),))
 
     for key, row in getattr(registered.target, table)._under(""):  # all rows
         stored = bytes(value_in(row))

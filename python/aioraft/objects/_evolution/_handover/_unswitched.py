@@ -21,7 +21,7 @@ class UnswitchedLogs:
         """For each log that has objects outside of the registry: the function that asks it, and its last answer."""
         self._count = 0
 
-    def report(self, node_core: DriverHandle, needs_switch: Callable[[], bool], *, has_objects_outside: bool) -> None:
+    def report(self, node_driver: DriverHandle, needs_switch: Callable[[], bool], *, has_objects_outside: bool) -> None:
         """Count one log anew. It is identified by its function `needs_switch`."""
         count_before = self._count
         self._count -= self._needs.pop(needs_switch, False)
@@ -33,4 +33,4 @@ class UnswitchedLogs:
             self._needs = {ask: ask() for ask in self._needs}
             self._count = sum(self._needs.values())
         if self._count != count_before:
-            node_core.set_unswitched(self._count)
+            node_driver.set_unswitched(self._count)

@@ -13,17 +13,17 @@ from collections.abc import Callable, Sequence
 from typing import Any, Union, cast
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._schemas import Shape
+from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin, decoder, encoder, raw, trusting_writer
 from ...._binding._wire._outcomes import ENVELOPE, Encoded, Envelope
-from ..._classes._replicated import Schema
+from ..._classes._replicated import ClassSchema
 from ..._classes._signature import Signature
 from ..._collections._increment import Numbers
 from ..._collections._ready_made import Set
 from ..._collections._unknown_keys import MembersSignature
 from ..._collections._value_signature import ValueSignature, each_value
 from ..._tables._listing import Listing
-from .._convert._history import ShapeHistory
+from .._convert._history import SchemaHistory
 from .._convert._schema_prefix import NIL, has_prefix, prefix_of, split_prefix, with_prefix
 from .._convert._stored_values import TOKEN, unreadable_error
 from .._convert._translation import Misfit, Mode, NeedsReadersCode
@@ -32,19 +32,21 @@ from .._describe._losses import SCALARS, losses
 from ._declarations import declaration_of
 
 
-class ShapeAdapter:
+class SchemaAdapter:
     """For callers that have the shape as a type of their own, and have checked their values by it."""
 
     is_typed = True
     mode = Mode.PLAIN
 
-    def __init__(self, replica_schema: Schema, history: ShapeHistory, number: int, local_schema: Schema | None) -> None:
-        """`number` is the callers' revision. `local_schema` is this build's class for the object, if it has one."""
+    def __init__(
+        self, replica_schema: ClassSchema, history: SchemaHistory, number: int, local_class_schema: ClassSchema | None
+    ) -> None:
+        """`number` is the callers' revision. `local_class_schema` is this build's class for the object, if it has one."""
         self.replica_schema, self.history, self.number = replica_schema, history, number
         self.prefix = prefix_of((number,))
-        local = None if local_schema is None else declaration_of(local_schema)
-        has_callers_shape = local is not None and local.fingerprint == history.revisions[number].fingerprint
-        self._local_schema = local_schema if has_callers_shape else None
+        local = None if local_class_schema is None else declaration_of(local_class_schema)
+        has_callers_schema = local is not None and local.fingerprint == history.revisions[number].fingerprint
+        self._local_schema = local_class_schema if has_callers_schema else None
         self._signatures: dict[tuple[str, int], Signature] = {}
 
     @property
@@ -53,7 +55,7 @@ class ShapeAdapter:
         return not self.prefix
 
     @property
-    def has_one_shape(self) -> bool:
+    def has_one_schema(self) -> bool:
         """Whether it takes only values of the revision `number`."""
         return True
 
@@ -76,14 +78,14 @@ class ShapeAdapter:
 
     def to_caller(self, stored: bytes) -> bytes:
         """Return a stored value in the callers' shape. Raises `Misfit`."""
-        has_this_shape = stored.startswith(self.prefix) if self.prefix else not has_prefix(stored)
-        if has_this_shape:
+        has_this_schema = stored.startswith(self.prefix) if self.prefix else not has_prefix(stored)
+        if has_this_schema:
             return stored[len(self.prefix) :]
         writers, data = split_prefix(stored)
         return self.history.translation(writers, self.number, self.mode).of(data)
 
 
-class UntypedAdapter(ShapeAdapter):
+class UntypedAdapter(SchemaAdapter):
     """For the command line and `Dict[Any]`, which read and write in the shape of their host."""
 
     is_typed = False
@@ -91,7 +93,7 @@ class UntypedAdapter(ShapeAdapter):
     @property
     def stores_as_sent(self) -> bool:
         """True for an object that has only ever had one type, whose values each have one encoding."""
-        return [shape.kind for shape in self.history.shapes] in (["Any"], ["bytes"], ["int"], ["str"])
+        return [schema.kind for schema in self.history.schemas] in (["Any"], ["bytes"], ["int"], ["str"])
 
     def to_stored(self, data: bytes) -> bytes:
         return self.prefix + self._canonical(self.number, data)
@@ -103,10 +105,10 @@ class UntypedAdapter(ShapeAdapter):
 
     def _why_unfit(self, number: int, data: bytes) -> str | None:
         """Return why a build with the revision `number` could not read a value, or would drop a part of it."""
-        shape = self.history.shapes[number]
-        if shape.kind == "Any":  # this saves decoding the value
+        schema = self.history.schemas[number]
+        if schema.kind == "Any":  # this saves decoding the value
             return None
-        for loss in losses(builtin(data), Shape("Any"), shape, WHOLE_VALUE):
+        for loss in losses(builtin(data), Schema("Any"), schema, WHOLE_VALUE):
             return f"{loss.problem}, and would lose it" if loss.is_silent else loss.problem
         return None
 
@@ -118,11 +120,11 @@ class UntypedAdapter(ShapeAdapter):
             return data
 
 
-def _signature_in(schema: Schema, method: str, version: int) -> Signature | None:
+def _signature_in(class_schema: ClassSchema, method: str, version: int) -> Signature | None:
     """Return a version of a class's command. Commands count their versions from 1, so 0 asks for a query."""
     if version == 0:
-        return schema.queries.get(method)
-    return schema.commands.get(method, {}).get(version)
+        return class_schema.queries.get(method)
+    return class_schema.commands.get(method, {}).get(version)
 
 
 class AdaptedSignature(Signature):
@@ -132,7 +134,7 @@ class AdaptedSignature(Signature):
     does as a replica, on encoded values.
     """
 
-    def __init__(self, adapter: ShapeAdapter, method: str, on_replica: Signature, local: Signature | None) -> None:
+    def __init__(self, adapter: SchemaAdapter, method: str, on_replica: Signature, local: Signature | None) -> None:
         """`on_replica` is the method of the class that leaves values encoded.
 
         `local` is that of this build's class, if that has the callers' shape.
@@ -212,7 +214,7 @@ class AdaptedSignature(Signature):
 
     def _check_untyped(self, data: bytes) -> Sequence[Any]:
         """Decode the arguments of a caller without types, before the log. Raises ValueError if one is unfit."""
-        if self._local is not None and self.adapter.has_one_shape:
+        if self._local is not None and self.adapter.has_one_schema:
             self._local.check(data)  # this build's class knows more than its shape, such as what a URL is
             if not self.adapter.history.has_named_types:  # only records can have fields that it has silently dropped
                 return self.decode(data)
@@ -235,7 +237,7 @@ class AdaptedSignature(Signature):
         has_key = next(iter(on_replica.hints), None) in ("key", "index")  # an error then names the first argument
         # A command such as `pop` must not remove a value that its caller cannot read. So the query that returns the
         # same values runs first. With one shape, every value is readable.
-        peek_name = getattr(function, "_removes", None) if len(self.adapter.history.shapes) > 1 else None
+        peek_name = getattr(function, "_removes", None) if len(self.adapter.history.schemas) > 1 else None
         peek = None if peek_name is None else self.adapter.replica_schema.queries[peek_name].function
 
         @functools.wraps(function)
@@ -328,10 +330,10 @@ class AdaptedSignature(Signature):
 class _StoredNumbers(Numbers):
     """Reads and writes the numbers of `Dict.increment`, the only command that computes with a stored value."""
 
-    def __init__(self, adapter: ShapeAdapter) -> None:
-        self._adapter, self._shape = adapter, adapter.history.shapes[adapter.number]
-        kinds = [member.kind for member in self._shape.members]
-        self._has_constraints = "literal" in kinds or any(member.traits for member in self._shape.members)
+    def __init__(self, adapter: SchemaAdapter) -> None:
+        self._adapter, self._schema = adapter, adapter.history.schemas[adapter.number]
+        kinds = [member.kind for member in self._schema.members]
+        self._has_constraints = "literal" in kinds or any(member.traits for member in self._schema.members)
         hint: Any = Any
         if "Any" not in kinds and "literal" not in kinds:
             scalars = [SCALARS[kind] for kind in kinds if kind in ("int", "float", "str", "bytes")]
@@ -349,7 +351,7 @@ class _StoredNumbers(Numbers):
     def _to_store(self, value: object) -> object:
         """Encode a sum as the callers would have written it. Raises ValueError if their type does not take it."""
         if self._has_constraints:  # the decoder below knows only the builtin types
-            for loss in losses(value, self._shape, self._shape, WHOLE_VALUE):
+            for loss in losses(value, self._schema, self._schema, WHOLE_VALUE):
                 raise ValueError(f"the caller's build {loss.problem}")
         as_declared = self._read(encoder()(value))  # for a `float`, this turns 1 into 1.0
         return raw()(self._adapter.prefix + encoder()(as_declared))

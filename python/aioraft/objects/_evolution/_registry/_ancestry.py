@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable
 
 from ..._wire._registry import Declaration
-from .._convert._history import Revision, ShapeHistory
+from .._convert._history import Revision, SchemaHistory
 from .._describe._encoding import with_gate
 from ._registered_object import RegisteredObject, revision_of
 
@@ -16,7 +16,7 @@ from ._registered_object import RegisteredObject, revision_of
 def path_to(
     registered: RegisteredObject,
     declaration: Declaration,
-    other_histories: Iterable[ShapeHistory],
+    other_histories: Iterable[SchemaHistory],
     running_fingerprints: Callable[[], Container[int]],
 ) -> list[Declaration]:
     """Return the `Registration.declarations` for a new shape: itself, after the ancestors that it needs first.
@@ -30,7 +30,7 @@ def path_to(
 
 
 def _skipped_releases(
-    registered: RegisteredObject, declaration: Declaration, other_histories: Iterable[ShapeHistory]
+    registered: RegisteredObject, declaration: Declaration, other_histories: Iterable[SchemaHistory]
 ) -> list[Declaration]:
     """Return the shapes between an object's current one and a new one, oldest first, as other groups have seen them.
 

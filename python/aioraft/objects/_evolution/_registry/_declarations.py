@@ -6,44 +6,44 @@ import functools
 import hashlib
 from typing import Any
 
-from ...._binding._codec._schemas import Shape, shape_of
+from ...._binding._codec._schemas import Schema, schema_of
 from ...._binding._codec._values import builtin, encoder, raw
-from ..._classes._replicated import Schema
+from ..._classes._replicated import ClassSchema
 from ..._ready_made_bases import READY_MADE_CLASSES, key_hint, ready_made_base, value_hint
 from ..._wire._registry import Declaration
 from ..._wire._type_ids import fingerprint_from
 from .._custom_classes._classification import is_registrable, own_queries
 from .._custom_classes._types import local_types_of
-from .._describe._encoding import describe, dump, load, parse_description, shape_digest
+from .._describe._encoding import describe, dump, load, parse_description, schema_digest
 from .._describe._keys import builtin_hint
 
 
 @functools.cache
-def declaration_of(schema: Schema) -> Declaration | None:
+def declaration_of(class_schema: ClassSchema) -> Declaration | None:
     """Return None unless the class is a ready-made one, or extends one."""
-    base = ready_made_base(schema.cls)
+    base = ready_made_base(class_schema.cls)
     if base is None:
         return None
-    keys = encoder()(dump(shape_of(key_hint(schema)), {}))
-    values = describe(shape_of(value_hint(schema)))
-    migration_count = local_types_of(schema).migration_count
+    keys = encoder()(dump(schema_of(key_hint(class_schema)), {}))
+    values = describe(schema_of(value_hint(class_schema)))
+    migration_count = local_types_of(class_schema).migration_count
 
-    content = base.__name__.encode() + keys + shape_digest(parse_description(values))
-    if is_registrable(schema) and any(part.version > 1 for part in _other_types_of_own_queries(schema)):
+    content = base.__name__.encode() + keys + schema_digest(parse_description(values))
+    if is_registrable(class_schema) and any(part.version > 1 for part in _other_types_of_own_queries(class_schema)):
         content += b"%d" % migration_count  # a host must notice a caller that lacks such a migration
     fingerprint = fingerprint_from(hashlib.blake2b(content, digest_size=5).digest())
     return Declaration(base.__name__, keys, fingerprint, values, migration_count)
 
 
-def _other_types_of_own_queries(schema: Schema) -> list[Shape]:
+def _other_types_of_own_queries(class_schema: ClassSchema) -> list[Schema]:
     """Return the types that a subclass's queries take or return, apart from those that the object's values have too.
 
     The shape of the values says nothing about these, so the fingerprint has to cover their migrations separately.
     """
-    names_in_values = {part.name for part in shape_of(value_hint(schema)).walk()}
-    signatures = [schema.queries[name] for name in own_queries(schema)]
+    names_in_values = {part.name for part in schema_of(value_hint(class_schema)).walk()}
+    signatures = [class_schema.queries[name] for name in own_queries(class_schema)]
     hints = [hint for signature in signatures for hint in (signature.arguments, signature.hint)]
-    return [part for hint in hints for part in shape_of(hint).walk() if part.name not in names_in_values]
+    return [part for hint in hints for part in schema_of(hint).walk() if part.name not in names_in_values]
 
 
 @functools.cache

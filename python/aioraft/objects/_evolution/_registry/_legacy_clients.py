@@ -1,4 +1,4 @@
-"""`FormerClientAdapter`: for clients that name only the number of their migrations, and not their shape.
+"""`LegacyClientAdapter`: for clients that name only the number of their migrations, and not their shape.
 
 These are the clients of releases before format 6, and those whose type the nodes have not accepted.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 from typing import Any
 
-from ...._binding._codec._schemas import TAG, UNSET_KEY, Shape
+from ...._binding._codec._schemas import TAG, UNSET_KEY, Schema
 from ...._binding._codec._values import builtin, encoder
 from .._convert._schema_prefix import prefix_of, split_prefix, with_prefix
 from .._convert._translation import Mode
@@ -16,7 +16,7 @@ from .._convert._values import is_map, member_of, over_parts
 from ._adapters import UntypedAdapter
 
 
-class FormerClientAdapter(UntypedAdapter):
+class LegacyClientAdapter(UntypedAdapter):
     """It shows all stored fields, and takes a value that fits any revision with as many migrations as the client's.
 
     A field that such a value lacks counts as unknown to its writer, so it stays when the value replaces another.
@@ -37,25 +37,27 @@ class FormerClientAdapter(UntypedAdapter):
     @functools.cached_property
     def _has_renames(self) -> bool:
         """Whether a candidate has a renamed field, which the client may still send under its first key."""
-        shapes = [self.history.shapes[number] for number in self._candidates]
-        return any(_present_keys(part) for shape in shapes for part in shape.walk())
+        schemas = [self.history.schemas[number] for number in self._candidates]
+        return any(_present_keys(part) for schema in schemas for part in schema.walk())
 
     @property
-    def has_one_shape(self) -> bool:
+    def has_one_schema(self) -> bool:
         return len(self._candidates) == 1 and not self._has_renames
 
     def _renamed(self, number: int, data: bytes) -> bytes:
         """Return a client's value with the keys that its fields have in the revision `number`."""
         if not self._has_renames:  # this saves decoding it
             return data
-        return encoder()(_rename(builtin(data), self.history.shapes[number]))
+        return encoder()(_rename(builtin(data), self.history.schemas[number]))
 
     def _why_unfit(self, number: int, data: bytes) -> str | None:
         """As for any caller without types, but a renamed field may come under its first key."""
         return super()._why_unfit(number, self._renamed(number, data))
 
     def to_stored(self, data: bytes) -> bytes:
-        fitting = [number for number in self._candidates if self.has_one_shape or self._why_unfit(number, data) is None]
+        fitting = [
+            number for number in self._candidates if self.has_one_schema or self._why_unfit(number, data) is None
+        ]
         numbers = fitting or self._candidates  # this runs in `apply`, and has to store something
         for number in numbers:
             sent = self._renamed(number, data)
@@ -70,31 +72,33 @@ class FormerClientAdapter(UntypedAdapter):
             super().check(data)  # raises, with the reason for the host's own shape
 
     def to_caller(self, stored: bytes) -> bytes:
-        if self.has_one_shape:
+        if self.has_one_schema:
             return super().to_caller(stored)
         # Even a value of the host's own shape needs the first keys of its renamed fields added.
         writers, data = split_prefix(stored)
         return self.history.translation(writers, self.number, self.mode).of(data)
 
 
-def _present_keys(record: Shape) -> dict[str, str]:
+def _present_keys(record: Schema) -> dict[str, str]:
     """Return the present key of each renamed field of a record, by its first key, unless another field has that now."""
     return {origin.first_key: key for key, origin in record.origins.items() if origin.first_key not in record.parts}
 
 
-def _rename(value: Any, shape: Shape) -> Any:
+def _rename(value: Any, schema: Schema) -> Any:
     """Return a decoded value in which the renamed fields, at any depth, have their present keys."""
-    if shape.kind == "union":
-        member, unlabelled = member_of(shape, value)
+    if schema.kind == "union":
+        member, unlabelled = member_of(schema, value)
         is_labelled_scalar = unlabelled is not value
         return value if member is None or is_labelled_scalar else _rename(value, member)
-    if shape.kind == "record" and is_map(value):
-        for first_key, key in _present_keys(shape).items():
+    if schema.kind == "record" and is_map(value):
+        for first_key, key in _present_keys(schema).items():
             # The client was shown both keys. If it has given them different values, both stay, and the value is
             # refused.
             if first_key in value and (key not in value or value[key] == value[first_key]):
                 value[key] = value.pop(first_key)
-    rename_parts = over_parts(shape, {key: functools.partial(_rename, shape=part) for key, part in shape.parts.items()})
+    rename_parts = over_parts(
+        schema, {key: functools.partial(_rename, schema=part) for key, part in schema.parts.items()}
+    )
     return rename_parts(value)
 
 

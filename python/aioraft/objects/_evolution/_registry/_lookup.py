@@ -19,20 +19,20 @@ from ..._wire._headers import command_header
 from ..._wire._queries import OTHER_TYPES, Introduce
 from ..._wire._registry import NEEDS_REGISTRY, Declaration
 from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, ByMigrations, TypeId, split_version, version_on_wire
-from .._convert._history import ShapeHistory
+from .._convert._history import SchemaHistory
 from .._convert._unmigrated import unmigrated_fields
 from .._custom_classes._methods import Methods
 from .._custom_classes._types import local_types_of
 from .._describe._encoding import load
 from .._describe._keys import why_keys_misread
-from ._adapters import AdaptedSignature, ShapeAdapter
+from ._adapters import AdaptedSignature, SchemaAdapter
 from ._ancestry import path_to
 from ._registered_object import RegisteredObject
 from ._registry import Registry
 from ._states import ObjectState
 from ._subclass_queries import check_caller, on_decoded_values
 
-_CLIENT_SHAPES_MAX: Final = 256
+_CLIENT_SCHEMAS_MAX: Final = 256
 """A client whose shape is forgotten introduces it again."""
 
 
@@ -58,7 +58,7 @@ def unknown_method_error(target: Replicated, method: str) -> ConfigError:
 
 
 class RunningNode(Protocol):
-    """What only a running node knows, because it depends on the members. `Judge` implements it."""
+    """What only a running node knows, because it depends on the members. `CompatibilityCheck` implements it."""
 
     def running_fingerprints(self, name: str) -> Container[int]: ...
     def check_client(self, name: str, declaration: Declaration) -> None: ...
@@ -71,17 +71,17 @@ class Lookup:
     ) -> None:
         """`methods` are those of this build's classes, which run for the objects outside of the registry."""
         self._registry, self._methods, self._wrap_query = registry, methods, wrap_query
-        self._client_shapes: dict[tuple[str, int], Declaration] = {}
+        self._client_schemas: dict[tuple[str, int], Declaration] = {}
         """The new shapes of this node's clients, by object and fingerprint. One enters the log when its client
         writes."""
         self._commands: dict[bytes, Method] = {}
         self._queries: dict[tuple[str, str, TypeId], tuple[Replicated, Signature]] = {}
         self._local_queries: dict[tuple[str, str], Signature] = {}
-        self.other_histories: Iterable[ShapeHistory] = ()
+        self.other_histories: Iterable[SchemaHistory] = ()
         """Those of the objects in all groups of this node. The first group's lookup has none."""
         self._node: RunningNode | None = None
 
-    def attach(self, node: RunningNode, other_histories: Iterable[ShapeHistory]) -> None:
+    def attach(self, node: RunningNode, other_histories: Iterable[SchemaHistory]) -> None:
         self._node, self.other_histories = node, other_histories
 
     def forget(self) -> None:
@@ -125,7 +125,7 @@ class Lookup:
         local = self._registry.objects[name].local_declaration
         if local is not None and local.fingerprint == fingerprint:
             return local
-        return self._client_shapes.get((name, fingerprint))
+        return self._client_schemas.get((name, fingerprint))
 
     def path_to(self, registered: RegisteredObject, declaration: Declaration) -> list[Declaration]:
         """Return a new shape, after the ancestors that must enter the object's history before it."""
@@ -134,7 +134,7 @@ class Lookup:
         running = functools.partial(self._node.running_fingerprints, registered.target._name)
         return path_to(registered, declaration, self.other_histories, running)
 
-    def history_with(self, registered: RegisteredObject, declaration: Declaration) -> ShapeHistory:
+    def history_with(self, registered: RegisteredObject, declaration: Declaration) -> SchemaHistory:
         """Return an object's history as it will be once this shape has entered it."""
         return registered.history_with(self.path_to(registered, declaration))
 
@@ -153,10 +153,10 @@ class Lookup:
         elif type_id.fingerprint == registered.host_revision.fingerprint:
             is_known = True
         else:  # an untyped caller may only borrow the host's shape
-            has_shape = (
-                type_id.fingerprint in registered.history.numbers or (name, type_id.fingerprint) in self._client_shapes
+            has_schema = (
+                type_id.fingerprint in registered.history.numbers or (name, type_id.fingerprint) in self._client_schemas
             )
-            is_known = has_shape and not type_id.is_untyped
+            is_known = has_schema and not type_id.is_untyped
         if not is_known:
             theirs = type_id.number if isinstance(type_id, ByMigrations) else "an unknown number"
             raise ConfigError(
@@ -201,14 +201,14 @@ class Lookup:
             self._node.check_client(name, declaration)
         if declaration.fingerprint in (*registered.history.numbers, registered.host_revision.fingerprint):
             return ByFingerprint(declaration.fingerprint)
-        if not self._continues_current_shape(name, registered, declaration):
+        if not self._continues_current_schema(name, registered, declaration):
             return by_migrations
-        if len(self._client_shapes) >= _CLIENT_SHAPES_MAX:
-            del self._client_shapes[next(iter(self._client_shapes))]
-        self._client_shapes[name, declaration.fingerprint] = declaration
+        if len(self._client_schemas) >= _CLIENT_SCHEMAS_MAX:
+            del self._client_schemas[next(iter(self._client_schemas))]
+        self._client_schemas[name, declaration.fingerprint] = declaration
         return ByFingerprint(declaration.fingerprint)
 
-    def _continues_current_shape(self, name: str, registered: RegisteredObject, declaration: Declaration) -> bool:
+    def _continues_current_schema(self, name: str, registered: RegisteredObject, declaration: Declaration) -> bool:
         """Whether a client with this new shape and the nodes can each read what the other writes.
 
         Raises TypeError for the two changes that checking each value would not notice: a renumbered enum in the keys,
@@ -230,7 +230,7 @@ class Lookup:
 
     def _adapter(
         self, name: str, registered: RegisteredObject, type_id: TypeId, preferred: int | None = None
-    ) -> ShapeAdapter | None:
+    ) -> SchemaAdapter | None:
         """Return the adapter for a caller, also if its shape has yet to enter the log. None if the shape is unknown.
 
         `preferred` is the fingerprint whose shape a caller gets that names only its number of migrations.
@@ -304,24 +304,24 @@ class Lookup:
 
     def newest_first(self, target: Replicated, command: str) -> list[Method]:
         """Return all versions in which this node can call a command."""
-        name, schema = target._name, target._schema()
+        name, class_schema = target._name, target._schema()
         registered = self._registry.objects.get(name)
         local = None if registered is None else registered.local_declaration
         if registered is not None and local is not None and command in ready_made_methods(registered.target.__class__):
             type_id = ByFingerprint(local.fingerprint)
-            versions = registered.schema.commands[command]
+            versions = registered.class_schema.commands[command]
             methods = [
                 self.command(command_header(name, command, version_on_wire(version, type_id))) for version in versions
             ]
             return [method for method in methods if method is not None]
-        if command in schema.listed:
+        if command in class_schema.listed:
             return self._methods.newest_first(target, command)
         if self.state_of(name) is not ObjectState.AWAITED:
             raise unknown_method_error(target, command)
         # Only a registered object has this command. These methods are never proposed: the call waits with them.
         return [
             Method(target, command, version, signature, NO_MIGRATIONS)
-            for version, signature in schema.commands[command].items()
+            for version, signature in class_schema.commands[command].items()
         ]
 
     # Queries
@@ -363,13 +363,13 @@ class Lookup:
 
 
 def _adapted_query(
-    registered: RegisteredObject, adapter: ShapeAdapter | None, name: str, declared: Signature
+    registered: RegisteredObject, adapter: SchemaAdapter | None, name: str, declared: Signature
 ) -> Signature | None:
     """Return a query of a registered object for the callers of `adapter`, which is None if their shape is unknown.
 
     `declared` is the query as the object's class has it. Raises `ConfigError`.
     """
-    is_ready_made = getattr(registered.target.__class__, name) is getattr(registered.schema.cls, name, None)
+    is_ready_made = getattr(registered.target.__class__, name) is getattr(registered.class_schema.cls, name, None)
     if is_ready_made:
         return None if adapter is None else adapter.signature(name)
     # A subclass has added it, so nothing converts its arguments and its result: they have this node's types. A caller

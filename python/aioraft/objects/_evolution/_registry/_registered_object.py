@@ -7,22 +7,22 @@ import itertools
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from ...._binding._codec._schemas import shape_of
+from ...._binding._codec._schemas import schema_of
 from ...._binding._errors import safe_repr
-from ..._classes._replicated import Replicated, Schema, schema_of
+from ..._classes._replicated import ClassSchema, Replicated, class_schema_of
 from ..._collections._dict import Dict
 from ..._ready_made_bases import key_hint, value_hint
 from ..._tables._table import Table
 from ..._topics._topic import Topic
 from ..._wire._registry import NO_LIMITS, Declaration, Limits
 from ..._wire._type_ids import ByFingerprint, TypeId
-from .._convert._history import REVISIONS_MAX, Revision, ShapeHistory, history_of
+from .._convert._history import REVISIONS_MAX, Revision, SchemaHistory, history_of
 from .._convert._stored_values import StoredValues
 from .._describe._encoding import describe, parse_description, with_gate
 from .._describe._keys import key_form, key_problems
-from ._adapters import ShapeAdapter, UntypedAdapter
+from ._adapters import SchemaAdapter, UntypedAdapter
 from ._declarations import declaration_of, replica_class
-from ._legacy_clients import FormerClientAdapter
+from ._legacy_clients import LegacyClientAdapter
 
 
 def revision_of(declaration: Declaration, parent: int, *, is_gate_open: bool = True) -> Revision:
@@ -31,7 +31,7 @@ def revision_of(declaration: Declaration, parent: int, *, is_gate_open: bool = T
     return Revision(declaration.fingerprint, description, declaration.migration_count, parent)
 
 
-def _extended(history: ShapeHistory, parent: int, declarations: Iterable[Declaration]) -> ShapeHistory:
+def _extended(history: SchemaHistory, parent: int, declarations: Iterable[Declaration]) -> SchemaHistory:
     """Return a history with those of these shapes that it lacks, as the entry `REGISTER` adds them.
 
     The first descends from the revision `parent`, and each further one from the one before it. A full history takes no
@@ -46,8 +46,8 @@ def _extended(history: ShapeHistory, parent: int, declarations: Iterable[Declara
 
 @functools.lru_cache(256)
 def _extended_with_gate_if_needed(
-    history: ShapeHistory, parent: int, declarations: tuple[Declaration, ...]
-) -> ShapeHistory:
+    history: SchemaHistory, parent: int, declarations: tuple[Declaration, ...]
+) -> SchemaHistory:
     """As `_extended`, but first open the type gate if a new shape would otherwise not mean what its build declares.
 
     The gate ends the way back to format 6, so it stays closed as long as it makes no difference.
@@ -63,10 +63,10 @@ def _extended_with_gate_if_needed(
 
 @functools.lru_cache(1024)
 def _shared_adapter(
-    kind: Any, replica_schema: Schema, history: ShapeHistory, number: int, local_schema: Schema | None
-) -> ShapeAdapter:
+    kind: Any, replica_schema: ClassSchema, history: SchemaHistory, number: int, local_class_schema: ClassSchema | None
+) -> SchemaAdapter:
     """Make an adapter of the class `kind`, or find an equal one: thousands of groups share it, with its codecs."""
-    adapter: ShapeAdapter = kind(replica_schema, history, number, local_schema)
+    adapter: SchemaAdapter = kind(replica_schema, history, number, local_class_schema)
     return adapter
 
 
@@ -74,13 +74,13 @@ class RegisteredObject:
     """Its state is in the application's own instance if that has this kind and these keys, and otherwise in another."""
 
     __slots__ = (
+        "class_schema",
         "current",
         "history",
         "keys",
         "kind",
         "local_declaration",
         "member_revisions",
-        "schema",
         "target",
         "value_tables",
     )
@@ -95,7 +95,7 @@ class RegisteredObject:
         """The revision of the node that has started last. It becomes the parent of the next new shape."""
         self.member_revisions: tuple[int, ...] = ()
         """The revisions of all members, or none. A write drops the fields whose removal each declares (rule E14)."""
-        self.schema = schema_of(replica_class(kind, keys))
+        self.class_schema = class_schema_of(replica_class(kind, keys))
         """The schema of the class whose methods entries run, which leaves the values encoded."""
 
         self.local_declaration: Declaration | None = None
@@ -106,7 +106,7 @@ class RegisteredObject:
         else:
             self.target = replica_class(kind, keys)()
         table_names: tuple[str, ...] = getattr(self.target, "_value_tables", ())
-        self.value_tables = {name: StoredValues(self.schema.tables[name], self.history) for name in table_names}
+        self.value_tables = {name: StoredValues(self.class_schema.tables[name], self.history) for name in table_names}
         """The tables of `target` that have values of the application's type."""
 
     def save(self) -> tuple[Any, ...]:
@@ -150,11 +150,11 @@ class RegisteredObject:
         return revision_of(self.local_declaration, self.current)
 
     @property
-    def has_new_local_shape(self) -> bool:
+    def has_new_local_schema(self) -> bool:
         """Whether this build has a shape for the object that its history lacks, as far as the log is applied."""
         return self.local_declaration is not None and self.local_declaration.fingerprint not in self.history.numbers
 
-    def history_with(self, declarations: Iterable[Declaration]) -> ShapeHistory:
+    def history_with(self, declarations: Iterable[Declaration]) -> SchemaHistory:
         """Return the history as it will be once these shapes are registered, after the type gate if they need that."""
         path, history = (*declarations,), self.history
         # Behind a closed gate, `REGISTER` skips a declaration whose keys have other members, as format 6 does.
@@ -162,7 +162,7 @@ class RegisteredObject:
             history = history.with_open_gate()
         return _extended_with_gate_if_needed(history, self.current, path)
 
-    def add_shapes(self, declarations: Iterable[Declaration]) -> None:
+    def add_schemas(self, declarations: Iterable[Declaration]) -> None:
         self.update(_extended(self.history, self.current, declarations), self.member_revisions)
 
     def on_member_started(self, fingerprint: int | None) -> None:
@@ -173,12 +173,12 @@ class RegisteredObject:
         if self.member_revisions and fingerprint is not None and fingerprint in self.history.numbers:
             self.update(self.history, tuple(sorted({*self.member_revisions, self.history.numbers[fingerprint]})))
 
-    def update(self, history: ShapeHistory, member_revisions: tuple[int, ...]) -> None:
+    def update(self, history: SchemaHistory, member_revisions: tuple[int, ...]) -> None:
         self.history, self.member_revisions = history, member_revisions
         for values in self.value_tables.values():
             values.history, values.member_revisions = history, member_revisions
 
-    def adapter(self, history: ShapeHistory, type_id: TypeId, *, preferred: int | None = None) -> ShapeAdapter | None:
+    def adapter(self, history: SchemaHistory, type_id: TypeId, *, preferred: int | None = None) -> SchemaAdapter | None:
         """Return the adapter for the callers with these types, or None if `history` has no such revision.
 
         A caller that names only its number of migrations gets the revision with the fingerprint `preferred`, if that
@@ -186,23 +186,23 @@ class RegisteredObject:
         """
         kind: Any
         if isinstance(type_id, ByFingerprint):
-            kind = UntypedAdapter if type_id.is_untyped else ShapeAdapter
+            kind = UntypedAdapter if type_id.is_untyped else SchemaAdapter
             number = history.numbers.get(type_id.fingerprint)
         else:
-            kind = FormerClientAdapter
+            kind = LegacyClientAdapter
             first_choice = self.current if preferred is None else history.numbers.get(preferred, self.current)
             candidates = first_choice, *reversed(range(len(history.revisions)))
             number = next((n for n in candidates if history.revisions[n].migration_count == type_id.number), None)
         if number is None:
             return None
-        local_schema = None if self.local_declaration is None else self.target._schema()
-        return _shared_adapter(kind, self.schema, history, number, local_schema)
+        local_class_schema = None if self.local_declaration is None else self.target._schema()
+        return _shared_adapter(kind, self.class_schema, history, number, local_class_schema)
 
-    def why_writes_unreadable(self, history: ShapeHistory, fingerprint: int | None) -> str | None:
+    def why_writes_unreadable(self, history: SchemaHistory, fingerprint: int | None) -> str | None:
         """Return why this build, whose shape is the last of `history`, cannot read what another one may yet write."""
         if fingerprint is None or fingerprint not in self.history.numbers:  # it was refused, or is being judged too
             return None
-        writer, local = self.history.numbers[fingerprint], shape_of(value_hint(self.target._schema()))
+        writer, local = self.history.numbers[fingerprint], schema_of(value_hint(self.target._schema()))
         reading = history.migrating((writer,), len(history.revisions) - 1, local)
         # A narrowing is a change that only some values survive. The stored values show whether it is safe, unless they
         # only pass through the object, as the jobs of a queue do.
@@ -224,7 +224,7 @@ class RegisteredObject:
         """Check that this build's enums or literals continue those in the nodes' keys. None if they are equal."""
         if self.local_declaration is None or self.local_declaration.keys == self.keys:
             return None
-        local = parse_description(describe(shape_of(key_hint(self.target._schema()))))
+        local = parse_description(describe(schema_of(key_hint(self.target._schema()))))
         return key_problems(self.keys, local, self.stored_keys())
 
     def stored_keys(self) -> Iterator[Any]:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ...._binding._errors import ConfigError
-from ..._classes._replicated import Replicated, schema_of
+from ..._classes._replicated import Replicated, class_schema_of
 from ..._wire._announcements import Announcement
 from ..._wire._registry import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Registration, TypeGate
 from .._custom_classes._classification import decoded_for_other_objects, is_registrable, overridden_helpers
@@ -48,7 +48,7 @@ class Registry:
         self.registrable = _registrable_among(self._with_one_name, declared)
         """The objects of this build that need none of its code."""
         for declaration in self.registrable.values():  # now, and not while the first command holds the event loop
-            schema_of(replica_class(declaration.kind, declaration.keys))
+            class_schema_of(replica_class(declaration.kind, declaration.keys))
         all_limits = {name: getattr(target, "_declared_limits", NO_LIMITS) for name, target in declared.items()}
         self.local_limits: dict[str, Limits] = {name: limits for name, limits in all_limits.items() if any(limits)}
         for name in self.local_limits.keys() - self.registrable.keys():
@@ -126,11 +126,11 @@ class Registry:
                 registered.current = number
                 self._on_change(name, False)
         self.used_features.receive(announcement, self.objects, before)
-        has_new_shapes = any(
+        has_new_schemas = any(
             name in self.objects and fingerprint not in self.objects[name].history.numbers
             for name, (fingerprint, _) in fingerprints.items()
         )
-        self.skipped_migrations.receive(announcement, has_new_shapes=has_new_shapes)
+        self.skipped_migrations.receive(announcement, has_new_schemas=has_new_schemas)
         return fingerprints != before
 
     def apply_registrations(self, registrations: list[Registration]) -> None:
@@ -139,7 +139,7 @@ class Registry:
         for registration in registrations:
             name, initial_fields = registration.name, registration.initial_fields
             if name in self.objects:
-                self._add_shapes(registration)
+                self._add_schemas(registration)
             elif initial_fields is not None:
                 self._add_object(
                     name, registration.declarations[-1], initial_fields, takes_rows=registration.takes_rows
@@ -149,14 +149,14 @@ class Registry:
             if registration.limits is not None and name in self.objects:
                 self._set_limits(self.objects[name], registration.limits, registration.last_announced_at)
 
-    def _add_shapes(self, registration: Registration) -> None:
+    def _add_schemas(self, registration: Registration) -> None:
         """Add the shapes of a build, or of a client, to the history of an object that is registered already."""
         registered, declaration = self.objects[registration.name], registration.declarations[-1]
         if not registered.matches(declaration):  # two builds have raced for the name with different classes or keys
             return
         if declaration.keys != registered.keys and not registered.history.is_gate_open:
             return  # its keys have other members of an enum, which format 6 skips (rule R2)
-        registered.add_shapes(registration.declarations)
+        registered.add_schemas(registration.declarations)
         if registration.initial_fields is not None:  # a node's build becomes the current one, and a client's does not
             registered.current = registered.history.numbers.get(declaration.fingerprint, registered.current)
             registered.keys = declaration.keys
@@ -237,9 +237,9 @@ class Registry:
         target = registered.target
         registered.set_limits(NO_LIMITS)
         target._registry_features = ()
-        if "clear" in registered.schema.commands:  # this also wakes its waiters
-            registered.schema.commands["clear"][1].function(target)
-        for table in registered.schema.tables:
+        if "clear" in registered.class_schema.commands:  # this also wakes its waiters
+            registered.class_schema.commands["clear"][1].function(target)
+        for table in registered.class_schema.tables:
             if getattr(target, table):  # `clear` leaves the shapes of a queue's results
                 getattr(target, table).clear()
         for table in registered.value_tables:
@@ -256,7 +256,7 @@ class Registry:
         """Return a `RegisteredObject` whose instance is a part of this replica. The registry itself does not change."""
         registered = RegisteredObject(kind, keys, revisions, current, self._with_one_name.get(name))
         before = self.objects.get(name)
-        if before is not None and before.schema is registered.schema:
+        if before is not None and before.class_schema is registered.class_schema:
             registered.target = before.target  # a snapshot is being restored, and clients wait at the present instance
         elif registered.local_declaration is None:  # the application's own instances are adopted from the start
             self._adopt(name, registered.target)

@@ -43,11 +43,11 @@ class SkippedMigrations:
         """Whether a class of this build lacks a migration of its base."""
         return bool(self._skipped)
 
-    def receive(self, announcement: Announcement, *, has_new_shapes: bool) -> None:
+    def receive(self, announcement: Announcement, *, has_new_schemas: bool) -> None:
         """Record the classes that a node announces for the first time, unless its build is refused for them.
 
         What such a class skips may be old: it has run so before aioraft kept this record, or has no stored values yet.
-        The build is known to be a new one only if it `has_new_shapes`, or another group has refused it.
+        The build is known to be a new one only if it `has_new_schemas`, or another group has refused it.
         """
         if not announcement.base_migrations:
             # A former release may be running, which accepts any build. What it has run must start again afterwards.
@@ -56,15 +56,15 @@ class SkippedMigrations:
                     self._accepted.pop(cls.__name__, None)
         refused_classes = {skip.subclass for skip in self.refused_on_node}
         for name, (versions, is_any_skipped) in announcement.base_migrations.items():
-            if not (is_any_skipped and (has_new_shapes or name in refused_classes)):
+            if not (is_any_skipped and (has_new_schemas or name in refused_classes)):
                 self._accepted.setdefault(name, versions)
 
-    def first_new(self, *, has_new_shapes: bool) -> SkippedMigration | None:
+    def first_new(self, *, has_new_schemas: bool) -> SkippedMigration | None:
         """Return a migration that this build skips, and that the first accepted build has not had at all."""
         for skip in sorted(self._skipped):
             accepted = self._accepted.get(skip.subclass)
             if accepted is None:
-                is_new = has_new_shapes or skip in self.refused_on_node
+                is_new = has_new_schemas or skip in self.refused_on_node
             else:  # several bases may have a migration with that version
                 is_new = self.announced[skip.subclass].versions.count(skip.version) > accepted.count(skip.version)
             if is_new:

@@ -8,13 +8,13 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
-from ...._binding._codec._schemas import shape_of
+from ...._binding._codec._schemas import schema_of
 from ...._binding._codec._values import decoder, encoder
 from ...._binding._errors import ConfigError, UnreadableValueError
 from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
 from ..._ready_made_bases import key_hint, value_hint
-from .._convert._history import ShapeHistory
+from .._convert._history import SchemaHistory
 from .._convert._schema_prefix import split_prefix
 from .._convert._stored_values import value_in, with_value
 from .._describe._error_hints import WHOLE_VALUE
@@ -22,7 +22,7 @@ from ._declarations import declaration_of
 from ._registered_object import RegisteredObject
 
 
-def revision_for(registered: RegisteredObject, local: Replicated) -> tuple[ShapeHistory, int]:
+def revision_for(registered: RegisteredObject, local: Replicated) -> tuple[SchemaHistory, int]:
     """Return an object's history with the shape of this build's object `local`, and the number of that shape in it."""
     declarations = [*filter(None, [declaration_of(local._schema())])]
     history = registered.history_with(declarations)
@@ -33,11 +33,11 @@ def value_reader(registered: RegisteredObject, local: Replicated) -> Callable[[A
     """Return what decodes a stored value as the type of this build's object `local`. It raises ValueError."""
     history, number = revision_for(registered, local)
     hint = value_hint(local._schema())
-    local_shape, read = shape_of(hint), decoder(hint)
+    local_schema, read = schema_of(hint), decoder(hint)
 
     def read_value(stored: Any) -> Any:
         writers, data = split_prefix(bytes(stored))
-        return read(history.migrating(writers, number, local_shape).of(data))
+        return read(history.migrating(writers, number, local_schema).of(data))
 
     return read_value
 
@@ -71,12 +71,12 @@ def on_decoded_values(registered: RegisteredObject, query: Signature) -> Signatu
     return decoding
 
 
-def check_caller(registered: RegisteredObject, query: Signature, history: ShapeHistory, number: int) -> None:
+def check_caller(registered: RegisteredObject, query: Signature, history: SchemaHistory, number: int) -> None:
     """Raise `ConfigError` if a caller with the revision `number` would misread what a subclass's query returns.
 
     Such a query takes and returns its node's types, which a caller reads by the names of their fields.
     """
-    has_classes = any(part.name for hint in (query.arguments, query.hint) for part in shape_of(hint).walk())
+    has_classes = any(part.name for hint in (query.arguments, query.hint) for part in schema_of(hint).walk())
     if not has_classes:
         return
     if _migrations_and_renames(history, number) != _migrations_and_renames(
@@ -88,11 +88,11 @@ def check_caller(registered: RegisteredObject, query: Signature, history: ShapeH
         )
 
 
-def _migrations_and_renames(history: ShapeHistory, number: int) -> tuple[int, set[tuple[str, str]]]:
+def _migrations_and_renames(history: SchemaHistory, number: int) -> tuple[int, set[tuple[str, str]]]:
     """Return all that changes the meaning of a field's name in a revision: migrations, and first and last keys."""
     renames = {
         (origin.first_key, key)
-        for part in history.shapes[number].walk()
+        for part in history.schemas[number].walk()
         for key, origin in part.origins.items()
         if origin.first_key != key
     }

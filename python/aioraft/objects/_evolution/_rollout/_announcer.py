@@ -9,22 +9,31 @@ from typing import Any
 
 from ...._binding._errors import AppliedWithoutResultError, FatalError, NodeClosedError, ProposalTooLargeError
 from ...._binding._runtime import runtime
-from ...._binding._runtime._background_proposals import Chores
+from ...._binding._runtime._background_proposals import BackgroundProposals
 from ...._binding._runtime._futures import failure_of, has_succeeded
 from ...._binding._wire._entries import NOTE
-from ..._replica_context import ObjectSite
+from ..._replica_context import ObjectContext
 from .._announcements import Announcements
 
 
 class Announcer:
     def __init__(
-        self, site: ObjectSite, announcements: Announcements, chores: Chores, has_caught_up: Callable[[], bool]
+        self,
+        context: ObjectContext,
+        announcements: Announcements,
+        background_proposals: BackgroundProposals,
+        has_caught_up: Callable[[], bool],
     ) -> None:
-        """`chores` lets the logs of a node propose a few at a time.
+        """`background_proposals` lets the logs of a node propose a few at a time.
 
         `has_caught_up` returns whether this node has applied an announcement of this run.
         """
-        self._site, self._announcements, self._chores, self._has_caught_up = site, announcements, chores, has_caught_up
+        self._context, self._announcements, self._background_proposals, self._has_caught_up = (
+            context,
+            announcements,
+            background_proposals,
+            has_caught_up,
+        )
         self.run = runtime.random.getrandbits(63)
         """Marks the announcements of this run. The log may also have those of the node's earlier runs."""
         self.error: str | None = None
@@ -34,20 +43,20 @@ class Announcer:
 
     def announce_when_led(self) -> None:
         """Announce this build once the log has a leader, and it is this log's turn among those of the node."""
-        self._chores.add(self._announce_if_led)
+        self._background_proposals.add(self._announce_if_led)
 
     def _announce_if_led(self) -> asyncio.Future[Any] | None:
         """Announce now, and return that entry's future. Without a leader, try again when the leadership changes.
 
         A proposal that waited for a leader in the core would delay the closing of the node.
         """
-        core = self._site.core
-        leadership_version, _, leader, _ = core.leadership
+        driver = self._context.driver
+        leadership_version, _, leader, _ = driver.leadership
         if leader is not None:
             self.announce()
             return self._pending
         with contextlib.suppress(NodeClosedError, FatalError):  # the node ends
-            core.wait_leadership(leadership_version).add_done_callback(self._on_leadership_change)
+            driver.wait_leadership(leadership_version).add_done_callback(self._on_leadership_change)
         return None
 
     def _on_leadership_change(self, wait: asyncio.Future[None]) -> None:
@@ -59,13 +68,13 @@ class Announcer:
         """Propose the announcement, unless one is under way. One that asks for the others' is always proposed."""
         if not asks_for_repeats and self._pending is not None and not self._pending.done():
             return
-        site, types = self._site, self._announcements.types
+        context, types = self._context, self._announcements.types
         try:
-            former_members = types.former_members(site.members)
+            former_members = types.former_members(context.members)
             data = self._announcements.encode(
-                site.id, asks_for_repeats=asks_for_repeats, former_members=former_members, run=self.run
+                context.id, asks_for_repeats=asks_for_repeats, former_members=former_members, run=self.run
             )
-            self._pending = site.core.propose(data, None, NOTE)
+            self._pending = context.driver.propose(data, None, NOTE)
         except (NodeClosedError, FatalError):  # the node ends
             return
         except ProposalTooLargeError as error:
@@ -84,15 +93,15 @@ class Announcer:
 
     def complete_log(self, serving: list[int]) -> None:
         """A command waits for announcements. Propose whatever may bring the missing ones into this copy."""
-        announced, site = self._announcements.commands, self._site
+        announced, context = self._announcements.commands, self._context
         # This node may have started from a snapshot that lacks a member's announcement. Asking once is enough, since a
         # member that is down announces its build anyway when it starts. Or this node has to announce again: a snapshot
         # has lost its types, or those of a removed member still hold up commands.
-        lacks_other = site.id in announced and not announced.keys() >= set(serving)
+        lacks_other = context.id in announced and not announced.keys() >= set(serving)
         if lacks_other and not self._has_asked_for_repeats:
             self._has_asked_for_repeats = True
             self.announce(asks_for_repeats=True)
-        elif site.knows_leader and (
-            not self._has_caught_up() or self._announcements.types.needs_announcement(site.members)
+        elif context.knows_leader and (
+            not self._has_caught_up() or self._announcements.types.needs_announcement(context.members)
         ):
             self.announce()

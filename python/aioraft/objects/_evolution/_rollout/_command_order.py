@@ -1,4 +1,4 @@
-"""`Queued`: holds a session's commands back while a question is open, and lets them go on in their order."""
+"""`CommandOrder`: holds a session's commands back while a question is open, and lets them go on in their order."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ...._binding._runtime._futures import ignore_failure
 from ...._binding._runtime._tasks import start_task
 
 
-class Queued:
+class CommandOrder:
     def __init__(self) -> None:
         self.is_holding = False
         """Whether a new command would overtake others, unless it calls `wait`."""

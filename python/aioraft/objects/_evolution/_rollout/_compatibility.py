@@ -1,4 +1,4 @@
-"""`Judge`: accepts or refuses this node's build, and the types of its clients, for one log.
+"""`CompatibilityCheck`: accepts or refuses this node's build, and the types of its clients, for one log.
 
 A build is judged only here, and only on what the log has not accepted yet: a new shape, new defaults, a newly skipped
 migration. Once it has run, it starts on any node (rule E8), so a rollback is never refused.
@@ -10,10 +10,10 @@ import logging
 from collections.abc import Callable, Container
 from typing import Final
 
-from ..._replica_context import ObjectSite
+from ..._replica_context import ObjectContext
 from ..._wire._registry import Declaration
 from ..._wire._type_ids import ByFingerprint, TypeId
-from .._convert._history import REVISIONS_MAX, ShapeHistory
+from .._convert._history import REVISIONS_MAX, SchemaHistory
 from .._handover._to_custom_class import why_no_successor
 from .._registry._lookup import Lookup
 from .._registry._registered_object import RegisteredObject
@@ -26,13 +26,18 @@ from ._node_registries import NodeRegistries
 _log: Final = logging.getLogger("aioraft.objects")
 
 
-class Judge:
+class CompatibilityCheck:
     def __init__(
-        self, site: ObjectSite, registry: Registry, lookup: Lookup, members: Members, on_trial_end: Callable[[], None]
+        self,
+        context: ObjectContext,
+        registry: Registry,
+        lookup: Lookup,
+        members: Members,
+        on_trial_end: Callable[[], None],
     ) -> None:
         """`on_trial_end` is called when a trial has ended that was still running after `refusal` had begun it."""
-        self._site, self._registry, self._lookup, self._members = site, registry, lookup, members
-        self._node_registries = NodeRegistries.of(site)
+        self._context, self._registry, self._lookup, self._members = context, registry, lookup, members
+        self._node_registries = NodeRegistries.of(context)
         self._on_trial_end = on_trial_end
         self._trials: dict[str, Trial] = {}
         self.has_caught_up = False
@@ -48,11 +53,11 @@ class Judge:
     def pronounce(self) -> str | None:
         """Return why the node must stop. A refusal in a group is only reported: the node has other logs to serve."""
         refusal = self.first_refusal()
-        if not self._site.is_group:
+        if not self._context.is_group:
             return refusal
-        self._node_registries.set_refused(self._site, is_refused=refusal is not None)
+        self._node_registries.set_refused(self._context, is_refused=refusal is not None)
         if refusal is not None:
-            _log.error("this node's calls to a group fail: %s (in the group %r)", refusal, self._site.path)
+            _log.error("this node's calls to a group fail: %s (in the group %r)", refusal, self._context.path)
             self._lookup.forget()  # its cached queries must be refused too
         return None
 
@@ -60,21 +65,21 @@ class Judge:
     def may_refuse(self) -> bool:
         """Whether a deployment should wait for this node's verdict, before it replaces the next node."""
         if self.has_caught_up:
-            is_stopping = self.has_failed_trial and not self._site.is_group and self.first_refusal() is not None
+            is_stopping = self.has_failed_trial and not self._context.is_group and self.first_refusal() is not None
             return self.is_trying or is_stopping
-        with_new_shapes = self.objects_with_new_shapes()
-        if not self._site.is_group:
-            return bool(with_new_shapes) or self._registry.skipped_migrations.is_any_skipped
+        with_new_schemas = self.objects_with_new_schemas()
+        if not self._context.is_group:
+            return bool(with_new_schemas) or self._registry.skipped_migrations.is_any_skipped
         # Thousands of groups take long to catch up, and one without a majority never does. So a deployment waits only
         # for the riskiest change, a migration that this build has and the group's current revision lacks.
         has_new_migration = any(
             registered.host_revision.migration_count > registered.current_revision.migration_count
-            for registered in with_new_shapes
+            for registered in with_new_schemas
         )
-        return has_new_migration and self._site.core.stopped is None and self._site.knows_leader
+        return has_new_migration and self._context.driver.stopped is None and self._context.knows_leader
 
-    def objects_with_new_shapes(self) -> list[RegisteredObject]:
-        return [registered for registered in self._registry.objects.values() if registered.has_new_local_shape]
+    def objects_with_new_schemas(self) -> list[RegisteredObject]:
+        return [registered for registered in self._registry.objects.values() if registered.has_new_local_schema]
 
     def refusal_of_skipped_migration(self, *, is_guess: bool = False) -> str | None:
         """Return why this build is refused if a class of it newly skips a migration of its base.
@@ -87,8 +92,8 @@ class Judge:
             return None
         # If the builds before have not announced their migrations, only a new shape shows that this one is new. But a
         # copy that has not caught up may lack shapes that other nodes have registered long ago.
-        has_new_shapes = (is_guess or self.has_caught_up) and bool(self.objects_with_new_shapes())
-        skipped = migrations.first_new(has_new_shapes=has_new_shapes)
+        has_new_schemas = (is_guess or self.has_caught_up) and bool(self.objects_with_new_schemas())
+        skipped = migrations.first_new(has_new_schemas=has_new_schemas)
         if skipped is None:
             return None
         if self.has_caught_up:
@@ -123,11 +128,11 @@ class Judge:
                 return why_no_successor(name, registered, declared) or lost_features
         if registered.local_declaration is None:  # it is `LEAVING`
             return why_no_successor(name, registered, declared)
-        if registered.has_new_local_shape:
-            return self._refusal_of_new_shape(name, registered, registered.local_declaration, is_guess=is_guess)
+        if registered.has_new_local_schema:
+            return self._refusal_of_new_schema(name, registered, registered.local_declaration, is_guess=is_guess)
         return self._refusal_of_defaults(name, registered)
 
-    def _refusal_of_new_shape(
+    def _refusal_of_new_schema(
         self, name: str, registered: RegisteredObject, local: Declaration, *, is_guess: bool
     ) -> str | None:
         """Judge a shape that the object's history lacks: by the stored values, the other members, and its defaults."""
@@ -164,7 +169,7 @@ class Judge:
         A node does not stop for a group, so its calls are refused instead. That includes its queries, which would
         return a wrong value.
         """
-        if not self._site.is_group:
+        if not self._context.is_group:
             return None
         registered = self._registry.objects.get(name)
         if registered is None:  # an own class serves every caller with this build's types
@@ -176,7 +181,7 @@ class Judge:
 
     # Trials
 
-    def _trial(self, name: str, registered: RegisteredObject, history: ShapeHistory) -> Trial:
+    def _trial(self, name: str, registered: RegisteredObject, history: SchemaHistory) -> Trial:
         """Return the trial of this build's new shape, the last of `history`. Begin one if there is none that still
         holds.
 
@@ -201,7 +206,7 @@ class Judge:
             if (
                 registered is not None
                 and registered.local_declaration is not None
-                and not registered.has_new_local_shape
+                and not registered.has_new_local_schema
             ):
                 self._end_trial(name)
 
@@ -230,8 +235,8 @@ class Judge:
         if local is None or accepted.has_run(name, local):
             return None
         # If this node has had the same shape before, only its process may be new, with a default such as its host name.
-        may_be_restart = accepted.last_on(name, self._site.id) == local.fingerprint
-        return self.unclear_defaults(name, local, self._site.id, may_be_restart=may_be_restart)
+        may_be_restart = accepted.last_on(name, self._context.id) == local.fingerprint
+        return self.unclear_defaults(name, local, self._context.id, may_be_restart=may_be_restart)
 
     def check_client(self, name: str, declaration: Declaration) -> None:
         """Raise TypeError if a client would read the default of a canary that was rolled back.
@@ -270,7 +275,7 @@ class Judge:
         history = self._lookup.history_with(self._registry.objects[name], build)
         if len(history.revisions) == 1:  # no value lacks a field
             return None
-        fingerprints = self._registry.accepted_defaults.running_beside(name, node, self._site.members())
+        fingerprints = self._registry.accepted_defaults.running_beside(name, node, self._context.members())
         running = [history.numbers[fingerprint] for fingerprint in fingerprints if fingerprint in history.numbers]
         if node is None and not running:  # only clients have this object, so its first shape stands for the nodes
             running = [0]
@@ -294,5 +299,5 @@ class Judge:
 
     def running_fingerprints(self, name: str) -> set[int]:
         """Return the fingerprints with which the members declare an object."""
-        announced = {self._registry.fingerprint_on(node, name) for node in self._site.members()}
+        announced = {self._registry.fingerprint_on(node, name) for node in self._context.members()}
         return {fingerprint for fingerprint in announced if fingerprint is not None}

@@ -11,10 +11,10 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from ...._binding._codec._schemas import Origin, Shape
+from ...._binding._codec._schemas import Origin, Schema
 from ...._binding._codec._values import builtin
-from .._convert._history import ShapeHistory
-from .._describe._encoding import parse_description, shape_digest
+from .._convert._history import SchemaHistory
+from .._describe._encoding import parse_description, schema_digest
 from .._describe._field_identity import matching_keys, matching_records
 
 _CONSTANT_KINDS: Final = frozenset(("bool", "enum", "literal", "None"))
@@ -29,7 +29,7 @@ class _OtherField(NamedTuple):
 
 
 def added_with_other_defaults(
-    history: ShapeHistory,
+    history: SchemaHistory,
     number: int,
     description: bytes,
     running: Sequence[int],
@@ -42,9 +42,9 @@ def added_with_other_defaults(
     The build has the revision `number`. Its own defaults are in `description`, since the history has only those of the
     first build with that shape. While a member runs with the field, another default is just a change for new values.
     """
-    root = history.shapes[number]
-    in_running = _same_fields_in(root, [history.shapes[other] for other in running])
-    in_earlier = _same_fields_in(root, [history.shapes[other] for other in earlier])
+    root = history.schemas[number]
+    in_running = _same_fields_in(root, [history.schemas[other] for other in running])
+    in_earlier = _same_fields_in(root, [history.schemas[other] for other in earlier])
     for record, as_declared in zip(root.walk(), parse_description(description).walk(), strict=True):
         if record.traits.get("derives"):  # its `__post_init__` decides what a missing field reads as
             continue
@@ -56,14 +56,14 @@ def added_with_other_defaults(
 
 
 def lost_declarations(
-    history: ShapeHistory, number: int, running: Sequence[int], *, may_be_restart: bool
+    history: SchemaHistory, number: int, running: Sequence[int], *, may_be_restart: bool
 ) -> Iterator[str]:
     """Yield a problem for each field that the revision `number` reads otherwise than all `running` revisions declare.
 
     That happens when a program deletes a line with `aioraft.added`, and so becomes equal to an earlier build again.
     """
-    root = history.shapes[number]
-    in_running = _same_fields_in(root, [history.shapes[other] for other in running])
+    root = history.schemas[number]
+    in_running = _same_fields_in(root, [history.schemas[other] for other in running])
     for record in root.walk():
         for key in _fields_to_check(record, may_be_restart=may_be_restart):
             # This build has no such line. But its shape inherits the mark from an ancestor in the history that had one.
@@ -75,7 +75,7 @@ def lost_declarations(
                 yield f"this build has lost the declaration of {record}.{key}: {_remedy(record, key)}"
 
 
-def _fields_to_check(record: Shape, *, may_be_restart: bool) -> Iterator[str]:
+def _fields_to_check(record: Schema, *, may_be_restart: bool) -> Iterator[str]:
     """Yield the keys of a record's fields that lack `aioraft.added`, so that only their defaults say what is meant.
 
     `may_be_restart`: perhaps only the process is new, and not the build. That must start again, so the defaults that
@@ -88,14 +88,14 @@ def _fields_to_check(record: Shape, *, may_be_restart: bool) -> Iterator[str]:
             yield key
 
 
-def _remedy(record: Shape, key: str) -> str:
+def _remedy(record: Schema, key: str) -> str:
     """Return the end of a message: the line that the program has to add."""
     return f"declare what older values read as, by aioraft.added({record}, {key}=...)"
 
 
-def _same_fields_in(root: Shape, others: Sequence[Shape]) -> dict[tuple[Shape, str], list[_OtherField]]:
+def _same_fields_in(root: Schema, others: Sequence[Schema]) -> dict[tuple[Schema, str], list[_OtherField]]:
     """Return for each field in `root`, by its record and key, the same field in those of `others` that have it."""
-    found = defaultdict[tuple[Shape, str], list[_OtherField]](list)
+    found = defaultdict[tuple[Schema, str], list[_OtherField]](list)
     for other_root in others:
         for other, record in matching_records(other_root, root):
             for other_key, key in matching_keys(other, record).items():
@@ -108,7 +108,7 @@ def _have_other_defaults(one: Origin, other: Origin) -> bool:
     if one.default is None or other.default is None:  # one of them has no default, or none that may be stored
         return False
     one_types, other_types = (
-        {shape_digest(member) for member in origin.default_shape.members} for origin in (one, other)
+        {schema_digest(member) for member in origin.default_schema.members} for origin in (one, other)
     )
     if one_types.isdisjoint(other_types):  # the field has another type, which is judged by its own rules
         return False

@@ -11,11 +11,11 @@ import itertools
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from ...._binding._codec._schemas import shape_of
+from ...._binding._codec._schemas import schema_of
 from ...._binding._codec._values import decoder
 from ...._binding._runtime._job_queue import JobQueue
 from ..._ready_made_bases import value_hint
-from .._convert._history import ShapeHistory
+from .._convert._history import SchemaHistory
 from .._convert._migrating import Migrating, TrialMigrating
 from .._convert._schema_prefix import Writers, split_prefix
 from .._convert._stored_values import value_in
@@ -24,7 +24,7 @@ from .._registry._registered_object import RegisteredObject
 
 
 class Trial:
-    def __init__(self, registered: RegisteredObject, history: ShapeHistory, earlier: Trial | None) -> None:
+    def __init__(self, registered: RegisteredObject, history: SchemaHistory, earlier: Trial | None) -> None:
         """The last revision of `history` is this build's. `earlier` has run before this copy had caught up."""
         self.history = history
         self.problem: str | None = None
@@ -33,7 +33,7 @@ class Trial:
         """Set to end the trial: the copy has changed too much, or the verdict is no longer needed."""
         self._registered = registered
         hint = value_hint(registered.target._schema())
-        self._local, self._read = shape_of(hint), decoder(hint)
+        self._local, self._read = schema_of(hint), decoder(hint)
         self._passed = set[int]()
         """The hashes of the values that this build can read. A repeated trial tries only the others."""
         if earlier is not None and earlier.history.revisions == history.revisions:

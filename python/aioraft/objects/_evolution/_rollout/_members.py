@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from ...._binding._replica._missing_machine_guard import MachineGuard
-from ..._replica_context import ObjectSite
+from ...._binding._replica._missing_machine_guard import MissingMachineGuard
+from ..._replica_context import ObjectContext
 from ..._wire._registry import NO_LIMITS, Limits
 from .._announcements import Announcements
 from .._registry._states import has_data
@@ -15,11 +15,13 @@ from ._planner import Member
 class Members:
     """Each method reads the core's status, which takes a while. Call them only when the answer is needed."""
 
-    def __init__(self, site: ObjectSite, announcements: Announcements, machine_guard: MachineGuard | None) -> None:
-        self._site, self._announcements = site, announcements
+    def __init__(
+        self, context: ObjectContext, announcements: Announcements, machine_guard: MissingMachineGuard | None
+    ) -> None:
+        self._context, self._announcements = context, announcements
         self._machine_guard = machine_guard
         self._time = asyncio.get_running_loop().time
-        self._connected_by = self._time() + site.config.election_timeout
+        self._connected_by = self._time() + context.config.election_timeout
         """Until then, a learner without a connection may be serving: this node has only just started."""
 
     def serving(self, level: int = 0) -> list[int]:
@@ -38,9 +40,9 @@ class Members:
         returns with an older build of the program that does not know a command, its replica of the group stops, until
         the node runs the newer build.
         """
-        members = self._site.members()
-        unreachable = self._site.unreachable_nodes()  # empty unless this log is a further group
-        too_old = self._site.nodes_below(level) if level else []
+        members = self._context.members()
+        unreachable = self._context.unreachable_nodes()  # empty unless this log is a further group
+        too_old = self._context.nodes_below(level) if level else []
         is_starting = self._time() < self._connected_by
         serving, absent = list[int](), list[int]()
         for node, member in members.items():
@@ -79,5 +81,5 @@ class Members:
                 fingerprint=registry.fingerprint_on(node, name),
                 limits=Limits(*registry.member_limits.get(node, {}).get(name, NO_LIMITS)),
             )
-            for node in self._site.members()
+            for node in self._context.members()
         ]

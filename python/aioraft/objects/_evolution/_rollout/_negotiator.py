@@ -15,8 +15,8 @@ from ...._binding._wire._status import Status, why_no_leader
 from ..._classes._methods import Method
 from ..._classes._replicated import Replicated
 from ..._log._backend import CHECK_AGAIN_S
-from ..._log._shared_polling import PollingTurns, Turn
-from ..._replica_context import ObjectSite
+from ..._log._shared_polling import SharedPolling, Turn
+from ..._replica_context import ObjectContext
 from ..._wire._feature_levels import level_of
 from .._announcements import Announcements
 from .._custom_classes._argument_losses import describe_unknown_version
@@ -24,7 +24,7 @@ from .._custom_classes._member_types import Builds
 from .._registry._lookup import Lookup
 from .._registry._states import ObjectState
 from ._announcer import Announcer
-from ._compatibility import Judge
+from ._compatibility import CompatibilityCheck
 from ._members import Members
 from ._registrar import Registrar
 from ._waiting_commands import WaitingCommands
@@ -33,21 +33,21 @@ from ._waiting_commands import WaitingCommands
 class Negotiator:
     def __init__(
         self,
-        site: ObjectSite,
+        context: ObjectContext,
         announcements: Announcements,
         lookup: Lookup,
         members: Members,
         announcer: Announcer,
-        judge: Judge,
+        judge: CompatibilityCheck,
         registrar: Registrar,
     ) -> None:
-        self._site, self._announcements, self._lookup, self._members = site, announcements, lookup, members
+        self._context, self._announcements, self._lookup, self._members = context, announcements, lookup, members
         self._announcer, self._judge, self._registrar = announcer, judge, registrar
         self._loop = asyncio.get_running_loop()
         self.agreed = announcements.agreed
         """The commands that need no negotiation. An empty name stands for the object as a whole."""
         self.waiting = WaitingCommands()
-        self._turns_for_values = PollingTurns()
+        self._turns_for_values = SharedPolling()
         self._lacking_now: dict[tuple[bytes, bool, int], list[int]] = {}
         """The reasons to wait that `lacking` has found in this iteration of the event loop."""
 
@@ -87,7 +87,7 @@ class Negotiator:
                                 if loss is None:
                                     return method, data
                     self.record_wait(newest, lacking, None if loss is None else loss[1])
-                    checked_at = self._site.core.applied
+                    checked_at = self._context.driver.applied
                     if loss is None:
                         turn.give_back()  # `lacking` is shared, so it needs no turn
                     else:
@@ -97,7 +97,7 @@ class Negotiator:
                     # change without an entry, when a connection is lost.
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(CHECK_AGAIN_S):
-                            await self._site.core.wait_applied(checked_at)
+                            await self._context.driver.wait_applied(checked_at)
 
     def delay(self, method: Method, data: bytes) -> tuple[list[int], str] | None:
         """Return for which members an encoded command has to wait, and why. Operators see that too."""
@@ -121,12 +121,12 @@ class Negotiator:
         if self.agreed.get((method.target._name, method.command)) is method:
             return []
         # With the index in the key, a call cannot miss the entry that ends its wait.
-        key = method.head, method.is_registered, self._site.core.applied
+        key = method.head, method.is_registered, self._context.driver.applied
         if key in self._lacking_now:
             return self._lacking_now[key]
         lacking = self._members.without_objects() or self._lacking_version(method)
         if not lacking and self._registrar.open_gates_for(method):
-            lacking = [self._site.id]
+            lacking = [self._context.id]
         if lacking:
             self._lacking_now[key] = lacking
             self._loop.call_soon(self._lacking_now.pop, key)
@@ -230,21 +230,21 @@ class Negotiator:
 
     def _explain_wait(self, method: Method, lacking: list[int]) -> str:
         """Return why a command waits for the members in `lacking`. The causes are tested from the most basic one on."""
-        name, types, status = method.target._name, self._announcements.types, self._site.status()
+        name, types, status = method.target._name, self._announcements.types, self._context.status()
         if status.leader is None:
             return f"there was no leader: {why_no_leader(status)}"
         if nodes := self._members.without_objects():
             return f"node {nodes[0]} runs a state machine without objects=, and would stop at this command"
         # This node's id in `lacking` means that one of its own entries is not committed yet.
         entry_not_committed = self._announcer.error or "a quorum did not respond in time"
-        if self._site.id in lacking and types.is_unannounced(name):  # the log lacks this node's types for the object
+        if self._context.id in lacking and types.is_unannounced(name):  # the log lacks this node's types for the object
             return entry_not_committed
         if self._judge.is_trying_object(name):
             return "this node is still validating its new type against the stored values: wait for ready()"
-        needs_shape_or_gate = (
+        needs_schema_or_gate = (
             method.is_registered or method.is_gated or self._lookup.state_of(name) is ObjectState.AWAITED
         )
-        if lacking == [self._site.id] and needs_shape_or_gate:
+        if lacking == [self._context.id] and needs_schema_or_gate:
             return entry_not_committed
         # An entry does not name its sender, so every node decodes it by the eldest build's types. A member that knows
         # the command still holds it up if this build cannot read those.
@@ -262,9 +262,9 @@ class Negotiator:
             for node in disconnected
         ]
         # A connected node announces its build in a group only once its program has given that group a state.
-        without_state = [node for node in unannounced if node not in disconnected] if self._site.is_group else []
+        without_state = [node for node in unannounced if node not in disconnected] if self._context.is_group else []
         if without_state:
-            advice = self._site.failed_states() or "call groups() there with the same kind"
+            advice = self._context.failed_states() or "call groups() there with the same kind"
             reasons += [f"node {node} has no state for it: {advice}" for node in without_state]
         with_other_build = [node for node in lacking if node not in (*disconnected, *without_state)]
         if with_other_build:

@@ -7,8 +7,8 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from ..._replica_context import ObjectSite
-from .._convert._history import ShapeHistory
+from ..._replica_context import ObjectContext
+from .._convert._history import SchemaHistory
 from .._describe._migrations import SkippedMigration
 from .._handover._unswitched import UnswitchedLogs
 from ._dry_run import Trials
@@ -33,7 +33,7 @@ class NodeRegistries:
         self.permission_by_origin: Callable[[], Permission] = lambda: Permission.GRANTED
         """What the first group's log says about the releases that have written it. That log's `Rollout` sets this.
         A log with only a state machine has no `Rollout`, and no objects that such a release could have written."""
-        self.group_histories: dict[ShapeHistory, None] = {}
+        self.group_histories: dict[SchemaHistory, None] = {}
         """The histories of the objects in all groups, as an ordered set."""
         self.refused_skips: set[SkippedMigration] = set()
         """The skipped migrations for which any log has refused this build."""
@@ -41,13 +41,13 @@ class NodeRegistries:
         self.unswitched = UnswitchedLogs(self.permission)
         self._warnings: set[str] = set()
         self._refusing_groups: set[int] = set()
-        """The copies of groups in which this build is refused, by the `id` of their `ObjectSite`."""
+        """The copies of groups in which this build is refused, by the `id` of their `ObjectContext`."""
 
     @classmethod
-    def of(cls, site: ObjectSite) -> NodeRegistries:
-        if cls not in site.shared:
-            site.shared[cls] = cls()
-        shared: NodeRegistries = site.shared[cls]
+    def of(cls, context: ObjectContext) -> NodeRegistries:
+        if cls not in context.shared:
+            context.shared[cls] = cls()
+        shared: NodeRegistries = context.shared[cls]
         return shared
 
     def permission(self) -> Permission:
@@ -59,11 +59,11 @@ class NodeRegistries:
             self._warnings.add(message)
             _log.warning("%s", message)
 
-    def is_refused_in(self, group: ObjectSite) -> bool:
+    def is_refused_in(self, group: ObjectContext) -> bool:
         """Whether the last verdict on this build in a group was a refusal."""
         return id(group) in self._refusing_groups
 
-    def set_refused(self, group: ObjectSite, *, is_refused: bool) -> None:
+    def set_refused(self, group: ObjectContext, *, is_refused: bool) -> None:
         """Record whether a group refuses the build.
 
         While any does, this node does not count towards the failures that the cluster tolerates (rule H3).
@@ -74,4 +74,4 @@ class NodeRegistries:
             self._refusing_groups.add(id(group))
         else:
             self._refusing_groups.discard(id(group))
-        group.node_core.set_refused(bool(self._refusing_groups))
+        group.node_driver.set_refused(bool(self._refusing_groups))

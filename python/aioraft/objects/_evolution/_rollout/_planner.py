@@ -109,7 +109,7 @@ def _record_build(situation: Situation, registered: RegisteredObject) -> list[Pr
     name, local = situation.name, registered.local_declaration
     if local is None:  # the object is `LEAVING`, so this build only waits for its release
         return []
-    if registered.has_new_local_shape:
+    if registered.has_new_local_schema:
         if needs_type_gate_first(registered, situation.path):
             return [TypeGate(name, (), situation.last_announced_at)]
         return [Registration(name, [*situation.path], situation.initial_fields)]

@@ -15,7 +15,7 @@ from ...._binding._runtime._futures import failure_of
 from ...._binding._wire._entries import OBJECT
 from ..._classes._methods import Method
 from ..._classes._replicated import Replicated
-from ..._replica_context import ObjectSite
+from ..._replica_context import ObjectContext
 from ..._wire._feature_levels import OPEN_COMMAND_GATE
 from ..._wire._registry import OPEN_TYPE_GATE, REGISTER, RELEASE, Declaration, Registration, TypeGate
 from ..._wire._type_ids import ByFingerprint
@@ -26,7 +26,7 @@ from .._registry._adapters import AdaptedSignature
 from .._registry._lookup import Lookup
 from .._registry._registered_object import RegisteredObject
 from .._registry._states import ObjectState
-from ._compatibility import Judge
+from ._compatibility import CompatibilityCheck
 from ._members import Members
 from ._node_registries import NodeRegistries, Permission
 from ._planner import (
@@ -46,16 +46,16 @@ _RECHECK_S: Final = 10.0
 class Registrar:
     def __init__(
         self,
-        site: ObjectSite,
+        context: ObjectContext,
         announcements: Announcements,
         command_gate: CommandGate,
         lookup: Lookup,
         members: Members,
-        judge: Judge,
+        judge: CompatibilityCheck,
     ) -> None:
-        self._site, self._announcements, self._registry = site, announcements, announcements.registry
+        self._context, self._announcements, self._registry = context, announcements, announcements.registry
         self._command_gate, self._lookup, self._members, self._judge = command_gate, lookup, members, judge
-        self._node_registries = NodeRegistries.of(site)
+        self._node_registries = NodeRegistries.of(context)
         self._in_flight: set[bytes] = set()
         """The entries that this node has proposed, and whose outcome it does not know yet."""
         self._release_obstacles: dict[str, tuple[float, str]] = {}
@@ -73,13 +73,13 @@ class Registrar:
             for node in self._announcements.commands
             if self._announcements.declares(node, name) and self._registry.fingerprint_on(node, name) is None
         }
-        return not with_own_class or with_own_class.isdisjoint(self._site.members())  # former members do not count
+        return not with_own_class or with_own_class.isdisjoint(self._context.members())  # former members do not count
 
     # Proposing what is due
 
     def propose_due_entries(self) -> asyncio.Future[Any] | None:
         """Plan for each object of this build, and propose the results. Return the future of the entry `REGISTER`."""
-        if not self._judge.has_caught_up or self._site.core.stopped is not None:
+        if not self._judge.has_caught_up or self._context.driver.stopped is not None:
             return None
         registrations = list[Registration]()
         for name in self._registry.declared:
@@ -101,7 +101,7 @@ class Registrar:
             return None
         local = registry.registrable.get(name) if registered is None else registered.local_declaration
         path: list[Declaration] = [] if local is None else [local]
-        if registered is not None and local is not None and registered.has_new_local_shape:
+        if registered is not None and local is not None and registered.has_new_local_schema:
             path = self._lookup.path_to(registered, local)
         return Situation(
             name,
@@ -178,10 +178,10 @@ class Registrar:
         Its outcome does not matter: a call that waits for the entry asks again. Raises `ProposalTooLargeError`.
         """
         # Without a leader, the proposal would wait in the core, and delay the closing of the node.
-        if entry in self._in_flight or not self._site.knows_leader:
+        if entry in self._in_flight or not self._context.knows_leader:
             return None
         try:
-            proposed = self._site.core.propose(entry, self._site.config.propose_timeout, OBJECT)
+            proposed = self._context.driver.propose(entry, self._context.config.propose_timeout, OBJECT)
         except (NodeClosedError, FatalError):  # the node has ended
             return None
 
@@ -206,8 +206,8 @@ class Registrar:
         if isinstance(type_id, ByFingerprint):
             registered = self._registry.objects[name]
             if type_id.fingerprint not in registered.history.numbers:
-                self._request_shape(name, registered, type_id.fingerprint)
-                return [self._site.id]
+                self._request_schema(name, registered, type_id.fingerprint)
+                return [self._context.id]
             if self._judge.has_caught_up:  # a node does not stop for a group that refuses its build, so the calls fail
                 _raise_if_refused(self._judge.refusal_in_group(name, ByFingerprint(type_id.fingerprint)))
         behind = self.members_behind(method)
@@ -230,7 +230,7 @@ class Registrar:
             blocking = unable_to_take_over(registry.objects[name], self._members.about(name))
         else:
             blocking = self.blocking_first_entry()
-        return blocking or [self._site.id]
+        return blocking or [self._context.id]
 
     def blocking_first_entry(self) -> list[int]:
         """Return the members that the registry's first entry waits for: without objects, they would stop at it."""
@@ -256,7 +256,7 @@ class Registrar:
         by_node = self._registry.member_fingerprints
         return [node for node, announced in by_node.items() if name in announced and is_behind(*announced[name])]
 
-    def _request_shape(self, name: str, registered: RegisteredObject, fingerprint: int) -> None:
+    def _request_schema(self, name: str, registered: RegisteredObject, fingerprint: int) -> None:
         """Have a caller's new shape entered into an object's history. Raises if it never will be."""
         if self._too_large is not None:
             raise ProposalTooLargeError(f"the type of {name!r} is too large for an entry: {self._too_large}")

@@ -8,9 +8,9 @@ import asyncio
 import functools
 from typing import Final
 
-from ...._binding._replica._missing_machine_guard import MachineGuard
-from ...._binding._runtime._background_proposals import Chores
-from ..._replica_context import ObjectSite
+from ...._binding._replica._missing_machine_guard import MissingMachineGuard
+from ...._binding._runtime._background_proposals import BackgroundProposals
+from ..._replica_context import ObjectContext
 from ..._wire._announcements import Announcement
 from ..._wire._registry import Registration
 from .._announcements import Announcements
@@ -20,7 +20,7 @@ from .._handover._switch import OperatorChanges
 from .._registry._lookup import Lookup
 from .._registry._states import ObjectState, has_rows
 from ._announcer import Announcer
-from ._compatibility import Judge
+from ._compatibility import CompatibilityCheck
 from ._members import Members
 from ._negotiator import Negotiator
 from ._node_registries import NodeRegistries, Permission
@@ -34,36 +34,36 @@ _ELECTIONS_UNTIL_LEADER: Final = 5
 class Rollout:
     def __init__(
         self,
-        site: ObjectSite,
+        context: ObjectContext,
         announcements: Announcements,
         command_gate: CommandGate,
         lookup: Lookup,
-        chores: Chores,
+        background_proposals: BackgroundProposals,
         *,
         has_state_machine: bool,
-        machine_guard: MachineGuard | None,
+        machine_guard: MissingMachineGuard | None,
     ) -> None:
-        """Call `announcer.announce_when_led` next. `chores` lets the logs of a node propose a few at a time."""
-        self._site, self._announcements, self._chores = site, announcements, chores
+        """Call `announcer.announce_when_led` next. `background_proposals` lets the logs of a node propose a few at a time."""
+        self._context, self._announcements, self._background_proposals = context, announcements, background_proposals
         self._has_state_machine = has_state_machine
         self._registry = registry = announcements.registry
-        self._node_registries = NodeRegistries.of(site)
+        self._node_registries = NodeRegistries.of(context)
         self._loop = asyncio.get_running_loop()
-        self._leader_by = self._loop.time() + _ELECTIONS_UNTIL_LEADER * site.config.election_timeout
+        self._leader_by = self._loop.time() + _ELECTIONS_UNTIL_LEADER * context.config.election_timeout
 
-        members = Members(site, announcements, machine_guard)
-        self.judge = judge = Judge(site, registry, lookup, members, self._on_trial_end)
-        self.announcer = Announcer(site, announcements, chores, lambda: judge.has_caught_up)
-        self.registrar = Registrar(site, announcements, command_gate, lookup, members, judge)
-        self.negotiator = Negotiator(site, announcements, lookup, members, self.announcer, judge, self.registrar)
-        self.operator_changes = OperatorChanges(site, announcements)
-        self._warnings = StartupWarnings(site, registry, lookup, members, judge)
+        members = Members(context, announcements, machine_guard)
+        self.judge = judge = CompatibilityCheck(context, registry, lookup, members, self._on_trial_end)
+        self.announcer = Announcer(context, announcements, background_proposals, lambda: judge.has_caught_up)
+        self.registrar = Registrar(context, announcements, command_gate, lookup, members, judge)
+        self.negotiator = Negotiator(context, announcements, lookup, members, self.announcer, judge, self.registrar)
+        self.operator_changes = OperatorChanges(context, announcements)
+        self._warnings = StartupWarnings(context, registry, lookup, members, judge)
 
-        announcements.types.node = site.id
+        announcements.types.node = context.id
         registry.states.may_register = self.registrar.may_register
         registry.skipped_migrations.refused_on_node = self._node_registries.refused_skips
-        lookup.attach(judge, self._node_registries.group_histories if site.is_group else ())
-        if not site.is_group:
+        lookup.attach(judge, self._node_registries.group_histories if context.is_group else ())
+        if not context.is_group:
             self._node_registries.permission_by_origin = self._permission_by_origin
         self.on_registry_change()
 
@@ -75,28 +75,28 @@ class Rollout:
         """
         if self.judge.has_caught_up:
             return self.judge.may_refuse
-        if self.announcer.error is not None or self._site.core.stopped is not None:
+        if self.announcer.error is not None or self._context.driver.stopped is not None:
             return False
-        if not self._site.is_group:
+        if not self._context.is_group:
             return True
         # Thousands of groups take long to catch up, so only those with a new type are awaited, and none that has lost
         # its majority. If one refuses the build later, it reports that.
-        return self._may_get_leader and bool(self.judge.objects_with_new_shapes())
+        return self._may_get_leader and bool(self.judge.objects_with_new_schemas())
 
     @property
     def has_unaccepted_build(self) -> bool:
         """Whether this group has refused the build, or is about to judge it."""
         if self.judge.has_caught_up:
-            return self.judge.may_refuse or self._node_registries.is_refused_in(self._site)
-        return self.announcer.error is None and self._site.core.stopped is None and self._may_get_leader
+            return self.judge.may_refuse or self._node_registries.is_refused_in(self._context)
+        return self.announcer.error is None and self._context.driver.stopped is None and self._may_get_leader
 
     @property
     def _may_get_leader(self) -> bool:
-        return self._site.knows_leader or self._loop.time() < self._leader_by
+        return self._context.knows_leader or self._loop.time() < self._leader_by
 
     def build_of(self, node: int) -> dict[str, str] | None:
         """Return a digest for each object that a member has announced. None for a node that is no member now."""
-        if node in self._announcements.commands and node in self._site.members():
+        if node in self._announcements.commands and node in self._context.members():
             return self._announcements.digests(node)
         return None
 
@@ -104,7 +104,7 @@ class Rollout:
 
     def on_announcement(self, announcement: Announcement) -> None:
         """Raises `TypeChanged` if it is this node's own, and this build is refused."""
-        if announcement.asks_for_repeats and announcement.node != self._site.id:
+        if announcement.asks_for_repeats and announcement.node != self._context.id:
             self._loop.call_soon(self.announcer.announce)
         self.operator_changes.receive(announcement)
         if announcement.run == self.announcer.run:
@@ -113,7 +113,7 @@ class Rollout:
         # In a new log, the leader alone registers the objects, to save entries. If the application also has a state
         # machine on this log, even that waits for the first call: the build before may have had only that machine, and
         # a rollback to it would stop at the entry.
-        if self._registry.is_in_use or (self._site.core.leads and not self._has_state_machine):
+        if self._registry.is_in_use or (self._context.driver.leads and not self._has_state_machine):
             self._plan_soon()
 
     def _on_local_announcement(self) -> None:
@@ -131,7 +131,7 @@ class Rollout:
         refusal = judge.pronounce()
         if refusal is not None:
             raise TypeChanged(refusal)
-        if self._node_registries.is_refused_in(self._site):  # commands that were cleared before must be refused too
+        if self._node_registries.is_refused_in(self._context):  # commands that were cleared before must be refused too
             self._announcements.agreed.clear()
         self._switch_soon()
 
@@ -140,20 +140,20 @@ class Rollout:
             self._plan_soon()
         if any(registration.takes_rows for registration in registrations):
             # After a switch, no other build may replay the entries before it: it would encode their rows differently.
-            self._site.unawaited(lambda: self._site.core.snapshot(None))
+            self._context.unawaited(lambda: self._context.driver.snapshot(None))
 
     def on_type_gate(self) -> None:
         self._plan_soon()  # this build's shape may have waited for the gate
 
     def on_release(self) -> None:
-        if self._site.core.leads:  # the object may have left only to convert its keys, and can return now
+        if self._context.driver.leads:  # the object may have left only to convert its keys, and can return now
             self._switch_soon()
 
     def on_registry_change(self) -> None:
         """Also call this after a snapshot was restored."""
         self.judge.end_needless_trials()
         self._node_registries.is_any_in_use |= self._registry.is_in_use
-        if self._site.is_group:
+        if self._context.is_group:
             histories = {registered.history: None for registered in self._registry.objects.values()}
             self._node_registries.group_histories |= histories
         self._update_status()
@@ -168,7 +168,7 @@ class Rollout:
 
         A node can only stop at an entry. So it announces its build again, and `_on_local_announcement` raises.
         """
-        if not self.judge.has_caught_up or self._site.core.stopped is not None:
+        if not self.judge.has_caught_up or self._context.driver.stopped is not None:
             return  # the trial is repeated once the copy has caught up, or no verdict is needed any more
         if self.judge.pronounce() is not None:
             self.announcer.announce_when_led()
@@ -176,7 +176,7 @@ class Rollout:
 
     def _plan_soon(self) -> None:
         """Have the registrar propose what is due: after the running `apply`, and when it is this log's turn."""
-        self._loop.call_soon(self._chores.add, self.registrar.propose_due_entries)
+        self._loop.call_soon(self._background_proposals.add, self.registrar.propose_due_entries)
 
     # Objects that are outside of the registry, although they could be in it
 
@@ -196,7 +196,7 @@ class Rollout:
         """Have the objects of `_candidates_for_switch` switched: after the running `apply`, and at this log's turn."""
         if self._registry.registrable_outside:
             switch = functools.partial(self.operator_changes.switch_automatically, self._candidates_for_switch)
-            self._loop.call_soon(self._chores.add, switch)
+            self._loop.call_soon(self._background_proposals.add, switch)
 
     def _candidates_for_switch(self) -> list[str]:
         """Return the objects with rows that may be switched without an operator, because all members declare them
@@ -215,7 +215,7 @@ class Rollout:
             if has_rows(registry.targets[name])  # an empty one is registered without a comparison
             and all(
                 registry.fingerprint_on(node, name) == registry.registrable[name].fingerprint
-                for node in self._site.members()
+                for node in self._context.members()
             )
         ]
 
@@ -227,7 +227,7 @@ class Rollout:
         # While a new cluster waits for one of its founders, a switch would fail, and may turn out to be needless. Only
         # the first group has founders: other groups are created later.
         is_founding = (
-            not self._site.is_group
+            not self._context.is_group
             and not self._registry.has_legacy_entries
             and bool(self.registrar.blocking_first_entry())
         )
@@ -235,11 +235,13 @@ class Rollout:
 
     def _update_status(self) -> None:
         """Report to the node whether this log needs a switch, and withdraw a refusal of the build that has ended."""
-        site, node_registries = self._site, self._node_registries
-        if site.node_core.stopped is not None:  # the whole node has ended, and has no status any more
+        context, node_registries = self._context, self._node_registries
+        if context.node_driver.stopped is not None:  # the whole node has ended, and has no status any more
             return
-        is_running = site.core.stopped is None
+        is_running = context.driver.stopped is None
         has_objects_outside = is_running and self.judge.has_caught_up and bool(self._registry.registrable_outside)
-        node_registries.unswitched.report(site.node_core, self._needs_switch, has_objects_outside=has_objects_outside)
-        if node_registries.is_refused_in(site) and (not is_running or self.judge.first_refusal() is None):
-            node_registries.set_refused(site, is_refused=False)
+        node_registries.unswitched.report(
+            context.node_driver, self._needs_switch, has_objects_outside=has_objects_outside
+        )
+        if node_registries.is_refused_in(context) and (not is_running or self.judge.first_refusal() is None):
+            node_registries.set_refused(context, is_refused=False)

@@ -21,7 +21,7 @@ from ...._binding._runtime import runtime
 from ...._binding._runtime._deadline import Deadline
 from ...._binding._runtime._futures import ignore_failure
 from ...._binding._runtime._tasks import start_task
-from ..._classes._replicated import Replicated, Schema
+from ..._classes._replicated import ClassSchema, Replicated
 from ..._ready_made_bases import value_hint
 from ..._wire._queries import OTHER_TYPES, Introduce
 from ..._wire._registry import NAME_BYTES_MAX
@@ -30,12 +30,12 @@ from .._custom_classes._classification import is_registrable
 from .._custom_classes._types import local_types_of
 from .._describe._encoding import parse_description
 from .._registry._declarations import declaration_of
-from ._command_order import Queued
+from ._command_order import CommandOrder
 
 _RETRY_S: Final = 10.0
 """How often a busy session asks whether it may use a fingerprint by now, and how long such a question may take."""
 
-_Key: TypeAlias = tuple[str, Schema]
+_Key: TypeAlias = tuple[str, ClassSchema]
 """An object's name and class. A client may use one object through several classes."""
 
 
@@ -52,7 +52,7 @@ class SessionTypeIds:
         """Those of them whose reads have to `introduce_defaults` first."""
         self._without_fingerprint: dict[_Key, Introduce] = {}
         """The objects whose fingerprint a host has declined. It may accept it later, as after `aioraft switch`."""
-        self.queued = Queued()
+        self.queued = CommandOrder()
         self._retry_at = 0.0
         self._retrying: asyncio.Task[None] | None = None
         """Kept here because the event loop holds tasks only weakly."""
@@ -71,8 +71,8 @@ class SessionTypeIds:
         """Return what an object's calls name until a host has answered, and remember that it has to be introduced."""
         introduction = _introduction(*key)
         if introduction is None:  # it cannot have a fingerprint, so there is nothing to ask
-            _, schema = key
-            return local_types_of(schema).type_id
+            _, class_schema = key
+            return local_types_of(class_schema).type_id
         self._not_introduced[key] = introduction
         if _has_defaults(introduction.declaration.values):
             self.with_unjudged_defaults.add(key)
@@ -160,10 +160,10 @@ class SessionTypeIds:
             self._on_change()
 
 
-def _introduction(name: str, schema: Schema) -> Introduce | None:
+def _introduction(name: str, class_schema: ClassSchema) -> Introduce | None:
     """Return the question that introduces an object to a host. None if its calls can never name a fingerprint."""
-    declaration, hint = declaration_of(schema), value_hint(schema)
-    if declaration is None or not is_registrable(schema):  # it is an own class
+    declaration, hint = declaration_of(class_schema), value_hint(class_schema)
+    if declaration is None or not is_registrable(class_schema):  # it is an own class
         return None
     if hint is None:  # a `Counter` or `Set` has no values whose shape could differ
         return None

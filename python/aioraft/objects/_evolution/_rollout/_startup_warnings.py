@@ -10,7 +10,7 @@ import asyncio
 import logging
 from typing import Any, Final
 
-from ..._replica_context import ObjectSite
+from ..._replica_context import ObjectContext
 from ..._tables._table import Table
 from ..._wire._registry import Declaration
 from .._convert._stored_values import value_in
@@ -19,7 +19,7 @@ from .._registry._lookup import Lookup
 from .._registry._registered_object import RegisteredObject
 from .._registry._registry import Registry
 from .._registry._states import ObjectState, has_rows
-from ._compatibility import Judge
+from ._compatibility import CompatibilityCheck
 from ._members import Members
 from ._node_registries import NodeRegistries
 
@@ -30,16 +30,24 @@ _ROWS_PER_TURN: Final = 50
 
 
 class StartupWarnings:
-    def __init__(self, site: ObjectSite, registry: Registry, lookup: Lookup, members: Members, judge: Judge) -> None:
-        self._site, self._registry, self._lookup, self._members, self._judge = site, registry, lookup, members, judge
-        self._warn_once = NodeRegistries.of(site).warn_once
+    def __init__(
+        self, context: ObjectContext, registry: Registry, lookup: Lookup, members: Members, judge: CompatibilityCheck
+    ) -> None:
+        self._context, self._registry, self._lookup, self._members, self._judge = (
+            context,
+            registry,
+            lookup,
+            members,
+            judge,
+        )
+        self._warn_once = NodeRegistries.of(context).warn_once
 
     def log_all(self) -> None:
         registry = self._registry
         for name, registered in registry.objects.items():
             local = registered.local_declaration
             if self._judge.refusal(name) is None and local is not None:
-                self._warn_of_other_shapes(name, registered, local)
+                self._warn_of_other_schemas(name, registered, local)
         for name in registry.local_limits:
             # Only the registry enforces limits. If a release without it has written to this log, an object does not
             # enter it by itself, not even an empty one whose name was dropped.
@@ -70,11 +78,11 @@ class StartupWarnings:
                     f"{former_name!r}, or copy its data. Nothing was deleted; `aioraft drop` deletes the old one"
                 )
 
-    def _warn_of_other_shapes(self, name: str, registered: RegisteredObject, local: Declaration) -> None:
+    def _warn_of_other_schemas(self, name: str, registered: RegisteredObject, local: Declaration) -> None:
         """Warn of what this build cannot read or write in an object whose values other builds have written too."""
         if registered.history.numbers.keys() == {local.fingerprint}:  # there has never been another build
             return
-        problem = self._judge.unclear_defaults(name, local, self._site.id)
+        problem = self._judge.unclear_defaults(name, local, self._context.id)
         if problem is not None:
             self._warn_once(problem)
         if registered.overwrites_values:
@@ -105,7 +113,7 @@ class StartupWarnings:
         There may be millions of values, and none of that kind. So each call looks at a few, and schedules the next.
         """
         registered = self._registry.objects.get(name)
-        if registered is None or registered.local_declaration is None or self._site.core.stopped is not None:
+        if registered is None or registered.local_declaration is None or self._context.driver.stopped is not None:
             return  # the object has left the registry meanwhile, or the node has ended
         # The first write that needs the type gate opens it, so the search assumes that it is open.
         history = self._lookup.history_with(registered, registered.local_declaration).with_open_gate()

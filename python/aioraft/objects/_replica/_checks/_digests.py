@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from typing import Any, Final
 from zlib import crc32
 
-from ...._binding._codec._schemas import shape_of
+from ...._binding._codec._schemas import schema_of
 from ...._binding._codec._utc_offsets import in_utc
 from ...._binding._codec._values import has_floats
 from ...._binding._replica._checks._digests import STATE_DIGEST_PART, Digests, value_digest
 from ...._binding._state_machine import StateMachine
-from ..._classes._replicated import Replicated, Schema
+from ..._classes._replicated import ClassSchema, Replicated
 from ..._compat.digests import revision_of
 from ..._evolution._custom_classes._initial_fields import Fields
 from ..._evolution._custom_classes._types import local_types_of
@@ -52,18 +52,18 @@ class ObjectDigests:
         digests: dict[str, tuple[int, ...]] = {}
         is_complete = True
         for name, target in self._targets.items():
-            schema, fields = target._schema(), logged.get(name, {})
+            class_schema, fields = target._schema(), logged.get(name, {})
             is_complete &= type(target).save is Replicated.save
-            for field in sorted(fields.keys() & schema.writers.keys()):
-                data = self._encode(f"{name}.{field}", schema, field, getattr(target, field), is_check=is_check)
+            for field in sorted(fields.keys() & class_schema.writers.keys()):
+                data = self._encode(f"{name}.{field}", class_schema, field, getattr(target, field), is_check=is_check)
                 if data is None:
                     is_complete = False
                 else:
-                    digests[f"{name}.{field}"] = _form(schema, field, is_check=is_check), crc32(data)
-            for table in schema.tables if fields else ():
+                    digests[f"{name}.{field}"] = _form(class_schema, field, is_check=is_check), crc32(data)
+            for table in class_schema.tables if fields else ():
                 if not (rows := getattr(target, table)) and table in target._unlisted:
                     continue
-                number = _form(schema, table, is_check=is_check) if rows._encoded is None else _ENCODED_FORM
+                number = _form(class_schema, table, is_check=is_check) if rows._encoded is None else _ENCODED_FORM
                 digests[f"{name}.{table}"] = number, *rows._digest()
         if self._own is None:
             return digests, is_complete
@@ -71,33 +71,35 @@ class ObjectDigests:
         digest = None if state is None else value_digest(state)
         return (digests, False) if digest is None else ({**digests, STATE_DIGEST_PART: (0, digest)}, is_complete)
 
-    def _encode(self, part: str, schema: Schema, field: str, value: object, *, is_check: bool) -> bytes | None:
+    def _encode(
+        self, part: str, class_schema: ClassSchema, field: str, value: object, *, is_check: bool
+    ) -> bytes | None:
         if self._sizes.get(part, 0) > (_CHECKED_BYTES_MAX if is_check else _COMPARED_BYTES_MAX):
             return None
-        write = schema.writers[field]
+        write = class_schema.writers[field]
         try:
             data = write(value)
             if len(data) > _COMPARED_BYTES_MAX:
                 self._sizes[part] = len(data)
-            if is_check or _may_gain_floats(schema, field):  # a replay begins with a restored value
-                data = write(schema.fields[field](data))
-            return in_utc(data) if shape_of(schema.hints[field]).has_datetimes else data
+            if is_check or _may_gain_floats(class_schema, field):  # a replay begins with a restored value
+                data = write(class_schema.fields[field](data))
+            return in_utc(data) if schema_of(class_schema.hints[field]).has_datetimes else data
         except (TypeError, ValueError, OverflowError):  # then a snapshot fails as well, with an error
             return None
 
 
 @functools.cache
-def _may_gain_floats(schema: Schema, name: str) -> bool:
+def _may_gain_floats(class_schema: ClassSchema, name: str) -> bool:
     """Whether a restore may turn an `int` in a record of this field into a `float`, as after `price: float = 0`."""
-    records = [shape for shape in shape_of(schema.hints[name]).walk() if shape.style is not None]
-    return name in schema.fields and any(has_floats(record.hint) for record in records)
+    records = [schema for schema in schema_of(class_schema.hints[name]).walk() if schema.style is not None]
+    return name in class_schema.fields and any(has_floats(record.hint) for record in records)
 
 
 @functools.cache
-def _form(schema: Schema, name: str, *, is_check: bool) -> int:
+def _form(class_schema: ClassSchema, name: str, *, is_check: bool) -> int:
     """Digests are comparable if this is equal. A migration of the class may change a value and keep its type."""
     revision = revision_of(
-        shape_of(schema.hints[name]), compares_floats=not is_check and _may_gain_floats(schema, name)
+        schema_of(class_schema.hints[name]), compares_floats=not is_check and _may_gain_floats(class_schema, name)
     )
-    vouched = crc32(" ".join(local_types_of(schema).vouched.get(name, ())).encode())
-    return (encoding_digest(schema.hints[name]) ^ vouched) + local_types_of(schema).version - 1 + revision
+    vouched = crc32(" ".join(local_types_of(class_schema).vouched.get(name, ())).encode())
+    return (encoding_digest(class_schema.hints[name]) ^ vouched) + local_types_of(class_schema).version - 1 + revision

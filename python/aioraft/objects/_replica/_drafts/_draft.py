@@ -24,7 +24,7 @@ class Draft:
 
     def __init__(self, target: Replicated) -> None:
         self._target = target
-        schema = target._schema()
+        class_schema = target._schema()
         self._base = ready_made_base(target.__class__)
         self._home = Unattached()
         self._moment: Moment | None = None
@@ -33,7 +33,7 @@ class Draft:
         self._fields = list(own.fields)
         self._tables: dict[str, Any] = {name: getattr(draft, name) for name in own.tables}
         for name, table in self._tables.items():
-            table._attach(self._home, schema.tables[name])
+            table._attach(self._home, class_schema.tables[name])
         draft._home, draft.__orig_class__ = self._home, getattr(target, "__orig_class__", target.__class__)
         for name in "_is_remade", "_name":
             object.__setattr__(draft, name, getattr(target, name))

@@ -1,4 +1,4 @@
-"""`Past`: lets a node show its ready-made objects as they were a short time ago (rule X1). It is not replicated.
+"""`UndoLog`: lets a node show its ready-made objects as they were a short time ago (rule X1). It is not replicated.
 
 While transactions read, the `Journal` has what undoes each change. A `Moment` lays that over the present rows.
 """
@@ -74,7 +74,7 @@ def _list_before(present: Rows, undone: list[tuple[str, Any, Any]]) -> Rows:
     return rows
 
 
-class Past:
+class UndoLog:
     def __init__(self, journal: Journal, budget: Budget) -> None:
         self._journal = journal
         self._moments: dict[tuple[int, int], Moment] = {}

@@ -43,7 +43,7 @@ from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, split_version
 from .._dispatcher import Step
 from .._drafts._draft import NoSuchStateError
 from .._memory_gate import NO_ROOM_YET
-from .._running_replica import RunningCopy
+from .._running_replica import RunningReplica
 from .._transactions._ledger import Ledger
 from ._overwrites import check_overwrites
 
@@ -52,11 +52,11 @@ _RESULT_BYTES: Final = 1024
 
 
 class Admission:
-    def __init__(self, ledger: Ledger, lookup: Lookup, running: RunningCopy) -> None:
+    def __init__(self, ledger: Ledger, lookup: Lookup, running: RunningReplica) -> None:
         self._ledger = ledger
         self._lifting: asyncio.Future[Any] | None = None
         self._lookup = lookup
-        self._site, self._gate = running.site, running.memory_gate
+        self._context, self._gate = running.context, running.memory_gate
         self._negotiator, self._registrar = running.rollout.negotiator, running.rollout.registrar
         self._decoders = decoder_of(tuple[Guarded]), decoder_of(tuple[Commit])
 
@@ -93,8 +93,8 @@ class Admission:
 
     async def _lift_limit(self) -> None:
         with contextlib.suppress(RaftError):  # the next call with a key tries again
-            site = self._site
-            await site.core.propose(UNLIMITED + encoder()(()), site.config.propose_timeout, OBJECT)
+            context = self._context
+            await context.driver.propose(UNLIMITED + encoder()(()), context.config.propose_timeout, OBJECT)
 
     # The entries of clients
 

@@ -6,11 +6,11 @@ import contextlib
 import functools
 from typing import Any, Final, cast
 
-from ...._binding._codec._schemas import shape_of
+from ...._binding._codec._schemas import schema_of
 from ...._binding._codec._values import builtin, decoder, raw
 from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._wire._inventory_rows import InGroup, ListedJobs, ListedObject
-from ..._classes._replicated import Replicated, Schema, schema_of, tables_of
+from ..._classes._replicated import ClassSchema, Replicated, class_schema_of, tables_of
 from ..._codec._json import to_json
 from ..._codec._masking import Mask
 from ..._collections._ready_made import List, Map
@@ -33,17 +33,17 @@ _FIELDS: Final = "(fields)"
 
 def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObject:
     """Its time does not depend on the size of the object."""
-    schema, base = target._schema(), ready_made_base(type(target))
+    class_schema, base = target._schema(), ready_made_base(type(target))
     sizes = [it._size()[1] for it in tables_of(target).values()]
-    entries = sum(len(getattr(target, table)) for table in _tables(schema).values())
-    fields: list[Any] = [getattr(target, field, None) for field in _fields(schema)]
+    entries = sum(len(getattr(target, table)) for table in _tables(class_schema).values())
+    fields: list[Any] = [getattr(target, field, None) for field in _fields(class_schema)]
     entries += sum(len(it) if it.__class__ in (list, dict, set) else 1 for it in fields)
     return {
         **place,
         "name": name,
         "kind": type(target).__name__,
         "ready_made": base and base.__name__,
-        "has_secret_keys": base is Map and _has_secret_keys(schema),
+        "has_secret_keys": base is Map and _has_secret_keys(class_schema),
         "entries": entries,
         "size_bytes": sum(sizes) if sizes else None,
         "jobs": _count_jobs(target) if base is Queue else None,
@@ -51,37 +51,37 @@ def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObje
 
 
 @functools.cache
-def _has_secret_keys(schema: Schema) -> bool:
-    return Mask(shape_of(key_hint(schema))).has_secrets
+def _has_secret_keys(class_schema: ClassSchema) -> bool:
+    return Mask(schema_of(key_hint(class_schema))).has_secrets
 
 
 def _count_jobs(queue: Replicated) -> ListedJobs:
-    counts = schema_of(Queue).queries["counts"].function(queue)  # a subclass may have its own of this name
+    counts = class_schema_of(Queue).queries["counts"].function(queue)  # a subclass may have its own of this name
     return cast("ListedJobs", counts._asdict())
 
 
-def _is_shown(schema: Schema, attribute: str) -> bool:
+def _is_shown(class_schema: ClassSchema, attribute: str) -> bool:
     """The private state of a ready-made class is bookkeeping, apart from its values."""
-    is_private = attribute.startswith("_") and not schema.is_own(attribute)
-    return not is_private or attribute in getattr(schema.cls, "_value_tables", ())
+    is_private = attribute.startswith("_") and not class_schema.is_own(attribute)
+    return not is_private or attribute in getattr(class_schema.cls, "_value_tables", ())
 
 
 @functools.cache
-def _tables(schema: Schema) -> dict[str, str]:
+def _tables(class_schema: ClassSchema) -> dict[str, str]:
     """Return the attributes, by the names of their parts."""
-    shown = [it for it in schema.tables if _is_shown(schema, it)]
+    shown = [it for it in class_schema.tables if _is_shown(class_schema, it)]
     return {it if it.lstrip("_") in shown else it.removeprefix("_"): it for it in shown}
 
 
 @functools.cache
-def _fields(schema: Schema) -> list[str]:
-    return [it for it in schema.fields if _is_shown(schema, it)]
+def _fields(class_schema: ClassSchema) -> list[str]:
+    return [it for it in class_schema.fields if _is_shown(class_schema, it)]
 
 
 def browse(target: Replicated, registered: RegisteredObject | None, asked: Browse) -> Page:
     """Raises `ConfigError`."""
-    tables = _tables(schema := target._schema())
-    parts = [*tables, *([_FIELDS] if _fields(schema) or not tables else [])]
+    tables = _tables(class_schema := target._schema())
+    parts = [*tables, *([_FIELDS] if _fields(class_schema) or not tables else [])]
     if (part := asked.part or parts[0]) not in parts:
         raise ConfigError(f"{asked.target!r} has no part {safe_repr(part)}: it has {', '.join(map(repr, parts))}")
     if not 1 <= asked.limit <= _ROWS_MAX:
@@ -115,25 +115,25 @@ class _FieldRows:
         ]
 
     def row(self, start: str, key: str, most_bytes: int) -> Row:
-        schema = self._target._schema()
-        data = schema.writers[key](getattr(self._target, key))
-        return _row(start, key, data, Mask(shape_of(schema.hints[key])), most_bytes)
+        class_schema = self._target._schema()
+        data = class_schema.writers[key](getattr(self._target, key))
+        return _row(start, key, data, Mask(schema_of(class_schema.hints[key])), most_bytes)
 
 
 class _TableRows:
     def __init__(self, target: Replicated, registered: RegisteredObject | None, name: str) -> None:
-        schema, has_values = target._schema(), name in getattr(target, "_value_tables", ())
+        class_schema, has_values = target._schema(), name in getattr(target, "_value_tables", ())
         self._target = target
         self._table: Table[Any, Any] = getattr(target, name)
-        self._base = ready_made_base(schema.cls) if has_values else None
+        self._base = ready_made_base(class_schema.cls) if has_values else None
         self._registered = registered if has_values else None
-        hint = value_hint(schema) if has_values else schema.tables[name]
-        self._has_pairs = hint != schema.tables[name]
+        hint = value_hint(class_schema) if has_values else class_schema.tables[name]
+        self._has_pairs = hint != class_schema.tables[name]
         declared = (
-            shape_of(hint) if self._registered is None or self._registered.local_declaration is not None else None
+            schema_of(hint) if self._registered is None or self._registered.local_declaration is not None else None
         )
-        self._mask = Mask(declared, () if self._registered is None else self._registered.history.shapes)
-        self.is_sorted = schema.keys[name] is str and self._base is not Map
+        self._mask = Mask(declared, () if self._registered is None else self._registered.history.schemas)
+        self.is_sorted = class_schema.keys[name] is str and self._base is not Map
         """A `Map` stores its rows by their encoded keys, which may be secret."""
 
     def find(self, prefix: str, start: str, limit: int) -> list[tuple[str, Any]]:
@@ -154,7 +154,7 @@ class _TableRows:
         if self._has_pairs:
             first, data = map(bytes, decoder(cast("Any", list)[raw()])(data))
             if self._base is Map:
-                key = Mask(shape_of(key_hint(self._target._schema()))).value(builtin(first))
+                key = Mask(schema_of(key_hint(self._target._schema()))).value(builtin(first))
             elif self._base is Topic:
                 key = f"{key} {builtin(first)[0]}".rstrip()  # the position and the subject
         if self._base is List:

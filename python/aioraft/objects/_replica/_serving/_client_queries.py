@@ -22,19 +22,19 @@ from ..._wire._queries import (
     Convert,
     Introduce,
     ListBuilds,
-    ObjectQuestion,
+    ObjectQuery,
     ReportWait,
     RunQuery,
     TryCall,
     TryEntries,
     WasApplied,
-    decode_object_question,
+    decode_object_query,
 )
 from ..._wire._transactions import Reading, ReadRequest
 from ..._wire._type_ids import parse_type_number
-from .._drafts._undo_log import Past
-from .._eviction import Upkeep
-from .._running_replica import RunningCopy
+from .._drafts._undo_log import UndoLog
+from .._eviction import Eviction
+from .._running_replica import RunningReplica
 from .._transactions._ledger import Ledger
 from .._transactions._reader import Reader
 from ._admission import Admission, known_versions
@@ -52,7 +52,7 @@ class Answers:
         self._negotiator: Negotiator | None = None
         """None before the node has started."""
 
-    def attach(self, running: RunningCopy, past: Past, upkeep: Upkeep) -> None:
+    def attach(self, running: RunningReplica, past: UndoLog, upkeep: Eviction) -> None:
         self._negotiator = running.rollout.negotiator
         self.admission = Admission(self._ledger, self.lookup, running)
         self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial, upkeep)
@@ -60,11 +60,11 @@ class Answers:
     def answer(self, question: bytes) -> Any:
         """Return the answer. Exceptions are sent to the client."""
         try:
-            return self._answer(decode_object_question(question), self._negotiator)
+            return self._answer(decode_object_query(question), self._negotiator)
         except MemoryLimitError as error:
             raise to_client(error) from None
 
-    def _answer(self, question: ObjectQuestion, negotiator: Negotiator | None) -> Any:
+    def _answer(self, question: ObjectQuery, negotiator: Negotiator | None) -> Any:
         match question:  # the most frequent come first
             case RunQuery():
                 return self.run_query(*question)

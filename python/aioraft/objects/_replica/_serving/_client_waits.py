@@ -19,7 +19,7 @@ from ..._queues._queue import Queue
 from ..._topics._subscribers import Listening
 from ..._topics._topic import Topic
 from ..._watching._waiting import Cursor
-from ..._wire._queries import RunQuery, Wait, decode_object_question
+from ..._wire._queries import RunQuery, Wait, decode_object_query
 from ._client_queries import Answers
 from ._watched_queries import Results
 
@@ -40,7 +40,7 @@ class ObjectWaits:
         wait: Wait = decoder_of(Wait)(question)
         if wait.kind in ("drop", "switch"):
             return encoder()(await self._orders.plan(wait.kind, *decoder_of(tuple[str])(wait.query)))
-        if not isinstance(asked := decode_object_question(wait.query), RunQuery):
+        if not isinstance(asked := decode_object_query(wait.query), RunQuery):
             raise ConfigError("the client waits for something that needs a newer aioraft: upgrade the nodes")
         await self._progress.entry_ended()
         (kind, detail, _), (_, query, arguments, _) = wait, asked

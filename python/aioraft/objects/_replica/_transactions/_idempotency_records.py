@@ -18,11 +18,11 @@ from ...._binding._codec._values import decoder_of, encoder
 from ...._binding._errors import NotCommittedError
 from ...._binding._memory import Size
 from ...._core import Rows
-from ..._evolution._convert._results import SHAPE_ID_BYTES, PackedShape, parcel_of_declared
+from ..._evolution._convert._results import SCHEMA_ID_BYTES, PackedSchema, parcel_of_declared
 from ..._transactions._fingerprints import ANY_CALL, reused_key_receipt
 from ..._wire._transactions import RECEIPTS, Receipt, RequestKey
 
-RESULT_SHAPES: Final = "\0shapes"
+RESULT_SCHEMAS: Final = "\0shapes"
 """In a snapshot, former releases take this for the name of an unknown object, and ignore its part."""
 
 _KEYS_MAX: Final = 1 << 20
@@ -37,7 +37,7 @@ do.
 The padding of the receipt ends with the id of its result's shape, where former releases do not look."""
 
 _SHORT_BYTES_MAX: Final = 18
-_STAMPED_BYTES_MAX: Final = _SHORT_BYTES_MAX - SHAPE_ID_BYTES
+_STAMPED_BYTES_MAX: Final = _SHORT_BYTES_MAX - SCHEMA_ID_BYTES
 _WIDE_HEADER: Final = b"\xdd\0\0\0\3"
 """Makes a receipt long that leaves no room for that id: `restore_rows` knows the long ones by their size."""
 _SHARD_BYTES: Final = 200
@@ -52,7 +52,7 @@ class Receipts:
     def __init__(self) -> None:
         self.count = 0
         self.is_limited = True
-        self.shapes: dict[bytes, PackedShape] = {}
+        self.schemas: dict[bytes, PackedSchema] = {}
         """The shapes of the kept results, by their ids. With them, a later build can convert a result to its types."""
         self._shards: dict[int, bytes] = {}
         self._first_ends = Rows()
@@ -84,9 +84,9 @@ class Receipts:
         if end <= encoder()(now):
             return None
         receipt: Receipt = decoder_of(Receipt)(data or self._long.get(digest) or b"")
-        shape = self.shapes.get(shard[at : at + _RECORD.size][-SHAPE_ID_BYTES:])
-        if as_parcel and shape and receipt.result and len(data) <= _STAMPED_BYTES_MAX:
-            receipt = receipt._replace(result=parcel_of_declared(receipt.result, shape))
+        schema = self.schemas.get(shard[at : at + _RECORD.size][-SCHEMA_ID_BYTES:])
+        if as_parcel and schema and receipt.result and len(data) <= _STAMPED_BYTES_MAX:
+            receipt = receipt._replace(result=parcel_of_declared(receipt.result, schema))
         return reused_key_receipt(receipt.applied_at, stored_call_digest, call_digest) or receipt
 
     def make_room(self, now: float) -> None:
@@ -101,12 +101,14 @@ class Receipts:
     def is_full(self, further_keys: int = 0) -> bool:
         return self.is_limited and self.count + further_keys >= _KEYS_MAX
 
-    def add(self, key: RequestKey, call_digest: bytes, now: float, receipt: Receipt, shape: PackedShape = b"") -> None:
+    def add(
+        self, key: RequestKey, call_digest: bytes, now: float, receipt: Receipt, schema: PackedSchema = b""
+    ) -> None:
         data = encoder()(receipt)
-        if shape_id := shape[:SHAPE_ID_BYTES]:
-            self.shapes.setdefault(shape_id, shape)
+        if schema_id := schema[:SCHEMA_ID_BYTES]:
+            self.schemas.setdefault(schema_id, schema)
             data = _WIDE_HEADER + data[1:] if len(data) > _STAMPED_BYTES_MAX else data
-        self._put(key.digest, encoder()(now + key.lifetime_s), call_digest, data, shape_id)
+        self._put(key.digest, encoder()(now + key.lifetime_s), call_digest, data, schema_id)
 
     def expire(self, now: float, most: int = 500) -> None:
         """Remove the expired keys of `most` shards."""
@@ -130,7 +132,7 @@ class Receipts:
             at = shard.find(wanted, at + 1)
         return number, shard, at
 
-    def _put(self, digest: str, end: bytes, call_digest: bytes, data: bytes, shape_id: bytes = b"") -> None:
+    def _put(self, digest: str, end: bytes, call_digest: bytes, data: bytes, schema_id: bytes = b"") -> None:
         """Add or replace a key's record. `end` is its encoded expiry, and `data` its encoded receipt."""
         number, shard, at = self._locate(digest)
         if at >= 0:
@@ -140,7 +142,9 @@ class Receipts:
             self._long.put(digest, data)
             data = b""
         at = _position_after(shard, end)
-        record = _RECORD.pack(_digest_field(digest), end, call_digest, data)[: _RECORD.size - len(shape_id)] + shape_id
+        record = (
+            _RECORD.pack(_digest_field(digest), end, call_digest, data)[: _RECORD.size - len(schema_id)] + schema_id
+        )
         self._replace(number, shard[:at] + record + shard[at:])
 
     def _replace(self, number: int, shard: bytes) -> None:
@@ -161,11 +165,11 @@ class Receipts:
         """
         shards, long, is_limited = sorted(self._shards.items()), self._long.snapshot(), self.is_limited
         step = max(1, len(shards) * _CHUNK_BYTES // max(1, self.count * _RECORD.size))
-        shapes = dict(self.shapes)
+        schemas = dict(self.schemas)
 
         def parts() -> Iterator[tuple[Any, ...]]:
-            if shapes and shards:
-                yield "history", RESULT_SHAPES, shapes
+            if schemas and shards:
+                yield "history", RESULT_SCHEMAS, schemas
             for some in (shards[start : start + step] for start in range(0, len(shards), step)):
                 yield "history", RECEIPTS, some
                 if is_limited:

@@ -21,7 +21,7 @@ from ..._progress import Progress
 from ..._queues._queue import Queue
 from ..._ready_made_bases import ready_made_base, ready_made_methods
 from ..._tables._history import Recent, shortened
-from ..._transactions._fingerprints import ANY_CALL, call_digest_in, digest_of_command, result_shape_in
+from ..._transactions._fingerprints import ANY_CALL, call_digest_in, digest_of_command, result_schema_in
 from ..._transactions._scopes import is_about_one_job, keyed_table
 from ..._wire._ranges import Ranges
 from ..._wire._transactions import (
@@ -44,7 +44,7 @@ from .._checks._defects import log_if_defect
 from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
 from .._journal import Journal
-from ._idempotency_records import RESULT_SHAPES, Receipts
+from ._idempotency_records import RESULT_SCHEMAS, Receipts
 from ._priorities import Priorities, Priority, WrittenKeys
 
 _CONSUMERS_WAIT_MAX_S: Final = 0.5
@@ -75,8 +75,8 @@ class SavedLedger:
         """Add one chunk. Receipts pose as histories of unknown objects, which nodes of format 5 ignore."""
         if part == "history" and content[0] == RECEIPTS:
             self.receipts.restore_shards(content[1])
-        elif part == "history" and content[0] == RESULT_SHAPES:
-            self.receipts.shapes = content[1]
+        elif part == "history" and content[0] == RESULT_SCHEMAS:
+            self.receipts.schemas = content[1]
         elif part == "history":
             self.histories[content[0]] = content[1]
         elif part == "receipts":
@@ -199,7 +199,7 @@ class Ledger:
             self._run(step, entry)
         if commit.key is not None:
             receipt = Receipt(entry.index, commit.result)
-            self._remember(commit.key, call_digest_in(commit.reads), receipt, result_shape_in(commit.reads))
+            self._remember(commit.key, call_digest_in(commit.reads), receipt, result_schema_in(commit.reads))
         return None
 
     def _try_steps(self, steps: list[Step], entry: Entry) -> None:
@@ -279,17 +279,17 @@ class Ledger:
         if key is not None:
             receipt = Receipt(entry.index, _if_small(method.signature.for_receipt(returned, result)))
             # In the registry, the values in a result have their own prefixes.
-            self._remember(key, call_digest, receipt, b"" if method.is_registered else method.signature.result_shape)
+            self._remember(key, call_digest, receipt, b"" if method.is_registered else method.signature.result_schema)
         return Receipt(entry.index, result)
 
     def lift_limit(self) -> None:
         """Apply the entry that lifts the limit on the number of idempotency keys."""
         self.receipts.is_limited = False
 
-    def _remember(self, key: RequestKey, call_digest: bytes, receipt: Receipt, shape: bytes = b"") -> None:
-        """Keep the receipt of a key's first call for the key's lifetime. `shape` describes the type of its result."""
+    def _remember(self, key: RequestKey, call_digest: bytes, receipt: Receipt, schema: bytes = b"") -> None:
+        """Keep the receipt of a key's first call for the key's lifetime. `schema` describes the type of its result."""
         now, first_end = self.progress.entry.timestamp, self.receipts.first_end()
-        self.receipts.add(key, call_digest, now, receipt, shape)
+        self.receipts.add(key, call_digest, now, receipt, schema)
         if first_end is None or now + key.lifetime_s < first_end:
             self._move_alarm()
 

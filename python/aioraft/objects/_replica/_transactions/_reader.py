@@ -39,8 +39,8 @@ from ..._wire._transactions import (
 from ..._wire._type_ids import ByFingerprint, TypeId, parse_type_number
 from .._dispatcher import Step
 from .._drafts._draft import Draft, NoSuchStateError
-from .._drafts._undo_log import Moment, Past
-from .._eviction import Upkeep
+from .._drafts._undo_log import Moment, UndoLog
+from .._eviction import Eviction
 from ._ledger import Ledger
 
 _COPIES: Final = 4
@@ -64,9 +64,9 @@ class Reader:
         self,
         ledger: Ledger,
         lookup: Lookup,
-        past: Past,
+        past: UndoLog,
         check_step: Callable[[bytes], Step],
-        upkeep: Upkeep,
+        upkeep: Eviction,
     ) -> None:
         self._ledger, self._lookup, self._past = ledger, lookup, past
         self._progress, self._registry = ledger.progress, ledger.registry
