@@ -270,7 +270,7 @@ judge: $(BUILD_TOOLS)
 	@cargo build --quiet $(WORLD) --example sim
 
 exits: venv build ## Repeat the tests that interrupt a node or end its process (RUNS=200)
-	AIORAFT_EXIT_RUNS=$(or $(RUNS),200) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal --timeout 3600 -rP tests/python/binding/nodes/test_node_exit.py tests/python/binding/bridge/test_core_exit.py
+	AIORAFT_EXIT_RUNS=$(or $(RUNS),200) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal --timeout 3600 -rP tests/python/binding/nodes/test_node_exit.py tests/python/binding/bridge/test_driver_exit.py
 
 ##@ Measure
 

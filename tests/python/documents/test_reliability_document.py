@@ -292,7 +292,7 @@ DESCRIBED_ELSEWHERE: dict[str, tuple[str, ...]] = {
         "test_start_refuses_a_listen_address_that_is_in_use_or_insecure",
         "test_start_refuses_a_data_directory_that_is_in_use",
     ),
-    "a loop retries failing calls without a pause": ("test_pace",),
+    "a loop retries failing calls without a pause": ("test_failure_backoff",),
     "aioraft is imported in a second interpreter": ("test_a_second_interpreter_is_refused",),
     "`apply` raises an `Exception`, or is `async`": (
         "test_an_exception_in_apply_raises_apply_error_and_the_node_continues",

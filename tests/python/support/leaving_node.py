@@ -13,7 +13,7 @@ import sys
 
 import aioraft
 from aioraft.testing import TEST_CONFIG
-from core_help import LOOPS
+from driver_help import LOOPS
 from leaders import STEADY
 from machines import Adder
 

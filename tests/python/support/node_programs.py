@@ -20,7 +20,7 @@ from typing import Any, TypeAlias
 import aioraft
 from aioraft._binding._wire._admin import AdminError
 from aioraft._core import AdminClient
-from core_help import DEADLINE, outcome, refusal
+from driver_help import DEADLINE, outcome, refusal
 from machines import Adder
 from programs import Programs, kept, run, say_done
 

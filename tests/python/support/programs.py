@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from core_help import DEADLINE, LOOPS
+from driver_help import DEADLINE, LOOPS
 
 RUNS_VARIABLE = "AIORAFT_EXIT_RUNS"
 END_MARKER = "over\n"

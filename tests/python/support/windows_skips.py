@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 REASONS = {
-    "no wheel has the echo driver": ("bridge/test_core",),
+    "no wheel has the echo driver": ("bridge/test_driver_handle",),
     "it looks into /proc": ("test_a_cluster_that_is_left_open",),
     "it needs a Unix socket": (
         "test_a_unix_socket_is_private",

@@ -15,7 +15,7 @@ import aioraft
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from beside import Place, beside, for_ever
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from machines import Adder
 from relay import Relay
 from waiting import until

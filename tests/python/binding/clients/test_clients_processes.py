@@ -19,8 +19,8 @@ import pytest
 
 import aioraft
 from aioraft.testing.plugin import RaftCluster
-from core_help import DEADLINE
 from counting_node import ACKNOWLEDGED, UNKNOWN, Sequence
+from driver_help import DEADLINE
 from locking_node import boottime
 from machines import Adder
 from processes import Process, Processes, make_random, three_processes

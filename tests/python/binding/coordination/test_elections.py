@@ -12,7 +12,7 @@ from aioraft._binding._coordination import _drop_in
 from aioraft.coordination import Election, Leader, LeaderElection, LeadershipChecker
 from aioraft.testing.plugin import RaftCluster
 from beside import Place, beside, for_ever
-from core_help import DEADLINE, outcome
+from driver_help import DEADLINE, outcome
 from machines import Adder
 from waiting import until
 

@@ -18,7 +18,7 @@ from aioraft._binding._runtime._cancel_scope import CancelScope
 from aioraft.coordination import DistributedLock
 from aioraft.testing.plugin import RaftCluster
 from beside import Place, beside, for_ever
-from core_help import DEADLINE, outcome
+from driver_help import DEADLINE, outcome
 from machines import Adder
 from waiting import until
 

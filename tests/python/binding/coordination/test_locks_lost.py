@@ -21,7 +21,7 @@ from aioraft.coordination import DistributedLock
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from beside import Place, beside, for_ever
-from core_help import DEADLINE, outcome
+from driver_help import DEADLINE, outcome
 from machines import Adder
 from waiting import until
 

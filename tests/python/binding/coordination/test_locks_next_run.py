@@ -11,7 +11,7 @@ import sys
 import pytest
 
 import aioraft
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from test_locks_on_exit import holder, is_held, nodes_of, take
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes, pytest.mark.slow]

@@ -16,7 +16,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Counter
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from processes import reserved_addresses
 from relay import Relay
 

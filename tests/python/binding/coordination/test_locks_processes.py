@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from locking_node import boottime
 from processes import HERE, Processes, make_random, three_of_kind
 from thorough import rounds

@@ -20,7 +20,7 @@ from aioraft._binding._log._claims import Claims
 from aioraft.coordination import Missed, Tick
 from aioraft.testing.plugin import RaftCluster
 from beside import beside, for_ever
-from core_help import DEADLINE, outcome
+from driver_help import DEADLINE, outcome
 from machines import Adder
 from waiting import until
 

@@ -12,7 +12,7 @@ import aioraft
 from aioraft.objects import Queue
 from aioraft.testing.plugin import RaftCluster
 from beside import for_ever
-from core_help import DEADLINE, outcome
+from driver_help import DEADLINE, outcome
 from machines import Adder, Kept
 from rooms import groups_of, open_on_all
 

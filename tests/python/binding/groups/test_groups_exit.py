@@ -8,7 +8,7 @@ import time
 
 import aioraft
 from aioraft.testing import Cluster
-from core_help import refusal
+from driver_help import refusal
 from machines import Adder
 from rooms import groups_of, open_on_all
 from waiting import until

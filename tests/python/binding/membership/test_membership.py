@@ -15,7 +15,7 @@ import aioraft
 from aioraft import AddLearner, Demote, Outcome, Promote, Remove, UpdateMember
 from aioraft.testing import TEST_CONFIG, Cluster
 from aioraft.testing.plugin import RaftCluster
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from leaders import STEADY
 from machines import Adder
 from processes import make_random

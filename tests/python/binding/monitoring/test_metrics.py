@@ -14,7 +14,7 @@ import pytest
 import aioraft
 from aioraft import Histogram
 from aioraft.testing import TEST_CONFIG, Cluster
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from leaders import STEADY
 from machines import Adder, Kept
 from waiting import until

@@ -25,7 +25,7 @@ from aioraft._cli._server._settings import Http, read_settings
 from aioraft._web._report import report
 from aioraft.testing import TEST_CONFIG, Cluster
 from certificates import Authority
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from machines import Adder
 
 READABLE: dict[str, Callable[[str], bytes]] = {

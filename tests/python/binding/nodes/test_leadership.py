@@ -12,7 +12,7 @@ import pytest
 import aioraft
 from aioraft.testing import Cluster
 from machines import Adder
-from stub_core import StubCore, log_over, settle
+from stub_driver import StubCore, log_over, settle
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

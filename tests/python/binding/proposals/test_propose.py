@@ -11,7 +11,7 @@ import pytest
 import aioraft
 from aioraft.testing import Cluster
 from machines import Adder, BatchAdder
-from stub_core import StubCore, settle
+from stub_driver import StubCore, settle
 
 pytestmark = pytest.mark.asyncio
 

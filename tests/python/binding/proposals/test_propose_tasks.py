@@ -16,7 +16,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import Cluster
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from machines import Adder
 
 TASKS = 50  # enough that one callback of the event loop resumes several tasks

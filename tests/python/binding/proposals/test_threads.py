@@ -21,7 +21,7 @@ import aioraft.sync
 from aioraft import raw
 from aioraft.objects import Counter, Dict, Queue, Table
 from aioraft.testing import TEST_CONFIG
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from machines import Kept
 
 IS_FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))

@@ -15,7 +15,7 @@ import pytest
 
 import aioraft
 from aioraft._core import DriverHandle
-from core_help import DEADLINE, Scripted, started, wait_without_threads
+from driver_help import DEADLINE, Scripted, started, wait_without_threads
 from stalls import forget_peak, longest_stall_s, longest_wait_s, resident_bytes
 
 pytestmark = pytest.mark.processes

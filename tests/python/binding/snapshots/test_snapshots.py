@@ -20,7 +20,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
-from core_help import outcome
+from driver_help import outcome
 from leaders import STEADY
 from machines import Adder, Counting
 from processes import reserved_addresses

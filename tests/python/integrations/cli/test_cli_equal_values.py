@@ -14,7 +14,7 @@ import pytest
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Topic
 from aioraft.testing import Cluster
 from deployments import Deployment
-from former_logs import founded_before_the_registry
+from previous_logs import founded_before_the_registry
 from records import BOLT, Item, record, renamed
 from typed import Typed
 

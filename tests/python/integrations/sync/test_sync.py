@@ -21,7 +21,7 @@ from aioraft.objects import Counter, Dict, Queue
 from aioraft.sync import _wrapping
 from aioraft.sync._process import process_state
 from aioraft.testing import TEST_CONFIG
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from machines import Kept
 from processes import make_random, reserved_addresses
 from thorough import rounds

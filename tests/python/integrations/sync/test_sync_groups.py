@@ -11,7 +11,7 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.testing import TEST_CONFIG
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from machines import Kept
 from processes import reserved_addresses
 from rooms import Room

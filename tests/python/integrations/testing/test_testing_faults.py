@@ -14,7 +14,7 @@ from aioraft._core import Faults
 from aioraft.objects import Counter
 from aioraft.objects._evolution._rollout._announcer import Announcer
 from aioraft.testing import TEST_CONFIG, Cluster
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from machines import Adder
 from warehouses import Stock2
 

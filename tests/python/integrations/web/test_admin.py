@@ -18,7 +18,7 @@ import aioraft
 from aioraft._web import _recorder
 from aioraft._web._recorder import Recorder
 from aioraft.testing import TEST_CONFIG
-from core_help import on_every_loop
+from driver_help import on_every_loop
 from machines import Kept, Stopping
 from processes import DEADLINE_S
 from waiting import until

@@ -15,7 +15,7 @@ from yarl import URL
 import aioraft
 import aioraft.aiohttp
 from aioraft.testing import TEST_CONFIG
-from core_help import on_every_loop
+from driver_help import on_every_loop
 from leaders import STEADY
 from machines import Adder
 from processes import DEADLINE_S, reserved_addresses

@@ -19,7 +19,7 @@ import aioraft
 from aioraft.objects import Counter, Dict, Local, Objects, Queue, Set, Waiters
 from aioraft.testing import TEST_CONFIG, Cluster
 from beside import beside
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from test_objects_versions import New, Old, builds, new, old
 from waiting import until
 

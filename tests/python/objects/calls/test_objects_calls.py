@@ -16,7 +16,7 @@ from aioraft._binding._wire._status import why_no_leader
 from aioraft._web._report import why_not_ready
 from aioraft.objects import Counter, Dict, Local, Objects, Table
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from test_objects_versions import New, builds, new, old
 
 SHORT_S = 0.2

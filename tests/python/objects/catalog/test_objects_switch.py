@@ -9,7 +9,7 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Dict, List, Queue
 from aioraft.testing import Cluster
-from former_logs import founded_before_the_registry
+from previous_logs import founded_before_the_registry
 from records import BOLT, Item, doubled, migrated, record
 from waiting import until
 

@@ -15,8 +15,8 @@ from aioraft.objects._evolution._convert._migrating import TrialMigrating
 from aioraft.objects._evolution._convert._translation import Misfit
 from records import migrated, record, removed
 from services import played
-from test_declared_shapes import converted
-from test_lineage import Builds
+from test_declared_schemas import converted
+from test_schema_history import Builds
 
 Address = record("Address", street=str, phone_home=str | None, phone_work=str | None)
 Short = record("Address", street=str)

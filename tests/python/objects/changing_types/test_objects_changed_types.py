@@ -246,7 +246,9 @@ def conversions() -> dict[str, tuple[Any, Any, Any, Any]]:
     halt, pause = migrated(record("Halt", job=int), lambda old: old), record("Pause", job=int)
     leaving = migrated(record("Stop", job=int), lambda old: pause(old["job"]))
     size = migrated(functional(enum.Enum, "Size", "S M L"), lambda old: {1: 1, 2: 3}[old])
-    label = migrated(Annotated[str, f"label of {__name__}"], str)  # test_lineage imports this file by another name
+    label = migrated(
+        Annotated[str, f"label of {__name__}"], str
+    )  # test_schema_history imports this file by another name
     cents = migrated(functional(NewType, "Cents", int), lambda old: round(old * 100))
     labelled = pydantic.create_model("Item", name=(str, ...), count=(label, pydantic.Field(min_length=1)))
     box = record("Box", item=Item)

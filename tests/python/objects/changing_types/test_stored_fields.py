@@ -8,8 +8,8 @@ import pytest
 import aioraft
 from aioraft.objects._evolution._convert._translation import Misfit
 from records import BOLT, Item, doubled, migrated, record, removed, renamed
-from test_declared_shapes import converted
-from test_lineage import Builds
+from test_declared_schemas import converted
+from test_schema_history import Builds
 
 pytestmark = pytest.mark.unit
 

@@ -14,7 +14,7 @@ import aioraft
 from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Counter, Dict, Objects, Table
 from aioraft.testing import TEST_CONFIG, Cluster
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from machines import Kept
 
 

@@ -21,7 +21,7 @@ from aioraft.objects._watching import _waiting
 from aioraft.objects._wire._headers import command_header
 from aioraft.testing import Cluster
 from replicas import Replicas, alone, snapshot
-from stub_core import settle
+from stub_driver import settle
 from waiting import until
 
 pytestmark = pytest.mark.unit

@@ -11,7 +11,7 @@ import pytest
 
 import aioraft
 from aioraft.testing.plugin import RaftCluster
-from core_help import DEADLINE
+from driver_help import DEADLINE
 from machines import Adder
 from rooms import groups_of, open_on_all
 from waiting import until

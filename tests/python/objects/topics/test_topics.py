@@ -13,7 +13,7 @@ from aioraft.objects._tables import _scan
 from aioraft.objects._topics import _feed, _subscribers, _topic
 from aioraft.testing import Cluster
 from deployments import Deployment, side_by_side
-from former_logs import founded_before_the_registry
+from previous_logs import founded_before_the_registry
 from processes import DEADLINE_S
 from records import BOLT, Item
 from rooms import has_copy

@@ -17,7 +17,7 @@ from aioraft.objects._evolution._convert._results import packed_schema_of, parce
 from aioraft.objects._evolution._describe._encoding import describe, parse_description, with_gate
 from aioraft.objects._evolution._describe._migrations import TypeChanged
 from records import added, migrated, record, removed, renamed
-from test_lineage import Builds
+from test_schema_history import Builds
 
 pytestmark = pytest.mark.unit
 

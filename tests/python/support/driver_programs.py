@@ -19,7 +19,7 @@ from typing import Any
 
 import aioraft
 from aioraft._core import DriverHandle
-from core_help import DEADLINE, LOOPS, Scripted, Snapshotting, make_core, refusal, started, waiting_calls
+from driver_help import DEADLINE, LOOPS, Scripted, Snapshotting, make_core, refusal, started, waiting_calls
 from programs import Programs, kept, run, say_done
 
 PROGRAMS = Programs()

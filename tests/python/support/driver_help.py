@@ -150,7 +150,7 @@ def run_on(kind: str, main: Coroutine[Any, Any, Any]) -> None:
 
 def on_every_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
     """Run the test once on each kind of event loop."""
-    import pytest  # imported late: core_programs does not need it, and must start quickly
+    import pytest  # imported late: driver_programs does not need it, and must start quickly
 
     @functools.wraps(test)
     def wrapped(loop_kind: str, **arguments: Any) -> None:

@@ -10,17 +10,17 @@ import sys
 
 import pytest
 
-import core_programs
-from core_help import DEADLINE
+import driver_programs
+from driver_help import DEADLINE
 from programs import A_MOMENT_S, assert_it_ends
 from thorough import rounds
 
 pytestmark = pytest.mark.processes
 
 
-@pytest.mark.parametrize("name", core_programs.PROGRAMS)
+@pytest.mark.parametrize("name", driver_programs.PROGRAMS)
 def test_a_program_ends(name: str) -> None:
-    assert_it_ends(core_programs.__file__, name, runs=rounds(1, nightly=7), within_s=A_MOMENT_S)
+    assert_it_ends(driver_programs.__file__, name, runs=rounds(1, nightly=7), within_s=A_MOMENT_S)
 
 
 SECOND_INTERPRETER = """

@@ -14,7 +14,7 @@ import pytest
 
 import aioraft
 from aioraft._core import DriverHandle
-from core_help import DEADLINE, Scripted, make_core, on_every_loop, outcome, refusal, started, waiting_calls
+from driver_help import DEADLINE, Scripted, make_core, on_every_loop, outcome, refusal, started, waiting_calls
 
 pytestmark = pytest.mark.unit
 

@@ -13,8 +13,8 @@ from aioraft.objects import Counter, Dict, Objects, Queue, Topic
 from aioraft.testing import Cluster
 from catalog_archive import First, Last, Paid, Renamed
 from certificates import Authority
-from former_logs import founded_before_the_registry
 from make_archive import Stock
+from previous_logs import founded_before_the_registry
 from processes import DEADLINE_S
 from typed import Typed
 
