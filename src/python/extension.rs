@@ -17,6 +17,8 @@ pub mod _core {
     #[pymodule_export]
     use crate::bridge::asyncio::call_queue::CallQueue;
     #[pymodule_export]
+    use crate::bridge::calls::proposal_options::ProposalOptions;
+    #[pymodule_export]
     use crate::bridge::calls::routes_and_leases::{
         lease_check_interval, lease_initial_margin, lease_length, lease_renewal_due, plan_shards, ClaimNumbers,
         GroupRoutes,

@@ -28,7 +28,10 @@ def is_loaded() -> bool:
 
 
 if TYPE_CHECKING:
+    from ..objects._for_binding import Method as Method
     from ..objects._for_binding import ObjectFactory as ObjectFactory
+    from ..objects._for_binding import ObjectLog as ObjectLog
+    from ..objects._for_binding import ObjectRequest as ObjectRequest
     from ..objects._for_binding import Objects as Objects
     from ..objects._for_binding import RemoteBackend as RemoteBackend
     from ..objects._for_binding import Replicated as Replicated

@@ -13,9 +13,11 @@ from .._binding._log._fences import Holding
 from .._binding._log._log import Log
 from .._binding._replica._compared_machine import remedy_for_objects
 from .._binding._state_machine import StateMachine
+from ._classes._methods import Method
 from ._classes._replicated import UNATTACHED, Replicated, check_object_name
 from ._compat.snapshots import read_chunks
 from ._evolution._registry._states import has_data
+from ._log._backend import ObjectRequest
 from ._log._object_log import ObjectLog
 from ._ready_made_bases import ready_made_base
 from ._replica import _applier  # noqa: F401  # pyright: ignore[reportUnusedImport] - it registers itself
@@ -28,7 +30,10 @@ from ._transactions._run import Keyed, new_run, transact
 from ._transactions._transaction import Transaction
 
 __all__ = [
+    "Method",
     "ObjectFactory",
+    "ObjectLog",
+    "ObjectRequest",
     "Objects",
     "RemoteBackend",
     "Replicated",

@@ -30,7 +30,7 @@ from .._errors import (
     safe_repr,
 )
 from .._log._backpressure import as_items
-from .._log._claims import Claims
+from .._log._claims import Claims, next_leadership_change
 from .._log._commits import Commits
 from .._log._fences import Holding
 from .._log._leadership import Leadership, LeadershipChanges, Leading, Term, lead, wait_until_leader_known
@@ -78,8 +78,8 @@ class QueryOptions(TypedDict, total=False):
     needs: int | None
 
 
-def _copy_of(call: str, data: object) -> bytes:
-    """Return the bytes of a command or question, whose owner may reuse its buffer while the call waits."""
+def _to_bytes(call: str, data: object) -> bytes:
+    """Return the bytes of a command or query, whose owner may reuse its buffer while the call waits."""
     if not isinstance(data, (bytes, bytearray, memoryview)):
         raise TypeError(
             f"{call}({describe_type(data)}): it must be bytes, a bytearray or a memoryview: encode it first"
@@ -108,7 +108,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
 
     _event_loop: asyncio.AbstractEventLoop | None = None
-    """That of a node or worker, from its start on."""
+    """The event loop of a node or worker, from its start on."""
 
     def __init__(self, config: Config | None) -> None:
         """Raises `ConfigError`."""
@@ -130,13 +130,14 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
 
     def _renew(self) -> None:
         """Let a closed node or client start again, for an application that is started twice in one process."""
-        self._address, self._has_left_groups = None, False
+        self._address = None
+        self._has_left_groups = False
 
     async def _wait_for_kind(self, kind: str) -> None:
-        """A worker waits until the node in its process has this kind of groups."""
+        """Wait until the node in this process has declared this kind of groups. Only a `Worker` has to wait."""
 
     async def _on_own_loop(self, call: Callable[[], Awaitable[V]]) -> V:
-        """Make a call from any loop: the node of a worker has its own."""
+        """Await `call` on this node's event loop, from any loop. The node of a worker may run on another thread."""
 
         async def run() -> V:
             return await call()
@@ -153,7 +154,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         return self
 
     def _serve(self) -> None:
-        """Note that a web application has this. It makes a `Worker` fit to run the node."""
+        """Record that a web application uses this object. A `Worker` then becomes a preferred host for the node."""
 
     def _why_down(self) -> str | None:
         """Return why this process cannot serve until something restarts it or its node. Any thread may call this."""
@@ -165,11 +166,11 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
             return None
         if isinstance(driver.stopped, RemovedError):
             return f"{self._display_name} was removed from its cluster: stop this process"
-        # The error's own text may quote a command, and anybody may ask a probe.
+        # The error's own text may quote a command, and a probe needs no authentication.
         return f"{self._display_name} is stopped permanently: see its log, and restart the process"
 
     async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
-        """Return `Readiness.answer_probe` of this machine's node. A client has no such node."""
+        """Return the answer of this host's node to a readiness probe (`Readiness.answer_probe`). A client has none."""
         return None, False
 
     async def __aenter__(self) -> Self:
@@ -210,10 +211,11 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
             await self._log.wait(self._wait_for_end_of_core)
 
     async def _wait_for_end_of_core(self) -> None:
+        """Wait until the driver has ended, and raise why. A wait for a change of leadership fails at that point."""
         driver = self._log.driver()
         try:
             while True:
-                await driver.wait_leadership(driver.leadership[0])
+                await next_leadership_change(driver)
         except NodeClosedError:
             await driver.close(self._config.close_timeout)  # it is closing: wait until it is closed
             raise
@@ -223,6 +225,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         return [self._log.nearest]
 
     def _all_claims(self) -> list[Claims]:
+        """Return the `Claims` of each route through which this node or client has requested a lock."""
         return [route.held for route in self._routes() if route.held is not None]
 
     def _release_own_locks(self) -> list[str]:
@@ -231,7 +234,8 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
 
     async def _release_all_locks(self) -> float:
         """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
-        began, seconds = runtime.monotonic(), (self._config.close_timeout - self._loops.closing_s) / 2
+        began = runtime.monotonic()
+        seconds = (self._config.close_timeout - self._loops.closing_s) / 2
         if closing := [claims.close(seconds) for claims in self._all_claims()]:
             # `gather` yields to the loop, which could run new calls.
             await (asyncio.gather(*closing) if closing[1:] else closing[0])
@@ -241,7 +245,8 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         self, close_groups: Callable[[], Awaitable[list[str]]], starting: asyncio.Task[object] | None = None
     ) -> None:
         """Close a node or client. `close_groups` ends its sessions in groups, and returns the locks lost by that."""
-        own_locks, began = self._release_own_locks(), runtime.monotonic()
+        own_locks = self._release_own_locks()
+        began = runtime.monotonic()
         try:
             await self._loops.close()
             self._has_left_groups = True
@@ -254,7 +259,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     async def _close_log(
         self, own_locks: list[str], spent_s: float, starting: asyncio.Task[object] | None = None
     ) -> None:
-        """Release locks, close the core, and cancel `starting`. Raises `LockLostError` if the caller had `own_locks`.
+        """Release locks, close the driver, and cancel `starting`. Raises `LockLostError` if there are `own_locks`.
 
         `spent_s` is subtracted from `Config.close_timeout`: the caller has used these seconds, or needs them itself.
         """
@@ -285,7 +290,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         return {call for backend in backends for call in backend.unfinished_calls()}
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
-        """Refuse new calls, and give pending ones `seconds` to end. Return the core's future; None if not started."""
+        """Refuse new calls, and give pending ones `seconds` to end. Return the future of the close, if started."""
         if (held := self._log.nearest.held) is not None and not self._is_process_ending:
             held.keep_until_expiry()
         closed = None if self._running is None else self._running.close(seconds)
@@ -363,7 +368,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
             read = result_reader(result, is_applied=True)
             with tracing.tracer.call("propose"):
                 if needs is not None:
-                    data = _copy_of("propose", data)
+                    data = _to_bytes("propose", data)
                     timeout = await self._wait_to_propose(needs, resolve_timeout(timeout, self._config.propose_timeout))
                 return read(await self._log.propose(data, timeout, key, holding, result is not None))
         except Exception:
@@ -371,7 +376,10 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
             raise
 
     async def _wait_to_propose(self, needs: int, seconds: float | None) -> float | None:
-        """See `Log.wait_for_version`."""
+        """Wait until the state machine has the version `needs`, and return the seconds that are left.
+
+        Its errors say that the proposal was not sent.
+        """
         with before_sending("the proposal"):
             return await self._log.wait_for_version(needs, seconds)
 
@@ -566,31 +574,17 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         - `ReadTimeoutError` (also a TimeoutError): the deadline passed.
         - `NodeClosedError`, `FatalError`.
         """
-        log, data = self._log, question if type(question) is bytes else _copy_of("query", question)
+        log = self._log
+        data = question if type(question) is bytes else _to_bytes("query", question)
         if result is None and needs is None and not (tracing.is_on or log.can_move):
-            # No step of `_query_in_steps` applies, and together they would cost a quarter of such a query.
+            # No step of `Log.query` applies, and together they would cost a quarter of such a query.
             try:
                 seconds = self._config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
                 return await log.route.query_machine(data, stale, seconds)
             except Exception:
                 await back_off_after_failures()
                 raise
-        return await self._query_in_steps(data, stale, timeout, result, needs)
-
-    async def _query_in_steps(
-        self, data: bytes, stale: bool, timeout: Timeout, result: object, needs: int | None
-    ) -> Any:
-        """Run a query that is traced, waits for a version, converts its result, or may follow a moving copy."""
-        log = self._log
-
-        async def ask(left: float | None) -> Any:
-            read = result_reader(result, is_applied=False)
-            if needs is not None:
-                left = await log.wait_for_version(needs, left)
-            return read(await log.route.query_machine(data, stale, left))
-
-        with tracing.tracer.call("query"):
-            return await log.read(ask, timeout)
+        return await log.query(data, stale, timeout, result, needs)
 
     @overload
     def watch(self, question: Data, *, result: None = ..., needs: int | None = ...) -> AsyncIterator[Any]: ...
@@ -621,7 +615,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Raises TypeError if `question` is not bytes, `ConfigError` for an invalid `result` or `needs`, and
         `NodeClosedError` or `FatalError` immediately if the node is not running.
         """
-        return AnswerWatch[Any](self._running_log(), _copy_of("watch", question), result, needs)
+        return AnswerWatch[Any](self._running_log(), _to_bytes("watch", question), result, needs)
 
     async def upgrade_to(self, version: int, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Wait until the state machine is at `version` or later, upgrading it once all members support that version.
@@ -640,7 +634,8 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
 
         Neither a timeout nor a cancellation stops an upgrade that is in progress.
         """
-        version, seconds = check_version("version", version), resolve_timeout(timeout, self._config.propose_timeout)
+        version = check_version("version", version)
+        seconds = resolve_timeout(timeout, self._config.propose_timeout)
         try:
             await self._running_log().wait_for_version(version, seconds)
         except ReadTimeoutError as error:
@@ -728,10 +723,10 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         if driver is None or (absence := driver.leader_absence) is None:
             return
         seconds, is_first = absence
-        patience_s = _OUTAGE_ELECTIONS * self._config.election_timeout
+        limit_s = _OUTAGE_ELECTIONS * self._config.election_timeout
         if is_first:
-            patience_s = max(patience_s, self._config.propose_timeout or math.inf)
-        if seconds >= patience_s:
+            limit_s = max(limit_s, self._config.propose_timeout or math.inf)
+        if seconds >= limit_s:
             raise ProposalTimeoutError(
                 f"no leader has been known for {seconds:.0f} s, so the call was not made: a majority of the voters is "
                 "down, partitioned, or still loading"
@@ -756,6 +751,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         )
 
     def _lock_metrics(self) -> LockMetrics:
+        """Return the counts of the locks of this node or client, in all its groups."""
         return self._log.nearest.lock_totals.metrics()
 
     @property
@@ -787,15 +783,17 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
 
     @property
     def _core(self) -> DriverHandle:
-        """The core. Raises if the node is not started. After the node has ended, the core's own methods raise."""
+        """The Rust driver. Raises if the node is not started. After the node has ended, the driver's methods raise."""
         return self._log.nearest.started_driver()
 
     @property
     def _running(self) -> DriverHandle | None:
+        """The Rust driver from the start on, even if it has ended since; None before."""
         return self._log.nearest.driver
 
     @property
     def _closing(self) -> bool:
+        """Whether the close has begun, so that new calls are refused."""
         return self._log.nearest.is_closing
 
     @_closing.setter
@@ -825,6 +823,7 @@ class ReplicaCalls(Calls[R]):
         return await self._log.read(self._snapshot, check_timeout(timeout))
 
     def _snapshot(self, seconds: float | None) -> Awaitable[int]:
+        """Make one attempt of `snapshot`, on the current replica. Raises `SnapshotError` if there is none."""
         if self._log.nearest.is_remote:
             self._log.running_driver()
             raise SnapshotError(
@@ -906,8 +905,9 @@ class ReplicaCalls(Calls[R]):
         return self._copy("state_machine").state_machine
 
     def _copy(self, what: str) -> Replica:
-        if not isinstance(copy := self._log.nearest, Replica):
+        """Return the local replica. If there is none, raise a `ConfigError` that names the call `what`."""
+        if not isinstance(replica := self._log.nearest, Replica):
             raise ConfigError(
                 f"{what}: this process has no replica of {self._display_name}; call query(), or use a node that has one"
             )
-        return copy
+        return replica

@@ -1,18 +1,21 @@
-"""A log, as this process uses it.
+"""A replicated log, as this process uses it. Start reading at `_log`.
 
-| module | what |
+| module | job |
 |---|---|
-| `_log` | `Log`: sends, reads, waits and claims, and repeats what a replaced core has ended |
-| `_slow_path` | all for which a request may have to wait before it is proposed |
-| `_route` | what a log needs of a copy or a session |
-| `_backend` | what it asks of the objects layer, for a request that is not bytes |
-| `_group_log` | the log of a group, which changes between these two |
-| `_backpressure` | waits while too much is pending |
-| `_claims`, `_fences` | acquires and renews locks; turns `holding=` into the fence of a command |
-| `_commits`, `_leadership` | the iterators of these names; work on the leader |
-| `_query_watch` | the iterator over the answers to a question |
+| `_log` | `Log`: proposes, reads, waits and acquires locks, and retries when a replica moves |
+| `_proposal` | a write before and after it is encoded: `Request` and `Proposal` |
+| `_backend` | the steps of a write that the objects layer provides |
+| `_slow_path` | everything that a write may have to wait for before it is submitted |
+| `_backpressure` | waits while too many proposals are pending |
+| `_route` | what a log needs of a local replica, or of a session on another node |
+| `_group_log` | the log of a group, which switches between these two kinds of route |
+| `_typed_results` | converts a state machine's result to the type that its caller names |
 | `_version_gate` | holds back the calls that need a version of the state machine, and requests the upgrade |
+| `_commits` | the iterator over applied entries |
+| `_query_watch` | the iterator over the results of a query |
 | `_subscription_start` | where an iteration "from now on" begins, and the writes that wait for that |
-| `_holder_waits` | the waits for the holders of a lock |
-| `_typed_results` | gives the result of a state machine the type that its caller names |
+| `_leadership` | the iterators over leaders and terms; work that runs on the leader |
+| `_claims` | acquires and renews locks |
+| `_fences` | turns `holding=` into the fence of a command |
+| `_holder_waits` | waits until the holders of a lock change |
 """

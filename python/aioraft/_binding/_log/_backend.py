@@ -1,70 +1,66 @@
-"""`Backend`: what a log asks of the objects layer, for the requests that are not bytes for a state machine.
+"""`Backend`: the steps of `Log.send` that the objects layer provides for the requests of replicated objects.
 
-The binding passes such a request on without looking into it. The back end encodes it, and decodes its result.
+The binding never looks into such a request. The back end encodes it, reserves memory for it, and decodes its result.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from typing import Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from .._errors import ApplyError
 from .._runtime._deadline import Deadline
-from .._wire._entries import Data
+from ._proposal import Proposal
 
-Outgoing: TypeAlias = tuple[Data, Any, int | None, bool, bool]
-"""An encoded request. A plain tuple, because each command makes one. Its items are:
+if TYPE_CHECKING:
+    from .._objects_layer import ObjectRequest, Replicated
 
-1. the data of the entry;
-2. the version in which the back end has encoded it, which the log only passes back;
-3. the bytes that it counts for while it is in flight, or None if it must wait for them;
-4. whether the host has yet to check it;
-5. whether its entry needs a fence even if the caller holds no lock.
-"""
+HostResult: TypeAlias = tuple[int, bytes]
+"""What a host sends for a request of replicated objects: the index of its entry, and the encoded result."""
 
 
 class Backend(Protocol):
-    """Each route has its own, and it ends with that route."""
+    """Connects replicated objects to one `Route`. Each route has its own back end, which ends with that route."""
 
     @property
-    def objects(self) -> Mapping[str, Any]:
-        """What `Calls.objects` returns."""
+    def objects(self) -> Mapping[str, Replicated]:
+        """The replicated objects by name, as `Calls.objects` returns them."""
         ...
 
     def serve(self, log: Any) -> None:
-        """Send further requests through this `Log`."""
+        """Make the objects send their further requests through this `Log`."""
         ...
 
     def unfinished_calls(self) -> set[asyncio.Task[None]]:
-        """Return the calls that go on although their callers were cancelled. A close waits for them."""
+        """Return the calls that continue although their callers were cancelled. A closing node waits for them."""
         ...
 
-    # The steps of `Log.send`
+    # The steps of `Log.send`, in their order
 
-    def prepare(self, request: Any) -> Outgoing | None:
-        """Encode a request. Return None if that needs `negotiate`."""
+    def encode(self, request: ObjectRequest) -> Proposal | None:
+        """Encode a request without waiting. Return None if only `negotiate` can encode it."""
         ...
 
-    async def negotiate(self, request: Any, declined: bytes | None, deadline: Deadline) -> Outgoing:
-        """Wait until all serving members can apply a request in some version, and encode it in that.
+    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> Proposal:
+        """Wait until all serving members can apply a request in some version, and encode it in that version.
 
-        `declined` is the form in which the host has just declined it, if it has.
+        `declined` is the data of the request's previous proposal, if the host has declined one.
         """
         ...
 
-    def subjects_of(self, request: Any) -> Mapping[str | None, object]:
-        """Return what a request writes to, by the keys of `Log.starts`."""
+    def subjects_of(self, request: ObjectRequest) -> Mapping[str | None, Replicated]:
+        """Return the objects that a request writes to, by name. It waits for new subscriptions to these objects."""
         ...
 
-    async def reserve(self, request: Any, data: bytes, version: Any, deadline: Deadline) -> int:
-        """Wait until the voters have memory for a request, and return the bytes that it counts for."""
+    async def reserve_memory(self, proposal: Proposal, deadline: Deadline) -> int:
+        """Wait until all voters have memory for a proposal, and return its `memory_bytes`."""
         ...
 
-    def decode(self, request: Any, version: Any, result: Any) -> Any:
-        """Return the result that a host has sent, with its declared type."""
+    def decode(self, proposal: Proposal, result: HostResult) -> Any:
+        """Return the result that a host has sent for a proposal, with the type that its command declares."""
         ...
 
-    def cause_of(self, error: ApplyError, version: Any) -> BaseException | None:
-        """Return what a request has raised, with its declared class."""
+    def cause_of(self, proposal: Proposal, error: ApplyError) -> BaseException | None:
+        """Return the exception that the command of a proposal has raised, with the class that it declares."""
         ...

@@ -1,6 +1,6 @@
-"""Waits for room, and splits long lists of proposals into slices.
+"""Backpressure: waits for capacity, and splits long lists of proposals into slices.
 
-There is *room* for a proposal while the node is below `Config.max_pending_proposals` and `max_pending_bytes`.
+There is *capacity* for a proposal while the node is below `Config.max_pending_proposals` and `max_pending_bytes`.
 """
 
 from __future__ import annotations
@@ -49,8 +49,8 @@ def as_items(items: Iterable[Data]) -> list[Data]:
     return listed
 
 
-async def wait_for_room(driver: DriverHandle, deadline: Deadline) -> None:
-    """Wait until there is room for a proposal. Raises `ProposalTimeoutError`."""
+async def wait_for_capacity(driver: DriverHandle, deadline: Deadline) -> None:
+    """Wait until there is capacity for a proposal. Raises `ProposalTimeoutError`."""
     try:
         async with asyncio.timeout(deadline.seconds()):
             while driver.full:
@@ -66,7 +66,10 @@ async def wait_for_room(driver: DriverHandle, deadline: Deadline) -> None:
 async def propose_slices(
     driver: DriverHandle, send: SendSlice, items: list[Data], timeout: float | None, max_entry_bytes: int
 ) -> list[Any]:
-    """Propose `items` by `send`, and wait for room in `driver` where necessary; return a result or exception for each."""
+    """Propose `items` in slices with `send`, waiting for capacity before each. Return a result or exception for each.
+
+    If the first slice cannot be sent, this raises. If a later one cannot, all remaining items get its error.
+    """
     slices = _split_into_slices(items, max_entry_bytes)
     deadline = Deadline(timeout)
     sent: list[asyncio.Future[list[Any]]] = []
@@ -78,7 +81,7 @@ async def propose_slices(
                 continue
             try:
                 if driver.full:
-                    await wait_for_room(driver, deadline)
+                    await wait_for_capacity(driver, deadline)
                 sent.append(send(part, deadline.seconds()))
             except (ProposalTimeoutError, LockLostError, NodeClosedError, FatalError) as error:
                 if not sent:
@@ -94,9 +97,10 @@ async def propose_slices(
 
 
 def _split_into_slices(items: list[Data], max_entry_bytes: int) -> list[list[Data]]:
+    """Split `items` into slices of bounded length and size. Raises `ProposalTooLargeError`."""
     if len(items) <= _SLICE_ITEMS and sum(map(len, items)) <= _SLICE_BYTES:
         return [items] if items else []
-    # The core would refuse only the slice with an item that is too large, after earlier slices were proposed. So all
+    # The driver would refuse only the slice with an item that is too large, after earlier slices were proposed. So all
     # items are checked first, and the whole call is refused.
     sizes = [memoryview(item).nbytes for item in items]
     if max(sizes) > max_entry_bytes:

@@ -32,7 +32,7 @@ import math
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, TypeAlias, TypeGuard
+from typing import Final, TypeAlias, TypeGuard
 
 from ..._core import (
     ClaimNumbers,
@@ -124,15 +124,18 @@ class Leases:
         return lease
 
     def leave(self, lease: Lease, claim: Claim) -> None:
+        """Remove a claim from its lease, and forget that lease if it has no other claims."""
         lease.claims.pop(claim.number, None)
         if not lease.claims and self._running.get(lease.ttl) is lease:
             del self._running[lease.ttl], self._ttls[bisect.bisect_left(self._ttls, lease.ttl)]
 
     @property
     def shortest_ttl(self) -> float | None:
+        """The shortest time to live of any running lease, which decides how often they are renewed."""
         return self._ttls[0] if self._ttls else None
 
     def pop_expired(self) -> list[Lease]:
+        """Remove and return the leases that have run out. All share one renewal, so the shortest expire first."""
         expired: list[Lease] = []
         while self._ttls and self._running[self._ttls[0]].seconds_left() <= 0:
             expired.append(self._running.pop(self._ttls.pop(0)))
@@ -156,7 +159,7 @@ class Claim:
     def __init__(self, claims: Claims, what: str, number: int, ttl: float, note: str) -> None:
         """`what` names the lock in messages, and `note` its holder; `ttl` is in seconds."""
         self.claims = claims
-        """Those of the node, copy or session that has made this one."""
+        """The `Claims` of the replica or session that made this claim."""
         self.what = what
         self.note = note
         self.number = number
@@ -170,7 +173,7 @@ class Claim:
         self.on_lost: Callable[[], None] | None = None
         """Called by the event loop when the lock is lost. Set it before the first await after `Claims.acquire`."""
         self.on_diverted: Callable[[], None] | None = None
-        """Called when the copy that has this held claim begins to move away. It waits for the release."""
+        """Called when the replica that has this held claim begins to move away. It waits for the release."""
         self.is_active = True  # False once this node has released the claim, or stopped waiting for it
         self.releasing: asyncio.Future[None] | None = None
         """The future of the `release` command, once that was sent."""
@@ -195,11 +198,15 @@ class Claim:
         return (self.is_active and self.token != 0 and self.seconds_left() <= 0) or self._is_lost
 
     def asks_to_end(self) -> bool:
-        """What the application sees as `lost`. A claim that is only wanted back still serves for `holding=`."""
+        """Return `Grant.lost`: whether the work should stop. Records that the work has seen a request to stop.
+
+        A claim that is only wanted back is still valid for `holding=`.
+        """
         self.has_asked_to_end = self.is_wanted_back
         return self.has_asked_to_end or self.is_lost
 
     def seconds_left(self) -> float:
+        """Return how long the claim's lease still lasts; 0 without a lease. May be called from any thread."""
         return 0.0 if (lease := self.lease) is None else lease.seconds_left()
 
     def mark_lost(self) -> None:
@@ -210,6 +217,7 @@ class Claim:
                 self.on_lost()
 
     def _count_lost(self) -> None:
+        """Set `is_lost` and `cause`, and report the loss to the log and the metrics unless the claim is idle."""
         self._is_lost = True
         self.cause = self.claims.describe_stall(self.ttl)
         if not self.is_idle:
@@ -228,6 +236,7 @@ class Claim:
                 self._watching.add_done_callback(self._on_watch_done)
 
     def _on_watch_done(self, watching: asyncio.Future[None]) -> None:
+        """Mark the claim as lost if `wait_lost` has failed, which it does when the claim leaves the table."""
         if not _is_applied(watching):
             self.mark_lost()
 
@@ -248,6 +257,7 @@ class Claim:
                 self.claims.timeouts.cancel(self._stop_waiting)
 
     def _stop_waiting(self) -> None:
+        """End the wait of `release`, because the lease is over: the claim expires even without that command."""
         if self.releasing is not None and not self.releasing.done():
             self.releasing.set_exception(TimeoutError())
 
@@ -255,35 +265,40 @@ class Claim:
         """Mark the claim as released: later losses do not count."""
         if self.is_lost and not self._is_lost:  # it was lost while the event loop was blocked
             self._count_lost()
-        self.is_active, self.on_lost = False, None  # a cycle with its holder would be left to the garbage collector
+        self.is_active = False
+        self.on_lost = None  # a cycle with its holder would be left to the garbage collector
         if self._watching is not None:
             self._watching.cancel()
 
 
 class Leftovers:
-    """The claims that a node could not release, because its copy of their group had moved away.
+    """The claims that a node could not release, because its replica of their group had moved away.
 
-    They would expire. But if a copy comes back, its renewals keep all claims of the node alive. So it releases these.
+    They would expire. But if a replica comes back, its renewals keep all claims of the node alive. So it releases them.
     """
 
     def __init__(self, numbers_for_replica: Callable[[], ClaimNumbers]) -> None:
-        self._numbers_for_copy = numbers_for_replica
+        self._numbers_for_replica = numbers_for_replica
         self._newest: tuple[ClaimNumbers, Table] | None = None
 
     def use(self, table: Table) -> ClaimNumbers:
-        """Release the claims through a new copy, and return the numbers for its own claims."""
-        numbers = self._numbers_for_copy()
+        """Release the claims through a new replica, and return the numbers for its own claims."""
+        numbers = self._numbers_for_replica()
         self._newest = numbers, table
         self._release(numbers, table)
         return numbers
 
     def add(self, number: int, ended: ClaimNumbers) -> None:
-        """Add a claim that may still be in the cluster's table, and that the copy `ended` can no longer release."""
+        """Add a claim that may still be in the cluster's table, and that an ended replica can no longer release.
+
+        `ended` has the claim numbers of that replica. If a newer replica is running, it releases the claim at once.
+        """
         ended.leave_over(number)
         if self._newest is not None and self._newest[0] is not ended:
             self._release(*self._newest)
 
     def _release(self, numbers: ClaimNumbers, table: Table) -> None:
+        """Send a release for each leftover claim through the replica that has `table` and `numbers`."""
         for number in numbers.take_left_over():
             try:
                 table.release(number).add_done_callback(functools.partial(self._on_release_done, number, numbers))
@@ -291,6 +306,7 @@ class Leftovers:
                 numbers.leave_over(number)
 
     def _on_release_done(self, number: int, numbers: ClaimNumbers, releasing: asyncio.Future[None]) -> None:
+        """Keep a claim for the next replica if its release was not applied."""
         if not _is_applied(releasing):
             self.add(number, numbers)
 
@@ -304,7 +320,7 @@ class LockCounts:
     lost: int = 0
 
     def metrics(self) -> LockMetrics:
-        """May be called from any thread."""
+        """Return the counts as public metrics. May be called from any thread."""
         held = self.held
         return LockMetrics(held=held, waiting=max(0, self.claims - held), lost=self.lost)
 
@@ -325,7 +341,7 @@ class Claims:
         """`answer_timeout`, in seconds, limits how long `acquire` with `timeout=0` waits for the cluster's answer.
 
         The claims of a client end with its session, which expires after `session_ttl` without contact to the cluster.
-        All copies of a group that this node has in turn share their `leftovers`.
+        All replicas of a group that this node has in turn share their `leftovers`.
         """
         self.table = table
         self.log = log
@@ -349,7 +365,7 @@ class Claims:
         self._is_closing = False
         self._has_node_ended = False
         self.is_diverted = False
-        """Whether the copy is moving away. It leaves when its last claim has ended (rule G8)."""
+        """Whether the replica is moving away. It leaves when its last claim has ended (rule G8)."""
         self._leases = Leases()
         self._unrenewed: OrderedDict[int, Claim] = OrderedDict()  # held, and not watched yet; oldest first
         self._renewing: asyncio.Future[None] | None = None
@@ -361,11 +377,12 @@ class Claims:
         self._check_at = math.inf  # when the next check is due
         self._delay_s = 0.0
         """The expected delay of this event loop's timers. On a busy machine it can be several seconds."""
-        self._late_s = 0.0  # by how much the last check was late
+        self._lateness_s = 0.0  # by how much the last check was late
         self._watch_node()
 
     @property
     def has_claims(self) -> bool:
+        """Whether this node holds or waits for any lock."""
         return bool(self._claims)
 
     async def acquire(
@@ -388,7 +405,7 @@ class Claims:
         try:
             async with limit or contextlib.nullcontext():
                 while not claim.claims._is_closing:
-                    # The claim may expire while it waits, if this loop is blocked, and its copy may move away. Then
+                    # The claim may expire while it waits, if this loop is blocked, and its replica may move away. Then
                     # wait again, at the end of the line.
                     try:
                         return await claim.claims._acquire(claim, name, permits, may_wait=timeout != 0)
@@ -406,12 +423,13 @@ class Claims:
         raise NodeClosedError(f"{what} was not acquired: this node is closed", False)
 
     def set_diverted(self, is_diverted: bool) -> None:
-        """Set whether the copy is moving away. Its waiting claims then wait elsewhere, and its held locks stay."""
+        """Set whether the replica is moving away. Its waiting claims then wait elsewhere, and its held locks stay."""
         self.is_diverted = is_diverted
         if is_diverted:
             self._slices.add([functools.partial(self._drop_if_waiting, claim) for claim in self._claims.values()])
 
     def _drop_if_waiting(self, claim: Claim) -> None:
+        """As the replica moves away: drop a waiting claim, so that it waits elsewhere, or notify a lock's holder."""
         if not claim.token:
             self.drop(claim)
         elif claim.on_diverted is not None:
@@ -419,7 +437,8 @@ class Claims:
 
     async def _timeout_reason(self, name: str) -> str:
         """Return why a lock was not acquired, as part of an error message: its holders, if they are known in time."""
-        if self.driver.leadership[2] is None:
+        _, _, leader, _ = self.driver.leadership
+        if leader is None:
             return f": {NO_LEADER}"
         try:
             async with asyncio.timeout(_HOLDERS_TIMEOUT_S):
@@ -429,9 +448,14 @@ class Claims:
         return f": held by {' and '.join(held)}" if held else ""
 
     def _new_claim(self, what: str, ttl: float, note: str) -> Claim:
+        """Return an unsent claim with a new number. A client's claim cannot outlast its session."""
         return Claim(self, what, self._numbers.next_claim(), min(ttl, self._session_ttl), note)
 
     async def _acquire(self, claim: Claim, name: str, permits: int, *, may_wait: bool) -> Claim:
+        """Make one attempt: send the claim, and wait until it holds the lock with enough of its lease left.
+
+        Raises TimeoutError if the lock is taken and `may_wait` is false. After any error, the claim is dropped.
+        """
         outcome: asyncio.Future[int] = self.loop.create_future()
         self._send_acquire(claim, name, permits, outcome)
         try:
@@ -440,7 +464,8 @@ class Claims:
                 raise TimeoutError
             if not token and self.is_diverted:
                 self.drop(claim)
-            delay_s, renewals = self._delay_s, 0
+            delay_s = self._delay_s
+            renewals = 0
             while not token or claim.seconds_left() <= lease_initial_margin(claim.ttl, delay_s, renewals):
                 if token:
                     # Too little of the lease is left, so renew it. The claim may have expired before the renewal: then
@@ -454,21 +479,22 @@ class Claims:
         except BaseException:
             self.drop(claim)
             raise
-        claim.token, claim.acquired_at = token, runtime.steady()
+        claim.token = token
+        claim.acquired_at = runtime.steady()
         self._held += 1
         self._totals.held += 1
         self._unrenewed[claim.number] = claim
         return claim
 
     async def wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
-        """See `Log.wait_holders`."""
+        """Wait until the fencing tokens of the holders of `name` differ from `seen`; return their IDs and tokens."""
         return await self._holder_waits.wait(name, seen)
 
     def drop(self, claim: Claim) -> asyncio.Future[None] | None:
         """Release a claim without waiting for the result. May be called again."""
         claim.mark_released()
         if self._claims.pop(claim.number, None) is None:
-            return None  # its `acquire` is under way, or it was dropped before
+            return None  # its `acquire` is in flight, or it was dropped before
         self._unrenewed.pop(claim.number, None)
         self._held -= claim.token != 0
         self._totals.held -= claim.token != 0
@@ -524,7 +550,7 @@ class Claims:
 
         The text is appended to the error and to the log line.
         """
-        stalled_s = max(self._late_s, runtime.steady() - self._check_at)
+        stalled_s = max(self._lateness_s, runtime.steady() - self._check_at)
         if stalled_s < ttl / 2:
             return ""
         return f": the event loop did not run for {stalled_s:.3g} s; run blocking code in a thread (asyncio.to_thread)"
@@ -552,6 +578,7 @@ class Claims:
     def _on_acquire_done(
         self, claim: Claim, name: str, permits: int, outcome: asyncio.Future[int], answer: asyncio.Future[int]
     ) -> None:
+        """Handle the `answer` to `acquire`: register the claim, or retry or release it, and resolve `outcome`."""
         if answer.cancelled():  # because the event loop has ended
             return
         error = answer.exception()
@@ -566,7 +593,7 @@ class Claims:
             self._release(claim)  # only now: a release sent earlier could be applied before the `acquire`
             return
         if isinstance(error, AppliedWithoutResultError):
-            # The result was lost, for example because the node to which a client was connected has failed. Repeating
+            # The result was lost, for example because the node to which a client was connected has failed. Retrying
             # the command for the same claim returns the current state of the lock.
             try:
                 return self._send_acquire(claim, name, permits, outcome)
@@ -590,6 +617,7 @@ class Claims:
                 outcome.set_exception(error)
 
     def _release(self, claim: Claim) -> asyncio.Future[None] | None:
+        """Send the command `release`, and return its future; None if the node has ended."""
         try:
             claim.releasing = self.table.release(claim.number)
         except RaftError:
@@ -599,16 +627,20 @@ class Claims:
         return claim.releasing
 
     def _on_release_done(self, claim: Claim, releasing: asyncio.Future[None]) -> None:
+        """Keep a claim for the node's next replica if its release was not applied."""
         if not _is_applied(releasing):
             self._leave_over(claim)
 
     def _leave_over(self, claim: Claim) -> None:
-        """The node or its copy has ended. The claim expires, unless the node's exit, next run or next copy ends it."""
+        """Record a claim that cannot be released, because the node or its replica has ended.
+
+        The claim expires, unless the node's exit, its next run or its next replica of the group ends it earlier.
+        """
         if self._leftovers is not None:
             self._leftovers.add(claim.number, self._numbers)
 
     def _finish_if_idle(self) -> None:
-        """Let the node's next run free these locks, once no work under them goes on (rule L4)."""
+        """Let the node's next run free these locks, once the node and all work under them have ended (rule L4)."""
         if self._has_node_ended and not self._held:
             self.table.finish()
 
@@ -632,8 +664,8 @@ class Claims:
             self._next_check.cancel()
             self._next_check = None
         now = runtime.steady()
-        self._late_s = now - self._check_at
-        self._delay_s = max(self._delay_s * _DELAY_DECAY, self._late_s)
+        self._lateness_s = now - self._check_at
+        self._delay_s = max(self._delay_s * _DELAY_DECAY, self._lateness_s)
         self._mark_claims_lost(self._leases.pop_expired())
         shortest_ttl = self._leases.shortest_ttl
         if len(self._claims) > self._held:
@@ -666,16 +698,19 @@ class Claims:
             yield claim.watch
 
     def _renew(self) -> None:
+        """Send one command that renews all claims of this node."""
         self._renewal_sent_at = sent_at = runtime.steady()
         self._renewing = self.table.renew()
         self._renewing.add_done_callback(functools.partial(self._on_renewal_done, sent_at))
 
     def _on_renewal_done(self, sent_at: float, renewing: asyncio.Future[None]) -> None:
+        """Extend the leases if the renewal was applied, and in any case wake the claims that wait for one."""
         if self._renewing is renewing:
             self._renewing = None
         if _is_applied(renewing):
             self._extend(sent_at)
-        waiting, self._awaiting_renewal = self._awaiting_renewal, []
+        waiting = self._awaiting_renewal
+        self._awaiting_renewal = []
         self._slices.add(functools.partial(_wake, waiter) for waiter in waiting)
 
     async def _next_renewal(self) -> None:
@@ -702,7 +737,7 @@ class Claims:
         """
         if change is None or _is_applied(change):
             with contextlib.suppress(RaftError):
-                self.driver.wait_leadership(self.driver.leadership[0]).add_done_callback(self._watch_node)
+                next_leadership_change(self.driver).add_done_callback(self._watch_node)
                 return
         self._has_node_ended = True
         self._finish_if_idle()
@@ -710,12 +745,23 @@ class Claims:
 
 
 _closed = weakref.WeakKeyDictionary[Claims, None]()
+"""The claims of the nodes and clients of this process that have begun to close."""
+
+
+def next_leadership_change(driver: DriverHandle) -> asyncio.Future[None]:
+    """Return a future that resolves at the next change of the leader or the term, and fails when the driver ends."""
+    version, _, _, _ = driver.leadership
+    return driver.wait_leadership(version)
 
 
 def is_work_past_its_lease() -> bool:
-    """Whether a body still runs after the lease that its closing node or client has left it. Any thread may ask."""
-    closed = filter(None, (reference() for reference in _closed.keyrefs()))
-    return any(it.token and not it.is_idle and it.seconds_left() <= 0 for of in closed for it in [*of._claims.values()])
+    """Whether a body still runs after the lease that its closing node or client has left it. Safe on any thread."""
+    for reference in _closed.keyrefs():
+        if (claims := reference()) is not None:
+            for claim in list(claims._claims.values()):
+                if claim.token and not claim.is_idle and claim.seconds_left() <= 0:
+                    return True
+    return False
 
 
 def _loss_jobs(lease: Lease) -> Iterator[Callable[[], None]]:
@@ -727,11 +773,12 @@ def _loss_jobs(lease: Lease) -> Iterator[Callable[[], None]]:
 
 
 def _wake(waiter: asyncio.Future[None]) -> None:
+    """Resume the task that awaits `waiter`, unless it was cancelled."""
     if not waiter.done():
         waiter.set_result(None)
 
 
-def _is_applied(future: asyncio.Future[Any]) -> bool:
+def _is_applied(future: asyncio.Future[None]) -> bool:
     """Whether a command was applied. This retrieves its exception, so that asyncio does not report it."""
     return not future.cancelled() and (
         future.exception() is None or isinstance(future.exception(), AppliedWithoutResultError)
@@ -779,6 +826,7 @@ class LockHolder:
 
 
 def holder_from_driver(held: tuple[str, int, int, int | None, int, str]) -> LockHolder:
+    """Convert a row of `DriverHandle.locks`. Its key is the kind of the lock and its name, joined by a colon."""
     key, holder, token, held_ns, waiting, note = held
     kind, _, name = key.partition(":")
     held_s = None if held_ns is None else held_ns / 1e9
@@ -801,19 +849,21 @@ _NAME_BYTES_MAX = 1000
 
 
 def _is_short_text(value: object) -> TypeGuard[str]:
+    """Whether `value` is a string that is valid and short enough in UTF-8, as the name or note of a lock must be."""
     try:
         return isinstance(value, str) and len(value.encode()) <= _NAME_BYTES_MAX
     except UnicodeEncodeError:  # half of a surrogate pair
         return False
 
 
-def check_name(name: Any) -> str:
+def check_name(name: object) -> str:
+    """Return the name of a lock, election or timer. Raises `ConfigError` if it is invalid."""
     if _is_short_text(name) and name:
         return name
     raise ConfigError(f"name = {safe_repr(name)}: it must be 1 to {_NAME_BYTES_MAX} bytes of text in UTF-8")
 
 
-def check_note(note: Any) -> str:
+def check_note(note: object) -> str:
     """Return `note`, or the default if it is None."""
     if note is None:
         return default_note()
@@ -822,17 +872,19 @@ def check_note(note: Any) -> str:
     raise ConfigError(f"note = {safe_repr(note)}: it must be at most {_NAME_BYTES_MAX} bytes of text in UTF-8")
 
 
-def check_permits(permits: Any) -> int:
+def check_permits(permits: object) -> int:
+    """Return how many holders a semaphore may have. Raises `ConfigError` if that is invalid."""
     if not is_whole(permits, 1, 2**32 - 1):
         raise ConfigError(f"permits = {safe_repr(permits)}: it must be a whole number, 1 or more")
     return permits
 
 
-def check_ttl(ttl: Any) -> float:
+def check_ttl(ttl: object) -> float:
+    """Return the time to live of a lock in seconds. Raises `ConfigError` if it is invalid."""
     return check_seconds("ttl", ttl, least=0.1, most=1e6)
 
 
-def check_seconds(argument: str, value: Any, *, least: float, most: float) -> float:
+def check_seconds(argument: str, value: object, *, least: float, most: float) -> float:
     """Return `value` as a float if it is within the limits."""
     value = as_seconds(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:

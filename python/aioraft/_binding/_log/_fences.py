@@ -1,7 +1,7 @@
 """`Holding`: the lock or the term under which a call must take effect.
 
-Every replica checks a lock at the call's entry (rule L5). A term is checked by its leader alone, which appends the
-entry only in that term (rule L9).
+The command of such a call carries a *fence*. Every replica checks a lock's fence at the command's entry (rule L5). A
+term is checked by its leader alone, which appends the entry only in that term (rule L9).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from ._claims import Claim
 
 
 class LogId(NamedTuple):
-    """Names a log within this process. It stays the same when a group's copy comes or goes."""
+    """Names a log within this process. It stays the same when a group's replica arrives or leaves."""
 
     home: Loops
     """Stands for the node or client, whose background loops it has."""
@@ -38,10 +38,13 @@ class TermClaim:
     @property
     def is_lost(self) -> bool:
         """Whether this node knows that it no longer leads in this term."""
-        return self.driver.stopped is not None or self.driver.leadership[3] != self.number
+        if self.driver.stopped is not None:
+            return True
+        *_, leading_term = self.driver.leadership
+        return leading_term != self.number
 
     def asks_to_end(self) -> bool:
-        """What the application sees as `Term.ended`."""
+        """Return `Term.ended`: whether the work should stop. Records that the work has seen a request to stop."""
         self.has_asked_to_end = self.is_wanted_back
         return self.has_asked_to_end or self.is_lost
 
@@ -60,6 +63,7 @@ class Holding(Protocol):
 
 
 def is_term(holding: Holding) -> bool:
+    """Whether `holding` is a term of this node's leadership, and not a lock."""
     return isinstance(getattr(holding, "_claim", None), TermClaim)
 
 
@@ -79,6 +83,7 @@ def claim_of(holding: Holding, log: LogId) -> Claim | TermClaim:
 
 
 def _check_lock(claim: Claim, log: LogId) -> None:
+    """Raise unless the lock was acquired through `log`, and is still held as far as this process knows."""
     if claim.claims.log != log:
         raise ConfigError(
             f"holding: {claim.what} belongs to another group, node or client, and cannot fence this call: take the "
@@ -89,6 +94,7 @@ def _check_lock(claim: Claim, log: LogId) -> None:
 
 
 def _check_term(claim: TermClaim, log: LogId) -> None:
+    """Raise unless the term is one of `log`, and this node still leads in it as far as it knows."""
     if claim.log != log:
         raise ConfigError(
             f"holding: term {claim.number} belongs to another group or node, or to an earlier run of this node, and "
@@ -99,10 +105,11 @@ def _check_term(claim: TermClaim, log: LogId) -> None:
 
 
 def fence_of(holding: Holding, log: LogId, driver: DriverHandle) -> tuple[tuple[int, int, int] | None, int | None]:
-    """Return the arguments `fence` and `term` for a command that `driver` sends. One of them is None."""
+    """Return the `fence` and the `term` of the `ProposalOptions` for a command that `driver` sends. One is None."""
     claim = claim_of(holding, log)
     if isinstance(claim, TermClaim):
         return None, claim.number
-    # While a copy of a group comes or goes, locks stay with the copy or session that has taken them.
+    # While a replica of a group arrives or leaves, locks stay with the replica or session that acquired them.
     owner = claim.claims.driver
-    return (0 if owner is driver else owner.status()["id"], claim.number, claim.token), None
+    owner_id = 0 if owner is driver else owner.status()["id"]  # 0 stands for the sender
+    return (owner_id, claim.number, claim.token), None

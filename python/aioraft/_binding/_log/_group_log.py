@@ -1,4 +1,4 @@
-"""`MovingLog`: the log of a group on a node, whose copy comes and goes (rule G8)."""
+"""`MovingLog`: the log of a group on a node, whose replica of that group can arrive and leave (rule G8)."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from .._errors import FatalError, RaftError
 from .._runtime._deadline import Deadline
 from .._runtime._futures import failure_of, has_succeeded
 from .._wire._entries import UNREACHABLE_INDEX
+from ._claims import next_leadership_change
 from ._log import Log
 from ._route import Route
 
@@ -19,51 +20,66 @@ T = TypeVar("T")
 
 
 class MovingLog(Log):
-    """Its route is the node's copy; or a session on a host, if that copy is missing, moves away or has to catch up."""
+    """Routes calls to the node's replica, or to a session on another node while there is no usable replica.
+
+    A replica is unusable while it is missing, is moving away, or has yet to catch up.
+    """
 
     def __init__(self, route: Route, staying_replica: Callable[[], Route | None], session: Callable[[], Route]) -> None:
-        """`staying_replica` returns the node's copy unless that is moving away. `session` may still be connecting."""
+        """`staying_replica` returns the node's replica unless that is moving away.
+
+        `session` returns the session in this group, and opens it if necessary. It may still be connecting.
+        """
         super().__init__(route)
         self.can_move = True
         self.has_had_replica = not route.is_remote
-        self._staying_copy, self._session = staying_replica, session
+        self._staying_replica = staying_replica
+        self._session = session
         self._arriving: Route | None = None
-        """A new copy, until it has caught up. It could answer no call before, or only without a result."""
+        """A new replica, until it has caught up. Before that it could answer no call, or only without a result."""
         self._arrival: asyncio.Future[None] | None = None
+        """Resolved when a new replica takes over, for `wait_for_replica`."""
 
     def current(self) -> Route:
+        """Return the route for a new command or claim. If the replica is moving away, this opens the session."""
         self._follow_move()
         if self.is_diverted:
             self._open_session()
         return self.route
 
     def on_change(self) -> None:
-        """The node's copy has come, has gone, or has begun to move."""
+        """Update the routes, because the node's replica has arrived, has ended, or has begun to move away."""
         with contextlib.suppress(RaftError):  # the next call raises it
             self._reroute()
 
     def continue_on_new_member(self) -> None:
-        """The node has joined anew. Its former copy and session have ended. Raises if the group was removed."""
+        """Switch to a new session, because the node has joined its cluster again, which ended all its routes.
+
+        Raises if the group was removed.
+        """
         self._open_session()
-        self._drop_copy()
+        self._drop_replica()
 
     def on_route(self, action: Callable[[Route], Awaitable[T]]) -> Awaitable[T]:
+        """Run one step of a call on the current route, and again on the next one if the replica moves meanwhile."""
         return self.read(lambda _: action(self.current()), None)
 
     async def barrier(self, seconds: float | None) -> int:
+        """Wait until everything committed so far is applied on the nearest route, even if that changes meanwhile."""
         deadline = Deadline(seconds)
         while True:
             before = self.nearest
             index = await self.read(super().barrier, deadline.seconds())
-            # The barrier says nothing about a copy that has arrived meanwhile.
+            # The barrier says nothing about a replica that has arrived meanwhile.
             if self.nearest is before or self.nearest.is_remote:
                 return index
 
     async def wait_for_replica(self) -> None:
+        """Wait until this node has a replica of the group, or its session has ended. Only a replica can lead."""
         driver = self.driver()
         while self.nearest.is_remote and self.nearest.is_open:
             self._arrival = self._arrival or asyncio.get_running_loop().create_future()
-            change = driver.wait_leadership(driver.leadership[0])  # it also ends with the session
+            change = next_leadership_change(driver)  # it also ends with the session
             try:
                 await asyncio.wait([self._arrival, change], return_when=asyncio.FIRST_COMPLETED)
             finally:
@@ -72,79 +88,89 @@ class MovingLog(Log):
             driver = self.driver()
 
     def _follow_move(self) -> None:
-        """The end of a copy can be known before the change of the table."""
+        """Switch routes if the replica has moved. Its driver can end before the table of groups shows the move."""
         if self.nearest.has_moved:
             self._reroute()
 
     def _reroute(self) -> None:
-        """Follow the node's table of groups. Raises if a session is needed and cannot be made."""
-        staying = self._staying_copy()
+        """Make the routes match the node's table of groups. Raises if a session is needed and cannot be opened."""
+        staying = self._staying_replica()
         if staying is self.nearest:
-            self._divert(False)
+            self._set_diverted(False)
             self.route = self.nearest
             return
         if staying is not None:
-            self._wait_for_catch_up(staying)
+            self._adopt_when_caught_up(staying)
         if not self.nearest.is_remote:
-            self._leave(self.nearest.started_driver())
+            self._leave_replica(self.nearest.started_driver())
 
-    def _divert(self, is_diverted: bool) -> None:
+    def _set_diverted(self, is_diverted: bool) -> None:
+        """Set whether new commands and waiting claims must avoid the replica, because it is moving away."""
         self.is_diverted = is_diverted
         if self.nearest.held is not None:
             self.nearest.held.set_diverted(is_diverted)
 
-    def _leave(self, copy: DriverHandle) -> None:
+    def _leave_replica(self, driver: DriverHandle) -> None:
+        """Divert new calls from a replica that is moving away, and drop that replica once its `driver` has ended."""
         if self.route is self.nearest and not self.is_diverted:
-            self._divert(True)
-            if copy.stopped is None:
-                copy.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._on_copy_ended)
-        if isinstance(copy.stopped, FatalError):
+            self._set_diverted(True)
+            if driver.stopped is None:  # this wait never succeeds, but fails when the driver ends
+                driver.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._on_replica_ended)
+        if isinstance(driver.stopped, FatalError):
             if self.is_diverted:
                 self._open_session()
-            self._drop_copy()
+            self._drop_replica()
 
     def _open_session(self) -> None:
-        self.route, self.is_diverted = self._session(), False
+        """Send new commands and claims through the session."""
+        self.route = self._session()
+        self.is_diverted = False
 
-    def _drop_copy(self) -> None:
-        former, self.nearest = self.nearest, self.route
-        former.outdate()
+    def _drop_replica(self) -> None:
+        """Make the session the nearest route too, and have the previous replica refuse reads of its stale state."""
+        previous = self.nearest
+        self.nearest = self.route
+        previous.outdate()
 
-    def _on_copy_ended(self, ended: asyncio.Future[None]) -> None:
+    def _on_replica_ended(self, ended: asyncio.Future[None]) -> None:
+        """Update the routes when a diverted replica has left, which its driver reports as a `FatalError`."""
         if isinstance(failure_of(ended), FatalError):
             self.on_change()
 
-    def _wait_for_catch_up(self, copy: Route) -> None:
-        driver = copy.started_driver()
+    def _adopt_when_caught_up(self, replica: Route) -> None:
+        """Switch to a new replica in the background, once it knows a leader and has passed a read barrier."""
+        driver = replica.started_driver()
 
         def adopt(barrier: asyncio.Future[int]) -> None:
-            if self._arriving is copy:
+            if self._arriving is replica:
                 self._arriving = None
             has_caught_up = has_succeeded(barrier)
-            if has_caught_up and self._staying_copy() is copy:
-                self.on_change()  # lets go of a former copy
-                self._adopt(copy)
+            if has_caught_up and self._staying_replica() is replica:
+                self.on_change()  # drops a previous replica
+                self._adopt(replica)
 
-        def ask_once_led(change: asyncio.Future[None] | None = None) -> None:
-            """An earlier barrier would wake the group before its turn to send the copy (rule G3)."""
+        def read_once_leader_is_known(change: asyncio.Future[None] | None = None) -> None:
+            """An earlier barrier would wake a hibernating group before its turn to send the state (rule G3)."""
             if change is not None and not has_succeeded(change):
-                if self._arriving is copy:  # it has ended
+                if self._arriving is replica:  # it has ended
                     self._arriving = None
                 return
             version, _, leader, _ = driver.leadership
             with contextlib.suppress(RaftError):  # the node is closing
                 if leader is None:
-                    driver.wait_leadership(version).add_done_callback(ask_once_led)
+                    driver.wait_leadership(version).add_done_callback(read_once_leader_is_known)
                 else:
                     driver.read_barrier(None).add_done_callback(adopt)
 
-        if self._arriving is not copy and driver.stopped is None:
-            self._arriving = copy
-            ask_once_led()
+        if self._arriving is not replica and driver.stopped is None:
+            self._arriving = replica
+            read_once_leader_is_known()
 
-    def _adopt(self, copy: Route) -> None:
-        self.replace(copy)
-        self.has_had_replica, self.is_diverted = True, False
+    def _adopt(self, replica: Route) -> None:
+        """Send all further calls to a replica that has caught up, and wake the callers of `wait_for_replica`."""
+        self.replace(replica)
+        self.has_had_replica = True
+        self.is_diverted = False
         if self._arrival is not None:
             self._arrival.set_result(None)
             self._arrival = None

@@ -18,6 +18,7 @@ from .._background._supervisor import Handler
 from .._errors import NodeClosedError, RaftError
 from .._runtime._cancel_scope import CancelScope
 from .._runtime._failure_backoff import methods_with_failure_backoff
+from ._claims import next_leadership_change
 from ._fences import LogId, TermClaim
 from ._log import Log
 
@@ -54,6 +55,7 @@ class LeadershipChanges(AsyncIterator[Leadership]):
         return await _until_closed(self._log.wait(self._next))
 
     async def _next(self) -> Leadership:
+        """Wait on the current route until the leader or the term differs from the last result."""
         driver = self._log.driver()
         while True:
             version, term, leader, _ = driver.leadership
@@ -74,6 +76,7 @@ class Leading(AsyncIterator["Term"]):
     def __init__(self, log: Log) -> None:
         self._log = log
         self._last = 0
+        """The last term that was returned."""
 
     def __aiter__(self) -> Leading:
         return self
@@ -83,6 +86,7 @@ class Leading(AsyncIterator["Term"]):
         return await _until_closed(self._log.wait(self._next))
 
     async def _next(self) -> Term:
+        """Wait until this node's replica leads, and has caught up, in a term that was not returned yet."""
         await self._log.wait_for_replica()
         driver = self._log.driver()
         while True:
@@ -94,7 +98,7 @@ class Leading(AsyncIterator["Term"]):
 
 
 async def lead(log: Log, terms: Leading, work: Handler) -> None:
-    """See `Node.lead`."""
+    """Run `work` in each of `terms`, and again after a backoff if it raises. This implements `Node.lead`."""
 
     async def work_in_next_term(worker: LoopTask) -> None:
         if (term := await anext(terms, None)) is None:
@@ -124,6 +128,7 @@ async def wait_until_leader_known(driver: DriverHandle) -> Leadership:
 
 
 async def _until_closed(step: Awaitable[T]) -> T:
+    """Await a step of an iterator, and end the iteration if the node is closed."""
     try:
         return await step
     except NodeClosedError:
@@ -184,7 +189,7 @@ class Term:
         if (change is None or change.exception() is None) and not self._claim.is_lost:
             driver = self._claim.driver
             with contextlib.suppress(RaftError):
-                self._change = driver.wait_leadership(driver.leadership[0])
+                self._change = next_leadership_change(driver)
                 self._change.add_done_callback(self._watch_leadership)
                 return
         self._body.cancel(f"this node no longer leads in term {self.number}")

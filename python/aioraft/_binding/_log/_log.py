@@ -1,13 +1,25 @@
-"""`Log`: the one way from a call to a core."""
+"""`Log`: the single path from a call of a node, client, group or replicated object to the Rust driver.
+
+A log is reached through a `Route`, which is this node's replica or a session on another node. Each route has one
+`DriverHandle` (src/python/bridge/node/handle). The calls end in these methods of that handle:
+
+| call | here | `DriverHandle` |
+|---|---|---|
+| `propose` | `Log.propose` | `propose_unless_full`, or else as the next row |
+| a command of an object, a transaction | `Log.send` | `propose_in_task` |
+| `propose_many` | `Log.propose_many` | `propose_many` |
+| `query` | `Route.query_machine`, or `Log.query` before it | `read_barrier_in_task`; for a session `query_in_task` |
+| `commits` | `Commits` | `wait_entries`, `read_applied` |
+"""
 
 from __future__ import annotations
 
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from ..._core import DriverHandle
+from ..._core import DriverHandle, ProposalOptions
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._errors import (
     AppliedWithoutResultError,
@@ -19,53 +31,61 @@ from .._errors import (
 )
 from .._runtime._deadline import Deadline
 from .._runtime._failure_backoff import back_off_after_failures
+from .._runtime._tracing import tracing
 from .._state_machine import check_version
-from .._wire._entries import APPLICATION, OBJECT, Data, digest_in
+from .._wire._entries import Data, digest_in
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
 from ._backend import Backend
 from ._backpressure import propose_slices
 from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_driver
 from ._fences import Holding, fence_of, is_term
-from ._route import Plain, Route
+from ._proposal import PlainCommand, Proposal, Request, plain_options
+from ._route import Route
 from ._slow_path import SlowPath
-from ._subscription_start import STARTING, HeldWrites, Start
+from ._subscription_start import PENDING_STARTS, HeldWrites, SubscriptionStart
+from ._typed_results import result_reader
+
+if TYPE_CHECKING:
+    from .._objects_layer import ObjectLog
 
 T = TypeVar("T")
 
-_NO_FENCE: Final = 0, 0, 0
-"""For an entry that needs a fence, from a caller without a lock. It always holds, and needs the same level as any
-other (rule R1)."""
+BlockingRun: TypeAlias = Callable[[float | None, Callable[[object], bool] | None], T]
+"""`run(seconds, begin)` makes a proposal of `aioraft.sync`, and blocks until it ends. It first calls `begin`, if there
+is one, with the waiting call. Unless that returns True, it proposes on the event loop."""
 
 
 class Log:
     """A replicated log, as this process uses it. It outlives its routes.
 
-    | methods | if the node's copy moves | if the node joins anew |
-    |---|---|---|
-    | `propose`, `send` | repeated if nothing was sent | raise |
-    | `read`, `claim` | repeated | raise |
-    | `wait` | repeated | repeated |
+    A route ends if the node's replica of a group moves to another node (`MovingLog`), or if the node was removed and
+    joins its cluster again. Calls in progress then continue as follows. A retry gets what is left of the timeout.
 
-    A repeat gets what is left of its call's timeout.
+    | methods | the replica moves | the node joins again |
+    |---|---|---|
+    | `propose`, `send` | retried if nothing was sent | raise |
+    | `read`, `claim` | retried | raise |
+    | `wait` | retried | retried |
     """
 
     def __init__(self, route: Route) -> None:
         self.id = route.log_id
         self.config = route.config
         self.route = route
-        """Takes commands and claims, unless it `is_diverted`. Each ends on the route on which it has begun."""
+        """Takes new commands and claims, unless it `is_diverted`. Each ends on the route on which it began."""
         self.nearest = route
-        """This node's copy while there is one, and otherwise `route`."""
+        """This node's replica while there is one, and otherwise `route`."""
         self.can_move = False
+        """Whether this is a `MovingLog`."""
         self.is_diverted = False
-        """Whether `route` is a copy that is moving away. The next command opens a session: sessions for all groups
-        would wake thousands of them at once (rule G3)."""
-        self.starts: dict[str | None, Start] = {}
-        """The newest one that is being read: under None for `commits`, otherwise by `Backend.subjects_of`."""
+        """Whether `route` is a replica that is moving away. Only the next command opens a session instead, because
+        sessions for all groups would wake thousands of them at once (rule G3)."""
+        self.starts: dict[str | None, SubscriptionStart[Any]] = {}
+        """The newest subscription whose start is not known yet, by the name of its object; under None for `commits`."""
         self.held_writes = HeldWrites()
-        self.object_log: Any = None
-        """What the back ends of all its routes share. The binding never reads it."""
+        self.object_log: ObjectLog | None = None
+        """What the back ends of all routes share. The binding only stores it."""
 
     @functools.cached_property
     def attachments(self) -> dict[object, Any]:
@@ -75,120 +95,160 @@ class Log:
     # The route
 
     def replace(self, route: Route) -> None:
-        """Continue through another core."""
+        """Send all further calls through another route."""
         self.route = self.nearest = route
 
     def current(self) -> Route:
-        """Return the route for a new command."""
+        """Return the route for a new command or claim."""
         return self.route
 
     def driver(self) -> DriverHandle:
-        """Return the nearest core, which may have ended."""
+        """Return the driver of the nearest route, even if it has ended. Raises `NodeClosedError` before the start."""
         self._follow_move()
         return self.nearest.started_driver()
 
     def running_driver(self) -> DriverHandle:
+        """Return the driver of the nearest route. Raises `NodeClosedError` or `FatalError` unless it is running."""
         self._follow_move()
         return self.nearest.running_driver()
 
     def _follow_move(self) -> None:
-        """See `MovingLog`."""
+        """Switch to another route if the node's replica has moved away. Only that of a `MovingLog` can."""
 
-    def _go_on_after(self, moved: CopyMovedError) -> None:
+    def _continue_after(self, moved: CopyMovedError) -> None:
+        """Prepare the retry of a call that has raised `moved`. Raise that error if this log has no other route."""
         if not self.can_move:
             raise moved
         self._follow_move()
 
     async def wait_for_replica(self) -> None:
-        """Wait until `driver` is one that can lead, if this process may get one."""
+        """Wait until `driver` is that of a replica, which can lead. Only a `MovingLog` may be about to get one."""
 
-    # Proposing
+    # Writes
 
     def propose(
-        self, data: Data, timeout: Timeout, key: str | None, holding: Holding | None, wants_copy: bool = False
+        self, data: Data, timeout: Timeout, key: str | None, holding: Holding | None, has_typed_result: bool = False
     ) -> Awaitable[Any]:
-        """Send a command to the application's state machine. Await the result at once. See `Plain.wants_copy`."""
+        """Send a command to the application's state machine. The caller must await the returned object at once."""
         driver = self.route.driver
-        if key is None and holding is None and not (driver is None or self.can_move or STARTING):
+        if key is None and holding is None and not (driver is None or self.can_move or PENDING_STARTS):
             # No other step of `send` applies, and its coroutine would cost a tenth of such a proposal.
             seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            if (sent := driver.propose_unless_full(data, seconds, wants_copy)) is not None:
+            if (sent := driver.propose_unless_full(data, seconds, has_typed_result)) is not None:
                 return sent
-        return self.send(Plain(data, key, wants_copy), timeout, holding)
+        return self.send(PlainCommand(data, key, has_typed_result), timeout, holding)
 
-    async def send(self, request: Any, timeout: Timeout, holding: Holding | None = None) -> Any:
-        """Encode a request, propose it, and return its result. If it must wait for anything first, it takes a `SlowPath`.
+    async def send(self, request: Request, timeout: Timeout, holding: Holding | None = None) -> Any:
+        """Propose a request, and return its result.
 
-        A request that is not `Plain` is one of the route's back end, which encodes it and decodes its result.
+        The steps are: choose the route, encode the request as a `Proposal`, wait on the `SlowPath` if necessary, and
+        `_submit` the proposal. Every write of an object passes here, so the first two steps avoid calls where they can.
         """
-        seconds = began = detour = None
-        try:
-            seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            if holding is not None and is_term(holding):
-                route = self.nearest  # a copy can still lead while it moves away, and other calls go to a session
-            else:
-                route = self.current() if self.is_diverted else self.route
-            driver, budget = route.driver or route.started_driver(), route.budget
-            began = None if route.clock is None else route.clock()
-            outgoing: Any  # an `Outgoing`, or None
-            if type(request) is Plain:
-                backend, kind, outgoing, wants_copy = None, APPLICATION, request.prepare(), request.wants_copy
-            else:
-                backend, kind, wants_copy = route.backend or route.required_backend(), OBJECT, False
-                outgoing = backend.prepare(request)
-            left_s, key = seconds, None
-            while True:  # again only if the host declines the request
-                if (
-                    outgoing is None
-                    or outgoing[2] is None  # its memory is not reserved
-                    or driver.full
-                    or (STARTING and self.held_writes.must_wait(self, request))
-                ):
-                    detour = detour or SlowPath(self, route, request, Deadline(seconds, began))
-                    outgoing, left_s, key = await detour.wait(outgoing), detour.deadline.seconds(), detour.key
-                data, version, size_bytes, is_unchecked, needs_fence = outgoing
-                fence, term = (None, None) if holding is None else fence_of(holding, self.id, driver)
-                if fence is None and needs_fence:
-                    fence = _NO_FENCE
-                if budget is not None:
-                    budget.taken_bytes += size_bytes
-                try:
-                    result = await driver.propose_in_task(
-                        data, left_s, kind, key, is_unchecked, fence, term, wants_copy
-                    )
-                    break
-                except AppliedWithoutResultError as error:
-                    if key is None or detour is None:
-                        raise
-                    return await self._end_repeat(route, key, error, detour.deadline)
-                except DeclinedError:
-                    detour = detour or SlowPath(self, route, request, Deadline(seconds, began))
-                    detour.declined, outgoing = bytes(data), None
-                except ApplyError as error:
-                    self._explain(error, backend, version)
-                    raise
-                except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
-                    if budget is not None and backend is not None:
-                        budget.promise([bytes(data)], [size_bytes])
-                    raise
-                finally:
-                    if budget is not None:
-                        budget.ended_bytes += size_bytes
-            if backend is not None and route.is_remote:
-                return backend.decode(request, version, result)
-            return result.value if type(result) is Encoded else result
-        except Exception as error:
-            if not (self.can_move and isinstance(error, CopyMovedError)):
-                await (
-                    back_off_after_failures()
-                )  # inlined, because `@with_failure_backoff` would add a coroutine to each call
-                raise
-            error.raise_if_sent()
-        self._follow_move()
-        return await self.send(request, Deadline(seconds, began).seconds(), holding)
+        while True:  # again only if the node's replica moves away before it has sent the request
+            seconds = began = None
+            try:
+                seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+                route = self.route if holding is None and not self.is_diverted else self._route_for_write(holding)
+                driver = route.driver or route.started_driver()
+                began = None if route.clock is None else route.clock()
 
-    async def _end_repeat(self, route: Route, key: bytes, error: AppliedWithoutResultError, deadline: Deadline) -> Any:
-        """End a call whose key was used as the first call has ended, if the node has kept that. Else raise `error`."""
+                if type(request) is PlainCommand:
+                    proposal = request.encode()
+                else:
+                    proposal = (route.backend or route.required_backend()).encode(request)
+
+                if (
+                    proposal is not None
+                    and proposal.memory_bytes is not None
+                    and not driver.full
+                    and not (PENDING_STARTS and self.held_writes.must_wait(self, request))
+                ):
+                    result = await self._submit(route, proposal, seconds, holding)
+                    if not proposal.is_declined:
+                        return result
+                slow_path = SlowPath(self, route, request, Deadline(seconds, began))
+                return await self._wait_and_submit(slow_path, proposal, holding)
+            except Exception as error:
+                if not (self.can_move and isinstance(error, CopyMovedError)):
+                    await back_off_after_failures()
+                    raise
+                error.raise_if_sent()
+            self._follow_move()
+            timeout = Deadline(seconds, began).seconds()
+
+    def _route_for_write(self, holding: Holding | None) -> Route:
+        """Return the route for a write that has a fence, or that finds the node's replica moving away."""
+        if holding is not None and is_term(holding):
+            return self.nearest  # a replica can still lead while it moves away, and other writes go to a session
+        return self.current() if self.is_diverted else self.route
+
+    async def _wait_and_submit(self, slow_path: SlowPath, proposal: Proposal | None, holding: Holding | None) -> Any:
+        """Submit a request when it is ready, and again each time that the host declines it. Return its result."""
+        while True:
+            proposal = await slow_path.wait_until_ready(proposal)
+            try:
+                result = await self._submit(slow_path.route, proposal, slow_path.deadline.seconds(), holding)
+            except AppliedWithoutResultError as error:
+                if slow_path.key is None:
+                    raise
+                return await self._repeat_first_outcome(slow_path.route, slow_path.key, error, slow_path.deadline)
+            if not proposal.is_declined:
+                return result
+
+    async def _submit(self, route: Route, proposal: Proposal, seconds: float | None, holding: Holding | None) -> Any:
+        """Pass a proposal to the driver, and return its result once it is applied.
+
+        If a client's host declines the proposal, this sets `is_declined`, and returns None.
+        """
+        driver = route.driver or route.started_driver()
+        backend = None if type(proposal.request) is PlainCommand else route.backend
+        options = proposal.options if holding is None else self._add_fence(proposal.options, holding, driver)
+        budget = route.budget
+        memory_bytes = proposal.memory_bytes or 0
+        if budget is not None:
+            budget.taken_bytes += memory_bytes
+        try:
+            result = await driver.propose_in_task(proposal.data, seconds, options)
+        except DeclinedError:
+            proposal.is_declined = True
+            return None
+        except ApplyError as error:
+            self._complete_error(error, backend, proposal)
+            raise
+        except (OutcomeUnknownError, asyncio.CancelledError):
+            if budget is not None and backend is not None:  # it may still be applied, and then needs its memory
+                budget.promise([bytes(proposal.data)], [memory_bytes])
+            raise
+        finally:
+            if budget is not None:
+                budget.ended_bytes += memory_bytes
+        if backend is not None and route.is_remote:
+            return backend.decode(proposal, result)
+        return result.value if type(result) is Encoded else result
+
+    def _add_fence(self, options: ProposalOptions, holding: Holding, driver: DriverHandle) -> ProposalOptions:
+        """Return options under which a command takes effect only while the lock or term `holding` lasts."""
+        fence, term = fence_of(holding, self.id, driver)
+        return options.fenced(fence, term)
+
+    def _complete_error(self, error: ApplyError, backend: Backend | None, proposal: Proposal | None) -> None:
+        """Give the error of a command its group, and a cause of the class that the command declares.
+
+        If the cause says that the command was rejected because of a value's schema, raise the cause instead.
+        """
+        if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):
+            raise error.__cause__ from None
+        if backend is not None and proposal is not None:
+            error.__cause__ = backend.cause_of(proposal, error)
+        error._group = self.id.group
+
+    async def _repeat_first_outcome(
+        self, route: Route, key: bytes, error: AppliedWithoutResultError, deadline: Deadline
+    ) -> Any:
+        """End a call whose idempotency key was used before: return or raise what the first call with that key did.
+
+        Raises `error` if the node has not kept that outcome.
+        """
         first = await route.first_call(digest_in(key), error.index, deadline)
         if first is None:
             raise error
@@ -200,47 +260,46 @@ class Log:
         try:
             return first.end_again(first.outcome)
         except ApplyError as refusal:
-            self._explain(refusal, None, None)
+            self._complete_error(refusal, backend=None, proposal=None)
             raise
 
-    def _explain(self, error: ApplyError, backend: Backend | None, version: Any) -> None:
-        """Give the error of a command its declared cause and its group. Raise a cause that has changed nothing."""
-        if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):
-            raise error.__cause__ from None
-        if backend is not None:
-            error.__cause__ = backend.cause_of(error, version)
-        error._group = self.id.group
-
     async def propose_many(
-        self, items: list[Data], seconds: float | None, holding: Holding | None, wants_copy: bool
+        self, items: list[Data], seconds: float | None, holding: Holding | None, has_typed_result: bool
     ) -> list[Any]:
-        """Return a result or an exception for each item. If this raises, nothing was proposed."""
-        if STARTING and items and self.held_writes.must_wait(self, first := Plain(items[0], None)):
-            items = [*map(bytes, items)]
-            seconds = await self.held_writes.wait(self, first, Deadline(seconds))
-        results = await self.read(lambda left: self._propose_slices(items, left, holding, wants_copy), seconds)
-        return (
-            [it.for_caller() if isinstance(it, CopyMovedError) else it for it in results] if self.can_move else results
-        )
+        """Propose several commands, and return a result or an exception for each. If this raises, none was proposed."""
+        if PENDING_STARTS and items:
+            first = PlainCommand(items[0], key=None)  # all items wait for the same subscriptions
+            if self.held_writes.must_wait(self, first):
+                items = [bytes(item) for item in items]  # the caller may reuse its buffers meanwhile
+                seconds = await self.held_writes.wait(self, first, Deadline(seconds))
+        options = plain_options(has_typed_result=has_typed_result)
+        results = await self.read(lambda left_s: self._submit_many(items, left_s, holding, options), seconds)
+        if self.can_move:
+            return [result.for_caller() if isinstance(result, CopyMovedError) else result for result in results]
+        return results
 
-    def _propose_slices(
-        self, items: list[Data], seconds: float | None, holding: Holding | None, wants_copy: bool
+    def _submit_many(
+        self, items: list[Data], seconds: float | None, holding: Holding | None, options: ProposalOptions
     ) -> Awaitable[list[Any]]:
-        route = self.nearest if holding is not None and is_term(holding) else self.current()  # as in `send`
+        """Pass commands to the driver of one route, in slices that wait for capacity."""
+        route = self.nearest if holding is not None and is_term(holding) else self.current()  # see `_route_for_write`
         driver = route.started_driver()
 
-        def send(part: list[Data], left_s: float | None) -> asyncio.Future[list[Any]]:
-            fence, term = (None, None) if holding is None else fence_of(holding, self.id, driver)
-            return driver.propose_many(part, left_s, APPLICATION, fence, term, wants_copy)
+        def submit_slice(part: list[Data], left_s: float | None) -> asyncio.Future[list[Any]]:
+            slice_options = options if holding is None else self._add_fence(options, holding, driver)
+            return driver.propose_many(part, left_s, slice_options)
 
-        return propose_slices(driver, send, items, seconds, self.config.max_entry_bytes)
+        return propose_slices(driver, submit_slice, items, seconds, self.config.max_entry_bytes)
 
-    def propose_from_thread(
-        self, data: Data, run: Callable[[float | None, Callable[[Any], bool] | None], T], clock: Callable[[], float]
-    ) -> T:
-        """Propose without a task. `run(seconds, begin)` blocks, and proposes on the event loop unless `begin` has."""
-        driver, seconds, began = self.route.driver, self.config.propose_timeout, clock()
-        if driver is None or self.is_diverted or STARTING:
+    def propose_from_thread(self, data: Data, run: BlockingRun[T], clock: Callable[[], float]) -> T:
+        """Propose for a thread of `aioraft.sync`, and block until the result is there.
+
+        If possible, the calling thread passes the command to the driver itself, which saves a task on the event loop.
+        """
+        driver = self.route.driver
+        seconds = self.config.propose_timeout
+        began = clock()
+        if driver is None or self.is_diverted or PENDING_STARTS:
             return run(seconds, None)
         try:
             return run(seconds, functools.partial(driver.propose_for_thread, data=data, timeout=seconds))
@@ -248,39 +307,54 @@ class Log:
             error.raise_if_sent()
         return run(None if seconds is None else max(0.0, seconds - (clock() - began)), None)
 
-    # Reading
+    # Reads
+
+    async def query(self, question: bytes, stale: bool, timeout: Timeout, result: object, needs: int | None) -> Any:
+        """Run a query of the state machine once it has the version `needs`, and convert its answer to `result`."""
+
+        async def run(left_s: float | None) -> Any:
+            convert = result_reader(result, is_applied=False)
+            if needs is not None:
+                left_s = await self.wait_for_version(needs, left_s)
+            return convert(await self.route.query_machine(question, stale, left_s))
+
+        with tracing.tracer.call("query"):
+            return await self.read(run, timeout)
 
     async def read(self, action: Callable[[float | None], Awaitable[T]], timeout: Timeout) -> T:
-        """Return the result of an action that may be repeated. It gets the seconds that are left."""
+        """Run an action that is safe to retry, and retry it if the replica moves. It gets the seconds that are left."""
         try:
             seconds = self.config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            began = clock() if self.can_move and (clock := self.route.clock) is not None else None
-            left = seconds
+            began = self.route.clock() if self.can_move and self.route.clock is not None else None
+            left_s = seconds
             while True:
                 try:
-                    return await action(left)
+                    return await action(left_s)
                 except CopyMovedError as moved:
-                    self._go_on_after(moved)
-                    left = Deadline(seconds, began).seconds()
+                    self._continue_after(moved)
+                    left_s = Deadline(seconds, began).seconds()
         except Exception:
             await back_off_after_failures()
             raise
 
     def on_route(self, action: Callable[[Route], Awaitable[T]]) -> Awaitable[T]:
-        """As `read`, for a step of a call that has a `Deadline`."""
+        """Run one step of a call on the current route. The step must be safe to retry, and keep its own deadline."""
         return action(self.route)
 
     def barrier(self, seconds: float | None) -> Awaitable[int]:
-        """Await the result at once."""
+        """Wait until everything committed so far is applied (ReadIndex), and return that index.
+
+        The caller must await the returned object at once.
+        """
         return self.nearest.started_driver().read_barrier_in_task(seconds)
 
     async def wait(self, action: Callable[[], Awaitable[T]]) -> T:
-        """Return the result of an action that waits for news. It begins again on each new route."""
+        """Run an action that waits for an event without a deadline. It begins again on each new route."""
         while True:
             try:
                 return await self.id.home.rejoining.outlast(action)
             except CopyMovedError as moved:
-                self._go_on_after(moved)
+                self._continue_after(moved)
 
     async def wait_for_version(self, needs: int, seconds: float | None) -> float | None:
         """Wait until this version of the state machine is in effect, and return the seconds that are left.
@@ -296,36 +370,39 @@ class Log:
     # Locks
 
     def claims(self) -> Claims:
-        """Return those to which a new claim belongs."""
+        """Return the `Claims` of the current route, through which a new lock is acquired."""
         return self.current().claims()
 
     def claim(
         self, what: str, name: str, permits: int, ttl: float, timeout: float | None, note: str = ""
     ) -> Awaitable[Claim]:
-        """See `Claims.acquire`."""
+        """Acquire the lock `name`, as `Claims.acquire` does. If the replica moves, it waits again on the new route."""
         return self.claims().acquire(what, name, permits, ttl, timeout, note, self.claims)
 
     async def holders(self, name: str | None, limit: int) -> list[LockHolder]:
+        """Return up to `limit` holders of the lock `name`, or of all locks. Raises `ReadTimeoutError`."""
         seconds = self.config.read_timeout
         try:
             async with asyncio.timeout(seconds):
-                held = await self.read(lambda _: self.running_driver().locks(limit, name), None)
-                return [it for it in map(holder_from_driver, held) if it.kind != JOINING]
+                rows = await self.read(lambda _: self.running_driver().locks(limit, name), None)
+                return [holder for holder in map(holder_from_driver, rows) if holder.kind != JOINING]
         except TimeoutError as error:
             raise ReadTimeoutError(
                 f"no node responded to the request for the list of locks within {seconds} s"
             ) from error
 
     async def wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
-        """Wait until the holders' tokens differ from `seen`, and return the holders of `name` with their tokens.
+        """Wait until the fencing tokens of the holders of `name` differ from `seen`; with None, do not wait.
 
-        With None, the call does not wait.
+        Return the ID and the token of each holder.
         """
         return await self.wait(lambda: self.claims().wait_holders(name, seen))
 
     async def list_after_change(self, name: str, seen: Tokens | None) -> tuple[Tokens, list[LockHolder]]:
-        """As `wait_holders`. Return the tokens for the next call, and the holders in full."""
+        """Wait as `wait_holders` does. Return the tokens for the next call, and the holders with all their details."""
         holders = await self.wait_holders(name, seen)
-        listed = [*map(holder_from_driver, await self.wait(lambda: self.claims().driver.locks(LISTED_MAX, name)))]
+        rows = await self.wait(lambda: self.claims().driver.locks(LISTED_MAX, name))
+        listed = [holder_from_driver(row) for row in rows]
         # The list may have a newer holder. With the earlier tokens, its end would not count as a change.
-        return (*(it.token for it in listed), *(token for _, token in holders[LISTED_MAX:])), listed
+        tokens = [holder.token for holder in listed] + [token for _, token in holders[LISTED_MAX:]]
+        return tuple(tokens), listed

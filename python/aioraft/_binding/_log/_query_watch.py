@@ -1,4 +1,4 @@
-"""`AnswerWatch` iterates over the answers of a state machine to one question."""
+"""`AnswerWatch` iterates over the results of one query of a state machine: the current one, then each change."""
 
 from __future__ import annotations
 
@@ -33,29 +33,31 @@ class AnswerWatch(AsyncIterator[T]):
         self._seen = b""
         """The digest of the last answer."""
         self._seen_index: int | None = None
-        """No later answer may come from a state before this index, whichever copy gives it."""
+        """No later answer may come from a state before this index, whichever replica gives it."""
 
     async def __anext__(self) -> T:
+        """Return the next result that differs from the last. The first reflects all that was committed before it."""
         try:
             if self._seen_index is None:
                 if self._needs is not None:  # before the read, so that its index includes the upgrade
                     await self._log.wait(functools.partial(self._log.wait_for_version, self._needs, None))
                 self._seen_index = await read_index(self._log, None)
-            answer = await self._log.wait(lambda: self._log.on_route(self._ask))
+            answer = await self._log.wait(lambda: self._log.on_route(self._next_answer))
         except NodeClosedError:
             raise StopAsyncIteration from None
         self._seen_index = answer.applied_index
         if is_result(answer.outcome):
             self._seen = answer.digest  # first, so that the iteration can go on after an answer that does not fit
-        own_copy: T = self._copy_of(answer)
-        return own_copy
+        result: T = self._decode(answer)
+        return result
 
-    def _ask(self, route: Route) -> Awaitable[Answer]:
+    def _next_answer(self, route: Route) -> Awaitable[Answer]:
+        """Wait on one route for a changed answer. Without `result=`, a pickle preserves the result's classes."""
         wants_pickle = self._read_typed is None
         return route.next_answer(self._question, self._seen, self._seen_index or 0, wants_pickle=wants_pickle)
 
-    def _copy_of(self, answer: Answer) -> Any:
-        """Raises what `query` has raised on a host."""
+    def _decode(self, answer: Answer) -> Any:
+        """Return a copy of the result for this watcher alone, or raise the exception that `query` has raised."""
         if self._read_typed is None or not is_result(answer.outcome):
             return new_copy(answer.pickled, answer.outcome)
         try:

@@ -1,6 +1,6 @@
-"""`Route`: one core, through which a `Log` is reached for as long as that core lives.
+"""`Route`: the way from a `Log` to the cluster through one Rust driver, for as long as that driver runs.
 
-A `Replica` is the local route, and a `Session` the remote one. Only the `Log` sends through them.
+A `Replica` is the local route, and a `Session` on another node is the remote one. Only the `Log` sends through them.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import abc
 import contextlib
 import copy
-import dataclasses
 import functools
 import math
 from collections.abc import Awaitable, Callable, Generator
@@ -21,34 +20,24 @@ from .._config import Config
 from .._errors import ConfigError, FatalError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
 from .._memory import Budget
 from .._runtime._deadline import Deadline
-from .._wire._entries import Data
 from .._wire._idempotency_cache import FirstCall
 from .._wire._moved import CopyMovedError
 from .._wire._query_result import Answer
 from .._wire._versions import VersionReport
-from ._backend import Backend, Outgoing
+from ._backend import Backend
 from ._claims import Claims, Leftovers, LockCounts
 from ._fences import LogId
 from ._version_gate import VersionGate
 
 
-@dataclasses.dataclass(slots=True)
-class Plain:
-    """A command for the application's state machine."""
-
-    data: Data
-    key: str | None
-    wants_copy: bool = False
-    """Whether the caller has named a type for the result. A node then gives it a `CopiedResult`."""
-
-    def prepare(self) -> Outgoing | None:
-        """As `Backend.prepare`. To encode a key takes its lifetime, for which a client must ask its host."""
-        return (self.data, None, 0, False, False) if self.key is None else None
-
-
 class Route(abc.ABC):
+    """The driver, the locks and the back end through which a process uses one log."""
+
     def __init__(self, name: str, config: Config, beside: Route | None, group: int) -> None:
-        """`name` is for errors. `beside` is another route of the same node or client, if there is one."""
+        """`name` appears in errors. `group` is the number of the log, which is 0 for the main log.
+
+        `beside` is another route of the same node or client, if there is one. They share background loops and counters.
+        """
         self.name = name
         self.config = config
         self.log_id: LogId = LogId(Loops(config.close_timeout) if beside is None else beside.log_id.home, group)
@@ -58,25 +47,25 @@ class Route(abc.ABC):
         self.is_remote = False
         self.is_closing = False
         self.clock: Callable[[], float] | None = None
-        """That of the event loop, if a request can come back unsent from this route. Others need no time of start."""
+        """The event loop's clock, if this route can return a request unsent, so that a retry needs its start time."""
         self.budget: Budget | None = None
-        """Counts the commands in flight. For a remote route, the host does that."""
+        """Counts the memory of the commands in flight. For a remote route, the host does that."""
         self.session_ttl = math.inf
         self.held: Claims | None = None
         """The locks that are held or awaited through this route. Created at the first use."""
         self.backend: Backend | None = None
         """None if only a state machine and locks use this route."""
 
-    # The core
+    # The driver
 
     def started_driver(self) -> DriverHandle:
-        """Raises if it is not started. After its end, the core's own methods raise."""
+        """Return the driver. Raises `NodeClosedError` before the start; after the end, the driver's methods raise."""
         if self.driver is None:
             raise self.not_running_error()
         return self.driver
 
     def running_driver(self) -> DriverHandle:
-        """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
+        """Return the driver if it is running. Raises if it has stopped, is closed or is closing."""
         driver = self.driver
         if driver is None:
             raise self.not_running_error()
@@ -91,25 +80,30 @@ class Route(abc.ABC):
         return driver
 
     def not_running_error(self) -> NodeClosedError:
+        """Return the error for a call that comes before the start, or after the close has begun."""
         if self.is_closing:
             return NodeClosedError(f"{self.name} is closed")
         return NodeClosedError(f"{self.name} is not started: call its start(), or use it as a context manager")
 
     @property
     def is_open(self) -> bool:
+        """Whether the route takes calls: it has started, and has neither stopped nor begun to close."""
         return self.driver is not None and self.driver.stopped is None and not self.is_closing
 
     @property
     def has_moved(self) -> bool:
+        """Whether the driver has ended because this node's replica of the group has moved to another node."""
         return isinstance(self.started_driver().stopped, CopyMovedError)
 
-    def outdate(self) -> None:  # noqa: B027 - only a copy has a state
-        """This route has ended, and its log goes on through another one."""
+    def outdate(self) -> None:  # noqa: B027 - only a replica has a state
+        """Called when the log continues on another route. A replica then refuses further reads of its stale state."""
 
     def claims(self) -> Claims:
+        """Return the locks of this route, creating their `Claims` at first use. Raises unless the route is open."""
         driver = self.running_driver()
         if self.held is None:
-            timeout, leftovers = self.config.propose_timeout, self._leftovers()
+            timeout = self.config.propose_timeout
+            leftovers = self._leftovers()
             self.held = Claims(
                 driver, _core.Claims(driver), timeout, self.session_ttl, leftovers, self.lock_totals, self.log_id
             )
@@ -118,13 +112,14 @@ class Route(abc.ABC):
 
     @functools.cached_property
     def version_gate(self) -> VersionGate:
+        """Holds back the calls on this route that need a version of the state machine."""
         return VersionGate(self)
 
     def _leftovers(self) -> Leftovers | None:
-        """Return the claims that this node's earlier copies have left, if this is a node's copy of a group."""
+        """Return the claims that this node's earlier replicas have left, if this is a replica of a group."""
         return None
 
-    # What differs between a copy and a session
+    # What differs between a replica and a session
 
     @abc.abstractmethod
     async def key_lifetime(self, deadline: Deadline) -> float:
@@ -132,14 +127,14 @@ class Route(abc.ABC):
 
     @abc.abstractmethod
     async def first_call(self, digest: bytes, repeat: int, deadline: Deadline) -> FirstCall | None:
-        """Return the call of which the entry at index `repeat` is a repeat, given the digest of their key.
+        """Return the first call with the idempotency key of this `digest`. The entry at index `repeat` is its retry.
 
-        Return None if it is not known, for whatever reason. This raises no error: the repeat has its outcome already.
+        Return None if it is not known, for whatever reason. This raises no error: the retry has its outcome already.
         """
 
     @abc.abstractmethod
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        """Return the answer of the application's state machine."""
+        """Return the result of the state machine's `query`. The read is linearizable unless `stale`."""
 
     @abc.abstractmethod
     def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Awaitable[Answer]:
@@ -150,11 +145,13 @@ class Route(abc.ABC):
         """Return whether this version of the state machine is in effect, or else what prevents the upgrade."""
 
     def required_backend(self) -> Backend:
+        """Return the back end of the replicated objects. Raises `ConfigError` if there are none."""
         if self.backend is None:
             raise self.no_backend_error()
         return self.backend
 
     def no_backend_error(self) -> ConfigError:
+        """Return the error for a call that needs replicated objects, on a node that has only a state machine."""
         return ConfigError(f"{self.name} has no replicated objects, which transactions need: see objects=")
 
 

@@ -1,56 +1,63 @@
-"""`SlowPath`: all for which a request may have to wait before `Log.send` proposes it. Most requests never take one."""
+"""`SlowPath`: everything that a request may have to wait for before `Log.send` can submit it. Most never wait."""
 
 from __future__ import annotations
 
-from typing import Any
-
+from ..._core import ProposalOptions
 from .._runtime._deadline import Deadline
-from .._wire._entries import Data, check_key, encode_key
-from ._backend import Outgoing
-from ._backpressure import wait_for_room
-from ._route import Plain, Route
-from ._subscription_start import STARTING, Log
+from .._wire._entries import check_key, encode_key
+from ._backpressure import wait_for_capacity
+from ._proposal import PlainCommand, Proposal, Request
+from ._route import Route
+from ._subscription_start import PENDING_STARTS, SubscribedLog
 
 
 class SlowPath:
-    """The waits of one request on one route. They share its deadline."""
+    """The waits of one request on one route. They share the request's deadline."""
 
-    def __init__(self, log: Log, route: Route, request: Any, deadline: Deadline) -> None:
-        self._log, self._route, self._request = log, route, request
+    def __init__(self, log: SubscribedLog, route: Route, request: Request, deadline: Deadline) -> None:
+        self._log = log
+        self.route = route
+        self._request = request
         self.deadline = deadline
         self.key: bytes | None = None
-        """The encoded idempotency key of a `Plain` request, once `wait` has returned."""
-        self.declined: bytes | None = None
-        """The form in which the host has declined the request, if it has."""
+        """The encoded idempotency key of a `PlainCommand`, once `wait_until_ready` has returned."""
 
-    async def wait(self, outgoing: Outgoing | None) -> Outgoing:
-        """Return the request when it may be proposed, which must happen before the next await.
+    async def wait_until_ready(self, proposal: Proposal | None) -> Proposal:
+        """Return the request's proposal when it may be submitted, which the caller must do before its next await.
 
-        `outgoing` is the request as far as it could be encoded without waiting.
+        `proposal` is the result of encoding the request without waiting, if there is one.
         """
-        log, request, driver = self._log, self._request, self._route.started_driver()
-        data, version, size_bytes, is_unchecked, needs_fence = outgoing or await self._negotiate()
-        if STARTING and log.held_writes.must_wait(log, request):
-            data = bytes(data) if type(data) in (bytearray, memoryview) else data  # its owner may reuse it meanwhile
-            await log.held_writes.wait(log, request, self.deadline)
-            size_bytes = None  # the memory may be taken by now
+        driver = self.route.started_driver()
+        if proposal is None:
+            proposal = await self._negotiate(declined=None)
+        elif proposal.is_declined:
+            proposal = await self._negotiate(declined=bytes(proposal.data))
+
+        # Other proposals may take the memory during the next two waits, so it is reserved again after them.
+        if PENDING_STARTS and self._log.held_writes.must_wait(self._log, self._request):
+            if type(proposal.data) in (bytearray, memoryview):
+                proposal.data = bytes(proposal.data)  # the caller may reuse its buffer meanwhile
+            await self._log.held_writes.wait(self._log, self._request, self.deadline)
+            proposal.memory_bytes = None
         if driver.full:
-            await wait_for_room(driver, self.deadline)
-            size_bytes = None
-        if size_bytes is None:
-            size_bytes = await self._reserve_memory(data, version)
-        return data, version, size_bytes, is_unchecked, needs_fence
+            await wait_for_capacity(driver, self.deadline)
+            proposal.memory_bytes = None
 
-    async def _negotiate(self) -> Outgoing:
-        """Encode a request that needs the cluster for that: for the lifetime of its key, or for a common version."""
-        request, route = self._request, self._route
-        if type(request) is not Plain:
-            return await route.required_backend().negotiate(request, self.declined, self.deadline)
+        if proposal.memory_bytes is None:
+            proposal.memory_bytes = await self._reserve_memory(proposal)
+        return proposal
+
+    async def _negotiate(self, declined: bytes | None) -> Proposal:
+        """Encode a request that depends on the cluster: on the lifetime of keys, or on the members' versions."""
+        request = self._request
+        if type(request) is not PlainCommand:
+            return await self.route.required_backend().negotiate(request, declined, self.deadline)
         if request.key is not None:
-            self.key = encode_key(check_key(request.key), await route.key_lifetime(self.deadline))
-        return request.data, None, 0, False, False
+            self.key = encode_key(check_key(request.key), await self.route.key_lifetime(self.deadline))
+        return Proposal(request, request.data, ProposalOptions(key=self.key, encode_result=request.has_typed_result))
 
-    async def _reserve_memory(self, data: Data, version: Any) -> int:
-        if type(self._request) is Plain:  # nothing is known of what a state machine keeps
-            return 0
-        return await self._route.required_backend().reserve(self._request, bytes(data), version, self.deadline)
+    async def _reserve_memory(self, proposal: Proposal) -> int:
+        """Wait until all voters have memory for a proposal, and return how many bytes it counts for."""
+        if type(self._request) is PlainCommand:
+            return 0  # how much a state machine keeps of a command is unknown
+        return await self.route.required_backend().reserve_memory(proposal, self.deadline)

@@ -1,8 +1,14 @@
-"""`Start`: where an iteration "from now on" begins (rule C7).
+"""`SubscriptionStart`: the position at which an iteration "from now on" begins (rule C7).
 
-A linearizable read that begins after the call covers all that was acknowledged before. It might also cover a later
-write, so this process sends no write that the iteration would yield until one such read has ended. A write through
-another node or client makes that read on its own route: it must not wait for a reader that is cut off.
+Such an iteration, like `commits()` or a subscription to a topic, must exclude everything that was acknowledged before
+the call, and include everything that this process writes after it. A linearizable read of the current position covers
+the former, but might also cover a later write. So this process holds back the writes that the iteration would yield
+until one such read has ended (`HeldWrites`).
+
+A process may have several nodes or clients of one cluster. A write through another one makes that read on its own
+route, so that it does not wait for a subscriber that is partitioned.
+
+The *subject* of an iteration is what it follows: a replicated object, or None for the commands of the state machine.
 """
 
 from __future__ import annotations
@@ -12,84 +18,108 @@ import contextvars
 import weakref
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
 from .._runtime import runtime
 from .._runtime._deadline import Deadline
 from .._runtime._futures import ignore_failure
 from .._runtime._tasks import start_task
 from ._fences import LogId
-from ._route import Plain, Route, not_sent_error
+from ._proposal import PlainCommand, Request
+from ._route import Route, not_sent_error
+
+if TYPE_CHECKING:
+    from .._objects_layer import Replicated
+
+P = TypeVar("P", int, str)
+"""A position: an index of the log, or a position in a topic."""
 
 
-class Log(Protocol):
-    """What a start needs of a log, whose module imports this one."""
+class SubscribedLog(Protocol):
+    """What this module needs of a `Log`, whose module imports this one."""
 
     id: LogId
     route: Route
-    starts: dict[str | None, Start]
+    starts: dict[str | None, SubscriptionStart[Any]]
     held_writes: HeldWrites
 
 
-Read: TypeAlias = Callable[[Any, Any], Awaitable[Any]]
-"""Takes a log and a *subject*, which is what an iteration follows in that log, and returns the position of the subject.
-None stands for the commands of the state machine. The read is linearizable, and has no deadline."""
+ReadPosition: TypeAlias = Callable[[Any, "Replicated | None"], Awaitable[P]]
+"""Takes a `Log` and a subject, and returns the subject's position. The read is linearizable, and has no deadline."""
 
-STARTING: Final[dict[weakref.ref[Log], int]] = {}
-"""The logs that have `starts` or `held_writes`, on any thread, with the id of their process. Usually empty."""
+PENDING_STARTS: Final[dict[weakref.ref[SubscribedLog], int]] = {}
+"""The logs of all threads that have `starts` or `held_writes`, each with the ID of its process. It is usually empty,
+and then no write needs to look further."""
 
 
-class Start:
-    """Its reads are tasks of their own, so writes do not depend on whether the iteration runs, or is cancelled."""
+class SubscriptionStart(Generic[P]):
+    """Finds the first position of one or more iterations.
 
-    def __init__(self, log: Log, name: str | None, subject: object, read: Read) -> None:
-        self._log, self._name, self._read = log, name, read
-        self._earlier = log.starts.get(self._name)
+    Its reads are separate tasks, so that held writes do not depend on whether the iteration runs or is cancelled.
+    """
+
+    def __init__(self, log: SubscribedLog, name: str | None, subject: Replicated | None, read: ReadPosition[P]) -> None:
+        self._log = log
+        self._name = name
+        self._read: ReadPosition[P] = read
+        self._earlier: SubscriptionStart[P] | None = log.starts.get(name)
         """A read for this start also serves that one, so a write waits for one read however many iterations begin."""
-        self._found: list[tuple[Log, Any]] = []
-        """The positions that were read, each with the log that has read it. Any thread may append one."""
-        self._reads: dict[Log, asyncio.Task[None]] = {}
-        self.is_asked = False
+        self._positions: list[tuple[SubscribedLog, P]] = []
+        """The positions that were read, each with the log that read it. Any thread may append one."""
+        self._reads: dict[SubscribedLog, asyncio.Task[None]] = {}
+        self.has_begun_reading = False
         """Whether a read has begun. Until then, further iterations can share this start."""
         self.own_read = self._read_through(log, subject)
-        self.own_read.add_done_callback(self._end)
-        log.starts[self._name] = self
-        _register(log)
+        """The read through the subscriber's own log. Once it has succeeded, `position` is known."""
+        self.own_read.add_done_callback(self._unregister)
+        log.starts[name] = self
+        _update_pending_starts(log)
 
     @classmethod
-    def now(cls, log: Log, name: str | None, subject: object, read: Read) -> Start:
-        """Return a start for the subject with this name. Both are None for the commands of the state machine."""
+    def now(
+        cls, log: SubscribedLog, name: str | None, subject: Replicated | None, read: ReadPosition[P]
+    ) -> SubscriptionStart[P]:
+        """Return a start for an iteration that begins now. `name` is that of `subject`, or None if that is None."""
         newest = log.starts.get(name)
-        return cls(log, name, subject, read) if newest is None or newest.is_asked else newest
+        if newest is None or newest.has_begun_reading:
+            return cls(log, name, subject, read)
+        return newest
 
     @property
-    def position(self) -> Any:
-        """None until a read has ended. The lowest one counts, since later reads may cover the released writes."""
-        return min((at for log, at in self._found if _is_same(log, self._log)), default=None)
+    def position(self) -> P | None:
+        """The lowest position that was read, since later reads may cover released writes; None until a read ends."""
+        return min((position for log, position in self._positions if _is_same_log(log, self._log)), default=None)
 
-    def _holds_back(self, log: Log) -> bool:
-        return _is_same(log, self._log) is not False and not any(_is_same(log, it) for it, _ in self._found)
+    def _holds_back(self, log: SubscribedLog) -> bool:
+        """Whether writes through `log` must wait: it may be the subscriber's log, and has no position yet."""
+        if _is_same_log(log, self._log) is False:
+            return False
+        return not any(_is_same_log(log, reader) for reader, _ in self._positions)
 
-    def _read_through(self, log: Log, subject: object) -> asyncio.Task[None]:
+    def _read_through(self, log: SubscribedLog, subject: Replicated | None) -> asyncio.Task[None]:
+        """Return the task that reads the position through `log`, and start one unless it is running."""
+
         async def read() -> None:
-            self.is_asked = True
-            self._note(log, await self._read(log, subject))
+            self.has_begun_reading = True
+            self._record_position(log, await self._read(log, subject))
 
         if log not in self._reads or self._reads[log].done():
             self._reads[log] = task = start_task(read(), context=contextvars.Context())
             ignore_failure(task)  # the iteration may be gone
         return self._reads[log]
 
-    def _note(self, log: Log, position: Any) -> None:
-        chain: list[Start] = [self]
+    def _record_position(self, log: SubscribedLog, position: P) -> None:
+        """Give the position that `log` has read to this start, and to all earlier ones that are still waiting."""
+        chain: list[SubscriptionStart[P]] = [self]
         while (earlier := chain[-1]._earlier) is not None:
             chain.append(earlier)
         for start in reversed(chain):  # this one last, because it releases the writes of other threads
-            start._found.append((log, position))
+            start._positions.append((log, position))
             if log is self._log:
                 start._earlier = None
 
-    def _end(self, _: object) -> None:
+    def _unregister(self, _: object) -> None:
+        """After `own_read`: leave in `Log.starts` only the newest start of this subject that is still reading."""
         starts = self._log.starts
         newest = starts.get(self._name)
         while newest is not None and newest.own_read.done():
@@ -97,85 +127,114 @@ class Start:
         if newest is not None:
             starts[self._name] = newest
         elif starts.pop(self._name, None) is not None:
-            _register(self._log)
+            _update_pending_starts(self._log)
 
 
 class HeldWrites:
-    """The writes of one log that wait for starts. They leave in their order, and later ones to a subject follow."""
+    """The writes of one log that wait for the start of a subscription.
+
+    They resume in their original order, and later writes to the same subject queue behind them.
+    """
 
     def __init__(self) -> None:
         self.counts = Counter[str | None]()
-        """How many have yet to resume, by the keys of `Log.starts`."""
+        """How many writes have yet to resume, by the names of their subjects."""
         self._waiting = OrderedDict[asyncio.Future[None], list[asyncio.Task[None]]]()
+        """The future that resumes each write, with the reads that must end first."""
 
-    def must_wait(self, log: Log, request: object) -> bool:
+    def must_wait(self, log: SubscribedLog, request: Request) -> bool:
+        """Whether a subject of `request` has held writes or a pending start. This begins the necessary reads."""
         return bool(self.counts.keys() & _subjects_of(log, request) or _reads_before(log, request))
 
-    async def wait(self, log: Log, request: object, deadline: Deadline) -> float | None:
-        """Return the seconds that are left. If a read fails with its route, the write gets an error of its own."""
-        loop, names = asyncio.get_running_loop(), Counter(_subjects_of(log, request).keys())
-        self._waiting[turn := loop.create_future()] = _reads_before(log, request)
+    async def wait(self, log: SubscribedLog, request: Request, deadline: Deadline) -> float | None:
+        """Wait until `request` may be sent, and return the seconds that are left. Raises `ProposalTimeoutError`.
+
+        A read that fails with its route releases the write too, which then gets an error of its own.
+        """
+        loop = asyncio.get_running_loop()
+        names = Counter(_subjects_of(log, request).keys())
+        reads = _reads_before(log, request)
+        released = loop.create_future()
+        self._waiting[released] = reads
         self.counts += names
-        _register(log)
+        _update_pending_starts(log)
         loop.call_soon(self._release)
         try:
             async with asyncio.timeout(deadline.seconds()):
-                await turn
+                await released
         except TimeoutError:
             reason = "no leader responded in time; check that a majority is connected"
             raise not_sent_error("the proposal", reason) from None
         finally:
             self.counts -= names
-            _register(log)
-            if self._waiting.pop(turn, None) is not None:
+            _update_pending_starts(log)
+            if self._waiting.pop(released, None) is not None:
                 self._release()
         return deadline.seconds()
 
     def _release(self, _: object = None) -> None:
+        """Resume the oldest writes, up to the first one with an unfinished read. Runs again when that read ends."""
         while self._waiting:
-            turn, reads = next(iter(self._waiting.items()))
-            if (read := next((it for it in reads if not it.done()), None)) is not None:
-                read.remove_done_callback(self._release)
-                return read.add_done_callback(self._release)
-            del self._waiting[turn]
-            if not turn.done():
-                turn.set_result(None)
+            released, reads = next(iter(self._waiting.items()))
+            unfinished = next((read for read in reads if not read.done()), None)
+            if unfinished is not None:
+                unfinished.remove_done_callback(self._release)  # so that it is registered only once
+                unfinished.add_done_callback(self._release)
+                return
+            del self._waiting[released]
+            if not released.done():
+                released.set_result(None)
 
 
-def _register(log: Log) -> None:
+def _update_pending_starts(log: SubscribedLog) -> None:
+    """Add `log` to `PENDING_STARTS` if it has a pending start or a held write, and otherwise remove it."""
     if log.starts or log.held_writes.counts:
-        STARTING[weakref.ref(log, lambda it: STARTING.pop(it, None))] = runtime.pid()
+        PENDING_STARTS[weakref.ref(log, lambda reference: PENDING_STARTS.pop(reference, None))] = runtime.pid()
     else:
-        STARTING.pop(weakref.ref(log), None)
+        PENDING_STARTS.pop(weakref.ref(log), None)
 
 
-def _reads_before(log: Log, request: object) -> list[asyncio.Task[None]]:
+def _reads_before(log: SubscribedLog, request: Request) -> list[asyncio.Task[None]]:
     """Return the reads that must end before `request` is sent, and begin those that `log` has to make."""
-    return [
-        start._read_through(log, subject)
-        for find_log, pid in STARTING.copy().items()
-        if pid == runtime.pid() and (other := find_log()) is not None
-        for name, subject in _subjects_of(log, request).items()
-        if (start := other.starts.get(name)) is not None and start._holds_back(log)
-    ]
+    reads: list[asyncio.Task[None]] = []
+    for reference, pid in PENDING_STARTS.copy().items():
+        subscribed = reference()
+        if pid != runtime.pid() or subscribed is None:  # inherited through a fork, or collected
+            continue
+        for name, subject in _subjects_of(log, request).items():
+            start = subscribed.starts.get(name)
+            if start is not None and start._holds_back(log):
+                reads.append(start._read_through(log, subject))
+    return reads
 
 
-def _subjects_of(log: Log, request: object) -> Mapping[str | None, object]:
+def _subjects_of(log: SubscribedLog, request: Request) -> Mapping[str | None, Replicated | None]:
+    """Return the subjects that `request` writes to, by their names."""
     backend = log.route.backend
-    return {None: None} if backend is None or isinstance(request, Plain) else backend.subjects_of(request)
+    if backend is None or isinstance(request, PlainCommand):
+        return {None: None}
+    return backend.subjects_of(request)
 
 
-def _is_same(log: Log, other: Log) -> bool | None:
-    """Clients learn no identity of their cluster, so a member with the same id and address stands for it.
+def _is_same_log(log: SubscribedLog, other: SubscribedLog) -> bool | None:
+    """Whether two `Log`s of this process reach the same replicated log.
 
-    None if a new client has yet to learn the members. It asks for them before its first read.
+    Clients learn no identity of their cluster, so a common member with the same ID and address stands for it. Returns
+    None if a new client has yet to learn the members. It requests them before its first read.
     """
     if log.id.home is other.id.home or log.id.group != other.id.group:
         return log.id == other.id
-    ours, theirs = _members(log), _members(other)
-    return not ours.isdisjoint(theirs) if ours and theirs else None
+    ours = _members(log)
+    theirs = _members(other)
+    if not ours or not theirs:
+        return None
+    return not ours.isdisjoint(theirs)
 
 
-def _members(log: Log) -> set[tuple[int, str]]:
+def _members(log: SubscribedLog) -> set[tuple[int, str]]:
+    """Return the ID and the address of each member that the node or client of `log` knows."""
     status = log.route.of_main_log.started_driver().status()
-    return {(it["id"], it["address"]) for it in status["peers"] + [status] * (status["role"] != "client")}
+    members = {(peer["id"], peer["address"]) for peer in status["peers"]}
+    if status["role"] != "client":
+        members.add((status["id"], status["address"]))
+    return members

@@ -1,4 +1,4 @@
-"""`result=` of `propose` and `query`.
+"""Converts the result of `propose` or `query` to the type that the caller has passed as `result=`.
 
 A client gets a state machine's result as builtin types, and a node gets the object itself. Both encode it as a host
 would, and decode that: so a result that fits in a test also fits in a worker, and is equal there. A node
@@ -17,7 +17,7 @@ from .._errors import ConfigError, Outcome, RaftError, UnreadableValueError, saf
 from .._wire._outcomes import CopiedResult, copy_result
 
 
-def result_reader(hint: Any, *, is_applied: bool) -> Callable[[object], Any]:
+def result_reader(hint: object, *, is_applied: bool) -> Callable[[object], Any]:
     """Return the function that gives a result the type `hint`. Call this before sending: it raises `ConfigError`."""
     if hint is None:
         return unchanged
@@ -52,10 +52,12 @@ def read_or_error(read: Callable[[object], Any], outcome: object) -> Any:
 
 
 @functools.lru_cache(1024)
-def _decoder_for(hint: Any) -> Callable[[bytes], Any]:
+def _decoder_for(hint: object) -> Callable[[bytes], Any]:
+    """Return the decoder for the type `hint`. Raises if values of that type cannot be encoded."""
     check_encodable(hint, f"result={_name_of(hint)}", sets=True)
     return decoder(hint)
 
 
-def _name_of(hint: Any) -> str:
+def _name_of(hint: object) -> str:
+    """Return the name of a type for an error message."""
     return hint.__name__ if isinstance(hint, type) else safe_repr(hint)

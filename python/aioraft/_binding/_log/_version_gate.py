@@ -1,6 +1,6 @@
 """`VersionGate`: holds back the calls that need a version of the state machine, and requests the upgrade (rule E18).
 
-Nodes and clients do the same: they ask a replica whether the members allow the upgrade, and then propose it. So a
+Nodes and clients do the same: they query a replica whether the members allow the upgrade, and then propose it. So a
 read-only client cannot make a rollback impossible. The leader merges simultaneous requests (rule E22).
 """
 
@@ -39,8 +39,8 @@ _REPORT_VALID_S: Final = 1.0
 _UPGRADE_TIMEOUT_S: Final = 1.0
 """A request that finds no leader is dropped after this time, because a member may be rolled back meanwhile."""
 
-_REPEAT_MAX_S: Final = 1.0
-"""The longest pause before a request that has had no effect is repeated."""
+_BACKOFF_MAX_S: Final = 1.0
+"""The longest backoff before a request that had no effect is retried."""
 
 
 class Route(Protocol):
@@ -81,26 +81,31 @@ class VersionGate:
             raise ReadTimeoutError(f"the call waited for state machine version {needed}: {obstacle}") from error
 
     def _describe_silence(self) -> str:
-        """Say why no replica has reported an obstacle."""
+        """Return the likely reason for a timeout, when no replica has reported an obstacle to the upgrade."""
         if not self._route.started_driver().status()["leader"]:
             return NO_LEADER
         return "the upgrade is in progress, or a member must catch up first"
 
     async def _upgrade_to(self, needed: int) -> None:
+        """Poll the version, and request the next upgrade whenever all members allow it, until `needed` is in effect.
+
+        Raises `UpgradeError` if an upgrade fails after this call has begun.
+        """
         began_at: int | None = None
         """An index from after the first call. An earlier failure says nothing: its cause may have been removed."""
-        requests = collections.Counter[int]()
+        requests = collections.Counter[int]()  # how often an upgrade from each version was requested
         while True:
-            # A stale report needs no majority, and lets a group rest while a deployment goes on.
+            # A stale report needs no majority, and lets a group hibernate during a deployment.
             report = await self._route.report_version(needed, stale=True)
             if report.version < needed and report.obstacle is None:
                 self._obstacles.pop(needed, None)
-                if (repeats := requests[report.version] - 1) > 0:
-                    await asyncio.sleep(min(_POLL_S * repeats, _REPEAT_MAX_S))
+                if (retries := requests[report.version] - 1) > 0:
+                    await asyncio.sleep(min(_POLL_S * retries, _BACKOFF_MAX_S))
                 report = await self._route.report_version(needed, stale=False)
                 began_at = report.applied_index if began_at is None else began_at
             if report.version >= needed:
-                self._reached, self._reached_until_s = report.version, runtime.monotonic() + _REPORT_VALID_S
+                self._reached = report.version
+                self._reached_until_s = runtime.monotonic() + _REPORT_VALID_S
                 return
             if began_at is not None and report.failed_at > began_at:
                 raise _upgrade_error(report, needed) from report.failure
@@ -112,12 +117,13 @@ class VersionGate:
                 await asyncio.sleep(_POLL_S)
 
     async def _request(self, version: int) -> None:
-        """The next report tells the outcome. `upgrade` may take longer than this proposal waits."""
+        """Propose the upgrade to `version`. The next report has the outcome: `upgrade` may outlast this proposal."""
         with contextlib.suppress(ProposalTimeoutError, OutcomeUnknownError, ApplyError, AppliedWithoutResultError):
             await self._route.running_driver().propose(encode_upgrade(version), _UPGRADE_TIMEOUT_S, UPGRADE)
 
 
 def _upgrade_error(report: VersionReport, needed: int) -> UpgradeError:
+    """Return the error for a call that needed a version whose upgrade has failed."""
     message = (
         f"{_describe_failure(report)}, so the version stays {report.version}, and the call that needs version "
         f"{needed} was not made: fix the cause, and retry"

@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, cast
 
-from ..._core import DriverHandle
+from ..._core import DriverHandle, ProposalOptions
 from .._background._loops import retry_delay_s
 from .._errors import (
     AppliedWithoutResultError,
@@ -142,7 +142,7 @@ class Schedule:
             if scheduled.needs > driver.version:
                 await self._wait_for_version(scheduled.needs)
                 return 0.0  # `upgrade` may have changed the schedule
-            await driver.propose_in_task(scheduled.command, None, term=term)
+            await driver.propose_in_task(scheduled.command, None, ProposalOptions(term=term))
         except (LockLostError, OutcomeUnknownError, AppliedWithoutResultError):
             return 0.0  # the term has ended, and the next leader reads the schedule itself
         except (NodeClosedError, FatalError):

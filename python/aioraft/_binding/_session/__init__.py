@@ -1,7 +1,7 @@
-"""The remote route: how a process uses a log of which it has no copy.
+"""The remote route: how a process uses a log of which it has no replica.
 
-| module | what |
+| module | job |
 |---|---|
-| `_session` | `Session`: makes the core, and asks the host |
+| `_session` | `Session`: creates the driver, and sends queries to the host |
 | `_key_lifetime` | how long a client's idempotency keys last |
 """

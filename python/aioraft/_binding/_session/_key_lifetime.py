@@ -18,20 +18,21 @@ _VALID_S: Final = 10.0
 
 
 class KeyLifetime:
-    """The sender writes the lifetime into each entry, so a client asks its node."""
+    """The sender writes the lifetime into each entry, so a client requests the setting of its node."""
 
-    def __init__(self, driver: DriverHandle, own_s: float) -> None:
-        self._core = driver
-        self._own_s = own_s
+    def __init__(self, driver: DriverHandle, client_s: float) -> None:
+        self._driver = driver
+        self._client_s = client_s
         self._valid_until = 0.0
-        self._of_node_s = 0.0
+        self._node_s = 0.0
 
     async def seconds(self, deadline: Deadline) -> float:
+        """Return the lifetime for a new key, in seconds. The node's setting is cached for `_VALID_S`."""
         now = asyncio.get_running_loop().time()
         if now >= self._valid_until:
             question = encode_query(LifetimeOfKeys())
             with before_sending("a call with a key"):
-                _, answer = await await_query(self._core.query(question, OBJECT, True, deadline.seconds()))
-            self._of_node_s = msgspec().msgpack.decode(answer)
+                _, answer = await await_query(self._driver.query(question, OBJECT, True, deadline.seconds()))
+            self._node_s = msgspec().msgpack.decode(answer)
             self._valid_until = now + _VALID_S
-        return max(self._own_s, self._of_node_s)
+        return max(self._client_s, self._node_s)

@@ -1,4 +1,7 @@
-"""`Session`: how a process uses a log of which it has no copy. A `Client` has one, and so has each `RemoteGroup`."""
+"""`Session`: how a process uses a log of which it has no replica. Each `Client` and `RemoteGroup` has one.
+
+Its requests go to a node that has a replica, the *host*. The driver changes hosts when one fails.
+"""
 
 from __future__ import annotations
 
@@ -29,24 +32,24 @@ from .._wire._query_result import Answer
 from .._wire._versions import EncodedReport, VersionReport
 from ._key_lifetime import KeyLifetime
 
-_FORMER_HOST_POLL_S: Final = 0.25
-"""How often a watch asks a host of 0.2.0, which cannot wait for another answer."""
+_OLD_HOST_POLL_S: Final = 0.25
+"""How often a watch polls a host of 0.2.0, which cannot wait for another answer."""
 
 
 class SessionBackend(Backend, Protocol):
     """The back end of a session, which follows its start."""
 
     def use(self, driver: DriverHandle) -> None:
-        """The session has made its core, in the running event loop."""
+        """Called when the session has created its driver, in the running event loop."""
         ...
 
     def attach(self) -> None:
-        """The session takes calls from now on."""
+        """Called when the session begins to take calls."""
         ...
 
 
 class Session(Route):
-    """The remote route: a session in a log, on one of the nodes that have a copy. That node is its *host*."""
+    """The remote route: a session in a log, on one of the nodes that have a replica."""
 
     def __init__(self, name: str, config: Config, ttl: float, beside: Route | None = None, group: int = 0) -> None:
         """`ttl` is in seconds."""
@@ -57,22 +60,22 @@ class Session(Route):
         self.has_ended = False
         """Whether the client is closed, or could not start."""
         self.log_here: Log | None = None
-        """That of the node behind this client's socket, while it runs on this event loop."""
+        """The host's own log, while the host runs on this event loop, so that reads can use its replica directly."""
         self.seen_here = 0
-        """The index of the last read that went straight to that node's copy."""
+        """The index of the last read that went straight to that node's replica."""
         self._backend: SessionBackend | None = None
         self._answers = SharedCalls[Answer]()
 
     def set_backend(self, backend: SessionBackend) -> None:
-        """Call this before `make_driver`."""
+        """Give the session replicated objects. Call this before `make_driver`."""
         self.backend = self._backend = backend
 
     def make_driver(
         self, addresses: list[str], cluster: str, shared: DriverHandle | None = None, *, keeps_host: bool = False
     ) -> DriverHandle:
-        """Return a core that uses the nodes at `addresses` once it is started.
+        """Return a driver that uses the nodes at `addresses` once it is started.
 
-        A session in a group has the thread and credentials of the core `shared`.
+        A session in a group has the thread and credentials of the driver `shared`.
         """
         driver = DriverHandle.connect(
             loop=runtime.running_loop(),
@@ -84,40 +87,47 @@ class Session(Route):
             group=None if shared is None else (shared, self.log_id.group, self.name),
             keeps_host=keeps_host,
         )
-        self.driver, self.clock = driver, asyncio.get_running_loop().time
+        self.driver = driver
+        self.clock = asyncio.get_running_loop().time
         self._lifetime = KeyLifetime(driver, self.config.key_lifetime)
         if self._backend is not None:
             self._backend.use(driver)
         return driver
 
     def attach(self) -> None:
-        """Let the back end send its calls."""
+        """Let the replicated objects send their calls, now that the session has started."""
         if self._backend is not None:
             self._backend.attach()
 
     def serve(self, log: Log) -> None:
-        """Let the back end call `log`."""
+        """Make the replicated objects send their calls through `log`, such as the `MovingLog` of their group."""
         if self._backend is not None:
             self._backend.serve(log)
 
     async def abandon(self) -> None:
-        """Close a core whose start has failed or was cancelled."""
+        """Close a driver whose start has failed or was cancelled."""
         self.has_ended = self.is_closing = True
         await wait_uninterrupted(self.started_driver().close(0))
 
     def forget_log_here(self) -> None:
-        """The node has ended. The next one answers stale reads only once it has got as far as the direct reads here."""
+        """Stop reading directly from the host in this process, because it has ended.
+
+        The next host serves stale reads only once it has applied as much as those direct reads have seen.
+        """
         self.log_here = None
         if self.driver is not None and self.seen_here:
             self.driver.note_seen(self.seen_here)
 
-    # Questions to the host
+    # Requests to the host
 
     async def key_lifetime(self, deadline: Deadline) -> float:
+        """Return the longer of this client's and its host's lifetime of idempotency keys, in seconds."""
         return await self._lifetime.seconds(deadline)
 
     async def first_call(self, digest: bytes, repeat: int, deadline: Deadline) -> FirstCall | None:
-        question, answer_type = encode_query(FindFirstCall(digest, repeat)), tuple[int, bool, bytes | None] | None
+        """Request from the host the first call with the idempotency key of this `digest`; None if it is not known."""
+        question = encode_query(FindFirstCall(digest, repeat))
+        answer_type = tuple[int, bool, bytes | None] | None
         try:
             found = await self.ask_encoded(question, answer_type, deadline.seconds(), stale=True)
         except (RaftError, ValueError):  # a host of 0.2.0 answers with a ValueError
@@ -125,16 +135,21 @@ class Session(Route):
         return None if found is None else FirstCall(*found)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        """Have the host run the state machine's `query`, and return its result or raise its exception."""
         return await _outcomes.await_query(self.running_driver().query_in_task(question, APPLICATION, stale, seconds))
 
     async def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Answer:
-        """The watchers of this process that have seen the same answer share one wait at the host."""
+        """Return the result of a query once its digest differs from `seen`, at the index `after` or later.
+
+        The watchers of this process that have seen the same result share one wait at the host.
+        """
         ask = functools.partial(self._wait_for_answer, NextAnswer(question, seen, after))
         answer = await self._answers.run((question, seen), ask)
         # Another watcher may have begun that wait at an earlier index, from which the answer has changed and returned.
         return answer if answer.applied_index >= after else await ask()
 
     async def _wait_for_answer(self, asked: NextAnswer) -> Answer:
+        """Wait at the host until the result of a query changes. A host of 0.2.0 cannot wait, so it is polled."""
         while True:
             with contextlib.suppress(ApplyError):  # only from a host of 0.2.0: that of a query is inside the outcome
                 index, outcome = await self.wait_at_host(encode_wait(asked), asked.question)
@@ -147,10 +162,10 @@ class Session(Route):
                 outcome = _outcomes.of_error(error.__cause__ or error)
             if (digest := _outcomes.digest_of(outcome)) != asked.seen:
                 return Answer(self.started_driver().applied, outcome, digest)
-            await asyncio.sleep(_FORMER_HOST_POLL_S)
+            await asyncio.sleep(_OLD_HOST_POLL_S)
 
     async def wait_at_host(self, question: bytes, watched: bytes | None = None) -> tuple[int, bytes]:
-        """Return the host's index and its answer, once it has news. Raises `ApplyError` for an error of the host.
+        """Return the host's index and its answer to a long poll. Raises `ApplyError` for an error of the host.
 
         The client stays at a host that is running the state machine's query for `watched` (rule H5).
         """
@@ -164,6 +179,7 @@ class Session(Route):
         return answered
 
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
+        """Request from the host whether this version of the state machine is in effect, or what prevents that."""
         try:
             encoded = await self.ask_encoded(encode_query(ReportVersion(needed)), EncodedReport, None, stale=stale)
         except ValueError:  # the answer of 0.2.0
@@ -173,14 +189,15 @@ class Session(Route):
         return VersionReport.from_host(encoded)
 
     async def ask(
-        self, question: NodeQuery, hint: Any, seconds: float | None, *, stale: bool, local: bool = False
+        self, question: NodeQuery, hint: object, seconds: float | None, *, stale: bool, local: bool = False
     ) -> Any:
         """Return the host's answer, which has the type `hint`. With `local`, only this machine's node is asked."""
         return await self.ask_encoded(encode_query(question), hint, seconds, stale=stale, local=local)
 
     async def ask_encoded(
-        self, question: bytes, hint: Any, seconds: float | None, *, stale: bool, local: bool = False
+        self, question: bytes, hint: object, seconds: float | None, *, stale: bool, local: bool = False
     ) -> Any:
+        """Send an encoded read request to the host, and decode its answer as the type `hint`. See `ask`."""
         driver = self.started_driver()
         try:
             if local:
@@ -193,15 +210,16 @@ class Session(Route):
 
 
 def refusal_in(error: ApplyError) -> BaseException:
-    """Return what the host has raised for a question."""
+    """Return the exception that the host has raised for a read request. The driver wraps it in an `ApplyError`."""
     cause = error.__cause__ or error
     return from_node(cause) if isinstance(cause, NotCommittedError) else cause
 
 
 class ResultDecoder:
-    """Replaces the state machine in a client's core: decodes the results and answers that the connected node sends."""
+    """Replaces the state machine in a client's driver: decodes the results that the host sends."""
 
     def apply(self, entry: Entry) -> Any:
+        """Return the result that `entry.data` holds, or raise the exception that it holds."""
         if entry.kind != APPLICATION:
             return entry.index, _outcomes.unwrap_result(entry.data)  # the back end knows the type, and decodes it
         try:
@@ -212,5 +230,5 @@ class ResultDecoder:
             raise
 
     def _is_refusal(self, _: Entry, error: BaseException) -> bool:
-        """Whether the core need not log `error`, whose caller was cancelled."""
+        """Whether the driver need not log `error`, whose caller was cancelled."""
         return is_declared(error) or isinstance(error, UnreadableResultError)

@@ -9,13 +9,16 @@ import abc
 import asyncio
 import dataclasses
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast, final
 
 from ..._binding._errors import ApplyError, ConfigError
-from ..._binding._log._backend import Outgoing
+from ..._binding._log._backend import HostResult
 from ..._binding._log._log import Log
+from ..._binding._log._proposal import Proposal
 from ..._binding._log._route import Route, not_sent_error
 from ..._binding._runtime._deadline import Deadline
+from ..._binding._wire._entries import OBJECT
+from ..._core import ProposalOptions
 from .._wire._pages import Page
 from .._wire._queries import Browse
 from .._wire._transactions import Commit, Guarded, Reading, ReadRequest
@@ -32,12 +35,23 @@ CHECK_AGAIN_S: Final = 0.5
 
 _FIRST_PAUSE_S: Final = 0.005
 
+_NO_LOCK: Final = (0, 0, 0)
+"""The fence of a `Compound` whose caller holds no lock. It always holds, and needs the same format as any other fence
+(rule R1)."""
+
+CHECKED_COMMAND: Final = ProposalOptions(kind=OBJECT)
+CHECKED_COMPOUND: Final = ProposalOptions(kind=OBJECT, fence=_NO_LOCK)
+# A client's host checks the arguments and the version of these before it proposes them, and may decline them.
+UNCHECKED_COMMAND: Final = ProposalOptions(kind=OBJECT, unchecked=True)
+UNCHECKED_COMPOUND: Final = ProposalOptions(kind=OBJECT, unchecked=True, fence=_NO_LOCK)
+
 T = TypeVar("T")
 
 Call: TypeAlias = tuple["Replicated", str, tuple[Any, ...], dict[str, Any]]
 """An object, the name of a command or query, and the arguments."""
 
 
+@final
 @dataclasses.dataclass(slots=True)
 class Compound:
     """A transaction, or a command with a key or a fence."""
@@ -49,7 +63,8 @@ class Compound:
     """The command of each of its steps."""
 
 
-Request: TypeAlias = Call | Compound
+ObjectRequest: TypeAlias = Call | Compound
+"""What the objects pass to `Log.send`."""
 
 
 class Answering(Protocol):
@@ -76,28 +91,30 @@ class Backend(abc.ABC):
     # The steps of `Log.send`
 
     @abc.abstractmethod
-    def prepare(self, request: Request) -> Outgoing | None:
-        """Encode a request. Return None if that needs `negotiate`."""
+    def encode(self, request: ObjectRequest) -> Proposal | None:
+        """Encode a request without waiting. Return None if only `negotiate` can encode it."""
 
     @abc.abstractmethod
-    async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
-        """Wait until all serving members can apply a request in some version, and encode it in that."""
+    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> Proposal:
+        """Wait until all serving members can apply a request in some version, and encode it in that version."""
 
-    def subjects_of(self, request: Request) -> dict[str | None, Replicated]:
+    def subjects_of(self, request: ObjectRequest) -> dict[str | None, Replicated]:
+        """Return the objects that a request writes to, by name."""
         if isinstance(request, Compound):
             return {method.target._name: method.target for method in request.methods}
-        return {request[0]._name: request[0]}
+        target, *_ = request
+        return {target._name: target}
 
-    async def reserve(self, request: Request, data: bytes, version: Method | None, deadline: Deadline) -> int:
-        """Wait until the voters have memory for a request, and return the bytes that it counts for."""
+    async def reserve_memory(self, proposal: Proposal, deadline: Deadline) -> int:
+        """Wait until all voters have memory for a proposal, and return its size. For a session, the host does that."""
         return 0
 
-    def decode(self, request: Request, version: Method | None, result: Any) -> Any:
-        """Return a result with its declared type. Called for remote routes."""
-        return result
+    def decode(self, proposal: Proposal, result: HostResult) -> Any:
+        """Return the result that a host has sent, with its declared type. Only the back end of a session gets one."""
+        raise NotImplementedError
 
-    def cause_of(self, error: ApplyError, version: Method | None) -> BaseException | None:
-        """Return what a command has raised, with its declared class."""
+    def cause_of(self, proposal: Proposal, error: ApplyError) -> BaseException | None:
+        """Return the exception that a command has raised, with the class that it declares."""
         return error.__cause__
 
     # Objects and queries

@@ -44,8 +44,7 @@ class ObjectLog:
     def of(log: Log) -> ObjectLog:
         if log.object_log is None:
             log.object_log = MovingObjectLog(log) if log.can_move else ObjectLog(log)
-        found: ObjectLog = log.object_log
-        return found
+        return log.object_log
 
     def current(self) -> Backend:
         """Return the back end for a new command."""

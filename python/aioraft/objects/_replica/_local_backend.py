@@ -7,14 +7,22 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Literal, TypeVar, cast
 
 from ..._binding._errors import ConfigError, ReadTimeoutError
-from ..._binding._log._backend import Outgoing
 from ..._binding._log._log import Log
+from ..._binding._log._proposal import Proposal
 from ..._binding._replica._replica import Replica
 from ..._binding._runtime._deadline import Deadline
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
-from .._log._backend import Backend, Call, Compound, Request, pause_for_admission
+from .._log._backend import (
+    CHECKED_COMMAND,
+    CHECKED_COMPOUND,
+    Backend,
+    Call,
+    Compound,
+    ObjectRequest,
+    pause_for_admission,
+)
 from .._log._object_log import ObjectLog
 from .._tables._listing import Listing
 from .._wire._pages import Page
@@ -59,42 +67,45 @@ class LocalBackend(Backend):
 
     # The steps of `Log.send`
 
-    def prepare(self, request: Request) -> Outgoing | None:
-        if not isinstance(request, tuple):
-            return self._prepare_compound(request)
+    def encode(self, request: ObjectRequest) -> Proposal | None:
+        if type(request) is Compound:
+            return self._encode_compound(request)
         target, name, args, kwargs = request
-        method, budget = self._agreed.get((target._name, name)), self.route.budget
+        method = self._agreed.get((target._name, name))
+        budget = self.route.budget
         if method is None or budget is None:
             return None
-        data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
+        data = method.head + method.signature.encode(args, kwargs)
         if method.may_lose_fields:
             self._answers.admission.check_overwrite(method, data)
         # The usual case of `MemoryGate.check`, inlined.
+        size_bytes = method.short_growth_bytes
         if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
-            return data, method, size_bytes, False, False
+            return Proposal(request, data, CHECKED_COMMAND, method, size_bytes)
         admitted_bytes = None if self.route.started_driver().full else self._running.memory_gate.admit_now(method, data)
-        return data, method, admitted_bytes, False, False
+        return Proposal(request, data, CHECKED_COMMAND, method, admitted_bytes)
 
-    def _prepare_compound(self, compound: Compound) -> Outgoing:
+    def _encode_compound(self, compound: Compound) -> Proposal:
         """Encode a transaction, or a command with a key or a fence. Its steps have their versions already."""
         admitted = self._answers.admission.check_record(compound.content)
-        reserved_bytes = None if isinstance(admitted, str) else admitted  # a text says why it must wait in `reserve`
-        return entry_of(compound.content), None, reserved_bytes, False, True
+        memory_bytes = None if isinstance(admitted, str) else admitted  # a text says why it must wait
+        return Proposal(compound, entry_of(compound.content), CHECKED_COMPOUND, memory_bytes=memory_bytes)
 
-    async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
-        method, data = await self._running.rollout.negotiator.negotiate_version(
-            *cast(Call, request), deadline.seconds()
-        )
+    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> Proposal:
+        call = cast(Call, request)  # `encode` takes every `Compound`, and a node declines nothing
+        method, data = await self._running.rollout.negotiator.negotiate_version(*call, deadline.seconds())
         self._answers.admission.check_overwrite(method, data)
-        return data, method, None, False, False
+        return Proposal(request, data, CHECKED_COMMAND, method, memory_bytes=None)
 
-    async def reserve(self, request: Request, data: bytes, version: Method | None, deadline: Deadline) -> int:
-        if isinstance(request, tuple):
-            return await self._running.memory_gate.admit(cast(Method, version), data, deadline.seconds())
-        pause_s = 0.0  # it may wait for a member's build too, so it must not hold up others in the line of the gate
-        while isinstance(admitted := self._answers.admission.check_record(request.content), str):
+    async def reserve_memory(self, proposal: Proposal, deadline: Deadline) -> int:
+        if proposal.method is not None:
+            return await self._running.memory_gate.admit(proposal.method, bytes(proposal.data), deadline.seconds())
+        # A compound may wait for a member's build too, so it polls instead of blocking the gate's queue.
+        compound = cast(Compound, proposal.request)
+        pause_s = 0.0
+        while isinstance(admitted := self._answers.admission.check_record(compound.content), str):
             self.route.running_driver()
-            pause_s = await pause_for_admission(request.what, admitted, pause_s, deadline)
+            pause_s = await pause_for_admission(compound.what, admitted, pause_s, deadline)
         return admitted
 
     # Objects and queries

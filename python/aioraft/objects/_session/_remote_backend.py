@@ -30,8 +30,9 @@ from ..._binding._errors import (
     RemoteError,
     UnreadableValueError,
 )
-from ..._binding._log._backend import Outgoing
+from ..._binding._log._backend import HostResult
 from ..._binding._log._log import Log
+from ..._binding._log._proposal import Proposal
 from ..._binding._log._route import before_sending
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._session._session import Session, refusal_in
@@ -43,7 +44,18 @@ from .._classes._methods import Method
 from .._classes._replicated import Replicated, check_object_name, check_objects, check_target
 from .._classes._stale_read_guard import hide_state
 from .._evolution._rollout._session_type_ids import SessionTypeIds
-from .._log._backend import Answering, Backend, Call, Compound, Request, pause_for_admission
+from .._log._backend import (
+    CHECKED_COMMAND,
+    CHECKED_COMPOUND,
+    UNCHECKED_COMMAND,
+    UNCHECKED_COMPOUND,
+    Answering,
+    Backend,
+    Call,
+    Compound,
+    ObjectRequest,
+    pause_for_admission,
+)
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
 from .._progress import Progress
@@ -189,31 +201,32 @@ class RemoteBackend(Backend):
 
     # The steps of `Log.send`
 
-    def prepare(self, request: Request) -> Outgoing | None:
-        if isinstance(request, tuple):
-            target, name, args, kwargs = request
-            method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
-            arguments = method.signature.encode(args, kwargs)
-            if len(arguments) > self.config.max_entry_bytes:
-                self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
-            if self._type_ids.must_wait(method.target):
-                return None
-            return method.head + arguments, method, 0, True, False
-        return entry_of(request.content), None, 0, True, True
+    def encode(self, request: ObjectRequest) -> Proposal | None:
+        if type(request) is Compound:
+            return Proposal(request, entry_of(request.content), UNCHECKED_COMPOUND)
+        target, name, args, kwargs = request
+        method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
+        arguments = method.signature.encode(args, kwargs)
+        if len(arguments) > self.config.max_entry_bytes:
+            self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
+        if self._type_ids.must_wait(method.target):
+            return None
+        return Proposal(request, method.head + arguments, UNCHECKED_COMMAND, method)
 
-    async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
+    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> Proposal:
         if isinstance(request, Compound):
-            return await self._admit_record(request, deadline), None, 0, False, True
+            return Proposal(request, await self._admit_record(request, deadline), CHECKED_COMPOUND)
+        given, name, args, kwargs = request
         arguments = None if declined is None else split_header(declined)[1]
-        call = self.own(request[0]), *request[1:]
+        target = self.own(given)
         if declined is None and self._type_ids.queued.is_holding:
-            signature = self._look_up(*call[:2])[0].signature
-            arguments = signature.encode(*call[2:])  # now, since the caller's values may change meanwhile
-            await self._wait_for_introductions(signature.what, deadline)
-            method, _ = self._look_up(*call[:2])  # the introduction may have changed its header
-            return method.head + arguments, method, 0, True, False
-        method, arguments = await self._choose(call, arguments, deadline, is_trial=False)
-        return method.head + arguments, method, 0, False, False
+            method, _ = self._look_up(target, name)
+            arguments = method.signature.encode(args, kwargs)  # now, since the caller's values may change meanwhile
+            await self._wait_for_introductions(method.signature.what, deadline)
+            method, _ = self._look_up(target, name)  # the introduction may have changed its header
+            return Proposal(request, method.head + arguments, UNCHECKED_COMMAND, method)
+        method, arguments = await self._choose((target, name, args, kwargs), arguments, deadline, is_trial=False)
+        return Proposal(request, method.head + arguments, CHECKED_COMMAND, method)
 
     async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
         with before_sending(what, lambda: "no node responded in time"):
@@ -273,18 +286,20 @@ class RemoteBackend(Backend):
                 pause_s = await pause_for_admission(record.what, reason, pause_s, deadline)
         return question.entry
 
-    def decode(self, request: Request, version: Method | None, result: Any) -> Any:
-        if version is not None:
+    def decode(self, proposal: Proposal, result: HostResult) -> Any:
+        index, encoded = result
+        if (method := proposal.method) is not None:
             try:
-                return version.signature.read(result[1])
+                return method.signature.read(encoded)
             except ValueError as error:
-                message = f"{version.signature.what} returned a type that this client's class does not declare"
-                raise ApplyError(f"{message}, and was applied", result[0]) from error
-        is_transaction = isinstance(request, Compound) and isinstance(request.content, Commit)
-        return (_decision_decoder() if is_transaction else decoder_of(_RECEIPT))(result[1])
+                message = f"{method.signature.what} returned a type that this client's class does not declare"
+                raise ApplyError(f"{message}, and was applied", index) from error
+        is_transaction = type(proposal.request) is Compound and isinstance(proposal.request.content, Commit)
+        return (_decision_decoder() if is_transaction else decoder_of(_RECEIPT))(encoded)
 
-    def cause_of(self, error: ApplyError, version: Method | None) -> BaseException | None:
-        return error.__cause__ and revive(error.__cause__, () if version is None else version.signature.raises)
+    def cause_of(self, proposal: Proposal, error: ApplyError) -> BaseException | None:
+        declared = () if proposal.method is None else proposal.method.signature.raises
+        return error.__cause__ and revive(error.__cause__, declared)
 
     # Queries
 

@@ -15,7 +15,7 @@ from typing import Final, Generic, cast
 from ..._binding._codec._values import decoder_of
 from ..._binding._errors import MissedMessagesError, RaftError, UnreadableValueError
 from ..._binding._log._log import Log
-from ..._binding._log._subscription_start import Start
+from ..._binding._log._subscription_start import SubscriptionStart
 from ..._binding._runtime import runtime
 from ..._binding._runtime._tasks import start_task
 from .._classes._replicated import Replicated
@@ -41,7 +41,7 @@ class Inbox(Generic[V]):
         self.pattern = pattern
         self.through = after
         """It has had all its messages up to this position; while it is live, also up to that of the feed."""
-        self.start: Start | None = None
+        self.start: SubscriptionStart[str] | None = None
         """Set while it waits for its first position."""
         self.messages: list[Message[V]] = []
         self.size_bytes = 0
@@ -95,7 +95,7 @@ class Feed(Generic[V]):
         if (log := home.open_log) is None:
             raise home.refusal("Topic.subscribe")
         _ = log.base.driver().stopped, asyncio.get_running_loop()  # these raise outside of the node's event loop
-        inbox.start = start = Start.now(log.base, self._topic._name, self._topic, _read_position)
+        inbox.start = start = SubscriptionStart.now(log.base, self._topic._name, self._topic, _read_position)
 
         def end(read: asyncio.Task[None]) -> None:
             inbox.start, inbox.through = None, start.position

@@ -19,9 +19,9 @@ from ..._binding._config import Timeout, resolve_timeout
 from ..._binding._errors import OutcomeUnknownError
 from ..._binding._log._claims import Claim
 from ..._binding._log._log import Log
-from ..._binding._log._route import Plain
+from ..._binding._log._proposal import PlainCommand, Request
 from ..._binding._wire._entries import Data
-from ...objects._log._backend import Call, Compound, Request
+from ...objects._log._backend import Call, Compound
 from ...objects._log._object_log import MovingObjectLog, ObjectLog
 from ...objects._queues._consumer import Consumer
 from ...objects._queues._running_job import HeldJob
@@ -93,9 +93,7 @@ class Calls:
 
     # The wrappers. They look at the stack at once, because another task may await their result.
 
-    def _send(
-        self, real: _Method, log: Log, request: Request | Plain, timeout: Timeout, *rest: object
-    ) -> Awaitable[Any]:
+    def _send(self, real: _Method, log: Log, request: Request, timeout: Timeout, *rest: object) -> Awaitable[Any]:
         step = self._step(_name_of(request), _caller())
         return self._write(step, lambda: real(log, request, timeout, *rest), log, timeout)
 
@@ -157,7 +155,7 @@ def _caller() -> FrameType:
     return sys._getframe(3)
 
 
-def _name_of(request: Request | Plain) -> str:
-    if isinstance(request, Plain):
+def _name_of(request: Request) -> str:
+    if isinstance(request, PlainCommand):
         return "propose"
     return request.what if isinstance(request, Compound) else f"{type(request[0]).__name__}.{request[1]}"

@@ -11,6 +11,7 @@ use super::DriverHandle;
 use crate::app_channel::measures::Limit;
 use crate::app_channel::{Proposal, Request, Token, UNCHECKED_TOKEN};
 use crate::bridge::calls::pending::{ProposalList, SentProposal, Waiter, ENCODE_TOKEN};
+use crate::bridge::calls::proposal_options::ProposalOptions;
 use crate::bridge::convert::errors::{self, ProposalTooLargeError};
 use crate::bridge::convert::payload;
 use crate::bridge::convert::payload::Prefix;
@@ -19,9 +20,9 @@ use crate::bridge::process::owner::ForeignThread;
 use crate::engine::log::command::{Command, CommandKind};
 use crate::hints::{AwaitableOf, Data, FutureOf, Items, Nothing};
 
-/// How a command is proposed.
+/// How a command is passed to the driver.
 #[derive(Default)]
-struct ProposalOptions {
+struct Submission {
     /// The flags of its token.
     flags: Token,
     /// The only term in which it may be appended.
@@ -60,42 +61,31 @@ impl DriverHandle {
         this.check_call(py)?;
         let command = this.make_command(&data, kind, key, fence)?;
         let future = this.futures.create(py)?;
-        Self::send_proposal(slf, &future, command, timeout, ProposalOptions::default())?;
+        Self::send_proposal(slf, &future, command, timeout, Submission::default())?;
         Ok(future.into())
     }
 
     /// Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
-    /// it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
-    ///
-    /// With `term`, a node appends the command only while it leads in that term, and otherwise the call fails with
-    /// `LockLostError`. With `encode_result`, a node passes the result through
-    /// `aioraft._binding._wire._outcomes.copy_result` before it applies another entry.
-    #[pyo3(signature = (
-        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false,
-        fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = false
-    ))]
-    #[allow(clippy::too_many_arguments)] // an object for the options would cost each proposal a call in Python
+    /// it. `Log.send` ends here.
+    #[pyo3(signature = (data, timeout: "float | None", options: "ProposalOptions | None" = None, /))]
     fn propose_in_task<'py>(
         slf: &Bound<'py, Self>,
         data: Data<'_, 'py>,
         timeout: Option<f64>,
-        kind: u8,
-        key: Option<&[u8]>,
-        unchecked: bool,
-        fence: Option<payload::Fence>,
-        term: Option<u64>,
-        encode_result: bool,
+        options: Option<&ProposalOptions>,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
         let py = slf.py();
         let this = slf.get();
         this.check_call(py)?;
-        let command = this.make_command(&data, kind, key, fence)?;
-        let mut options = ProposalOptions { flags: this.encode_flag(encode_result), term, needs_capacity: false };
-        if unchecked && this.identity.is_client {
-            options.flags |= UNCHECKED_TOKEN;
+        let options = options.unwrap_or(ProposalOptions::plain());
+        let command = this.make_command(&data, options.kind, options.key.as_deref(), options.fence)?;
+        let mut flags = this.encode_flag(options.encodes_result);
+        if options.is_unchecked && this.identity.is_client {
+            flags |= UNCHECKED_TOKEN;
         }
+        let submission = Submission { flags, term: options.term, needs_capacity: false };
         let future = this.futures.create_for_task(py)?;
-        Self::send_proposal(slf, &future, command, timeout, options)?;
+        Self::send_proposal(slf, &future, command, timeout, submission)?;
         Ok(future.into())
     }
 
@@ -113,9 +103,9 @@ impl DriverHandle {
         this.check_call(py)?;
         // On a full node this copy is wasted. Checking first would cost every other proposal a second lock.
         let command = this.copy_command(py, &data.0, Prefix::Kind(CommandKind::Application))?;
-        let options = ProposalOptions { flags: this.encode_flag(encode_result), term: None, needs_capacity: true };
+        let submission = Submission { flags: this.encode_flag(encode_result), term: None, needs_capacity: true };
         let future = this.futures.create_for_task(py)?;
-        let is_sent = Self::send_proposal(slf, &future, command, timeout, options)?;
+        let is_sent = Self::send_proposal(slf, &future, command, timeout, submission)?;
         Ok(is_sent.then(|| future.into()))
     }
 
@@ -178,21 +168,16 @@ impl DriverHandle {
 
     /// Propose each of `items`, in no particular order and not atomically. The future resolves with a list of the
     /// result or exception of each item, in order. If this raises, no item is proposed. All else is as for
-    /// `propose_in_task`.
-    #[pyo3(signature = (
-        items, timeout: "float | None", kind: "int" = 1, fence: "tuple[int, int, int] | None" = None,
-        term: "int | None" = None, encode_result: "bool" = false
-    ))]
+    /// `propose_in_task`, but the options `key` and `unchecked` are ignored.
+    #[pyo3(signature = (items, timeout: "float | None", options: "ProposalOptions | None" = None))]
     fn propose_many<'py>(
         &self,
         items: Items<'_, 'py>,
         timeout: Option<f64>,
-        kind: u8,
-        fence: Option<payload::Fence>,
-        term: Option<u64>,
-        encode_result: bool,
+        options: Option<&ProposalOptions>,
     ) -> PyResult<FutureOf<'py, Vec<Py<PyAny>>>> {
         let py = items.0.py();
+        let &ProposalOptions { kind, fence, term, encodes_result, .. } = options.unwrap_or(ProposalOptions::plain());
         self.check_call(py)?;
         let prefix = Prefix::Kind(payload::parse_kind(kind)?);
         let copies = items.0.try_iter()?.map(|item| self.copy_command(py, &item?, prefix));
@@ -219,7 +204,7 @@ impl DriverHandle {
         let proposals = commands.into_iter().enumerate().map(|(position, command)| {
             let sent = SentProposal { bytes: command.payload().len(), begun_ns };
             let token = state.calls.add_proposal(Waiter::Item { list, position, sent }, sent.bytes);
-            Proposal { token: token | self.encode_flag(encode_result), command, deadline_ns }
+            Proposal { token: token | self.encode_flag(encodes_result), command, deadline_ns }
         });
         let proposals: Vec<_> = proposals.collect();
         drop(state);
@@ -267,7 +252,7 @@ impl DriverHandle {
         future: &Bound<'_, PyAny>,
         command: Command,
         timeout: Option<f64>,
-        ProposalOptions { flags, term, needs_capacity }: ProposalOptions,
+        Submission { flags, term, needs_capacity }: Submission,
     ) -> PyResult<bool> {
         let py = slf.py();
         let this = slf.get();

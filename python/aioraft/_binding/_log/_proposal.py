@@ -1,0 +1,61 @@
+"""The two forms of a write on its way through `Log.send`: a `Request` from the caller, and an encoded `Proposal`."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import TYPE_CHECKING, Final, TypeAlias, final
+
+from ..._core import ProposalOptions
+from .._wire._entries import Data
+
+if TYPE_CHECKING:
+    from .._objects_layer import Method, ObjectRequest
+
+_PLAIN: Final = ProposalOptions()
+_PLAIN_WITH_ENCODED_RESULT: Final = ProposalOptions(encode_result=True)
+
+
+def plain_options(*, has_typed_result: bool) -> ProposalOptions:
+    """Return the options of a state machine's command that has no idempotency key and no fence."""
+    return _PLAIN_WITH_ENCODED_RESULT if has_typed_result else _PLAIN
+
+
+@final
+@dataclasses.dataclass(slots=True)
+class PlainCommand:
+    """A command for the application's state machine, as given to `Calls.propose`."""
+
+    data: Data
+    key: str | None
+    """The idempotency key."""
+    has_typed_result: bool = False
+    """Whether the caller has passed `result=`. A node then returns a `CopiedResult`, encoded right after `apply`."""
+
+    def encode(self) -> Proposal | None:
+        """Return the proposal for this command, or None if it has a key.
+
+        An encoded key contains its lifetime, which a client must first request from its host (`SlowPath`).
+        """
+        if self.key is not None:
+            return None
+        return Proposal(self, self.data, plain_options(has_typed_result=self.has_typed_result))
+
+
+Request: TypeAlias = "PlainCommand | ObjectRequest"
+"""What a caller writes: bytes for the state machine, or a command or transaction of replicated objects."""
+
+
+@dataclasses.dataclass(slots=True)
+class Proposal:
+    """A request that is encoded for the driver."""
+
+    request: Request
+    data: Data
+    """The payload of the log entry."""
+    options: ProposalOptions
+    method: Method | None = None
+    """For a single command of an object, the version in which it was encoded. That version decodes the result."""
+    memory_bytes: int | None = 0
+    """What the proposal counts for in the node's memory `Budget`, or None if it must wait for that memory."""
+    is_declined: bool = False
+    """Whether a client's host has checked the proposal and declined it, so that it must be encoded again."""
