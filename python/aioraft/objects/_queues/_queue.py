@@ -473,15 +473,15 @@ class Queue(QueueState[V]):
         return None if record.ending is None else (self._status_of_job(number), record.result and show(record.result))
 
     @query
-    def _has_result_shape(self, schema_id: bytes, **_: Unpack[Reads]) -> bool | None:
+    def _has_result_shape(self, shape_id: bytes, **_: Unpack[Reads]) -> bool | None:
         """Return None while results must be bare: a former release may have to serve them."""
-        return schema_id.hex() in self._result_shapes if self._home._is_gate_open else None
+        return shape_id.hex() in self._result_shapes if self._home._is_gate_open else None
 
     @command
     @since_level(GATE_LEVEL)
-    def _add_result_shape(self, schema: bytes) -> None:
+    def _add_result_shape(self, shape: bytes) -> None:
         """It is taken at the memory limit too: there is one for each class that handlers return."""
-        self._result_shapes.setdefault(schema[:SCHEMA_ID_BYTES].hex(), schema)
+        self._result_shapes.setdefault(shape[:SCHEMA_ID_BYTES].hex(), shape)
 
     # For consumers: see `QueueCalls`
 

@@ -42,7 +42,7 @@ class ObjectsApplier(Applier):
     def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> Objects:
         objects = self._objects
         objects.route, objects._backend, objects.replay, objects._raised = route, self._backend, replay, raised
-        objects._machine_guard = self._replica.machine_guard
+        objects._aioraft_machine_guard = self._replica.machine_guard
         return objects
 
     def attach(self, context: ReplicaContext) -> None:

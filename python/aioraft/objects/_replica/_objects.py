@@ -132,7 +132,7 @@ class Objects(StateMachine[Any]):
         self._alarm: float | None = None
         self.replay: ReplayCheck | None = None
         self._raised: ApplyFailures | None = None
-        self._machine_guard: MissingMachineGuard | None = None
+        self._aioraft_machine_guard: MissingMachineGuard | None = None
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
@@ -208,7 +208,7 @@ class Objects(StateMachine[Any]):
             self.lookup,
             self.copies.background_proposals,
             has_state_machine=self.own is not None,
-            machine_guard=self._machine_guard,
+            machine_guard=self._aioraft_machine_guard,
         )
         watches = WatchAnnouncer(context, lambda name: announcements.encode(context.id, watched_object=name))
         self._running = RunningReplica(context, memory_gate, rollout, watches, self._on_end)
@@ -358,8 +358,8 @@ class Objects(StateMachine[Any]):
 
     def snapshot(self) -> SnapshotData:
         """Return the state of all objects, and of the application's state machine."""
-        if self._machine_guard is not None:
-            self._machine_guard.check_snapshot()
+        if self._aioraft_machine_guard is not None:
+            self._aioraft_machine_guard.check_snapshot()
         if self._running is not None:
             self._announcements.forget_former_members(self._running.context.members())
         return self._snapshot_codec.take(self._progress.entry, self.copies.migrated)
@@ -490,8 +490,8 @@ class Objects(StateMachine[Any]):
         if entry.kind == TIME:
             return self._receive(entry)
         if self.own is None:
-            if self._machine_guard is not None:
-                self._machine_guard.check_command(entry)
+            if self._aioraft_machine_guard is not None:
+                self._aioraft_machine_guard.check_command(entry)
             if self.replay is not None:
                 self.replay.covers_results = False
             raise ConfigError("these nodes have no state_machine that could apply it: call one of their objects")
@@ -518,8 +518,8 @@ class Objects(StateMachine[Any]):
             announcement = self._announcements.receive(entry.data)
         except TypeChanged as error:
             raise ObjectsMismatch(str(error)) from None
-        if self._machine_guard is not None:
-            self._machine_guard.receive_note(announcement.node, announcement.digest_report)
+        if self._aioraft_machine_guard is not None:
+            self._aioraft_machine_guard.receive_note(announcement.node, announcement.digest_report)
         if announcement.digest_report is not None:
             self.copies.receive(entry, announcement.node, announcement.digest_report, self._digests_for_comparison)
             return

@@ -122,7 +122,7 @@ class World:
         self._faults: Mapping[str, int] = {}
         self._calls: Calls
         self._rollbacks: Rollbacks
-        self._readiness: Readiness
+        self.__readiness: Readiness
 
     def run(
         self,
@@ -164,7 +164,7 @@ class World:
 
         async def script() -> None:
             spares = self.machines[self._founders + self._clients :]
-            day = BadDay(self._site.scheduler, self.machines, spares, self._rollbacks, self._readiness)
+            day = BadDay(self._site.scheduler, self.machines, spares, self._rollbacks, self.__readiness)
             visits = None if visitor is None else Visits(self._site.scheduler, self.machines, visitor)
             self._calls.faults.begin(self.seed, seconds, kinds)
             await day.run(seconds, kinds & FAULTS.keys(), builds)
@@ -257,18 +257,18 @@ class World:
                 modules = stack.enter_context(own_modules(list(self._applications.values()), self._environment))
                 scheduler.on_enter = modules.enter
             self._calls, self._rollbacks = Calls(site), Rollbacks(site, self.machines)
-            self._readiness = Readiness(site, self.machines)
+            self.__readiness = Readiness(site, self.machines)
             with simulated(site, self.seed, held_datetime_methods()), self._calls.watched():
                 with contextlib.ExitStack() as watchers:
                     if deploys:
-                        watchers.enter_context(self._readiness.migrations.watched())
+                        watchers.enter_context(self.__readiness.migrations.watched())
                         watchers.enter_context(self._rollbacks.watched())
                         watchers.enter_context(SnapshotExchange(site).watched())
                     scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
                 failure, story, seconds = scheduler.failure, scheduler.story.events(), scheduler.now_ns / 1e9
                 trace, applied, leaders, restored = scheduler.machines.summary()
                 # What these refer to must be freed inside the simulation.
-                del self._calls, self._rollbacks, self._readiness
+                del self._calls, self._rollbacks, self.__readiness
                 if failure is None:
                     directing.result()
         if failure is not None:

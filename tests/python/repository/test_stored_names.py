@@ -1,0 +1,65 @@
+"""Names that are data are those of release 0.4.0, and base classes have no new private name that a subclass may use."""
+
+import asyncio
+import base64
+import json
+import pickle
+import re
+import sys
+
+import pytest
+
+import names_archive
+
+RELEASED = json.loads(names_archive.ARCHIVE.read_text())
+
+
+@pytest.fixture(scope="module")
+def values():
+    return asyncio.run(names_archive.held_values())
+
+
+def released_part(found, section):
+    return {name: found.get(name) for name in RELEASED[section]}
+
+
+def test_public_classes_and_functions_keep_their_paths_in_pickles():
+    assert released_part(names_archive.public_paths(), "public paths") == RELEASED["public paths"]
+
+
+def test_exceptions_keep_their_names_in_pickles_and_on_the_wire():
+    assert released_part(names_archive.exceptions(), "exceptions") == RELEASED["exceptions"]
+
+
+def test_ready_made_objects_keep_the_names_in_their_entries_and_snapshots():
+    found = names_archive.object_members()
+    for kind, members in RELEASED["object members"].items():
+        assert not set(members) - set(found[kind]), kind
+
+
+@pytest.mark.skipif("{}.{}".format(*sys.version_info) != RELEASED["python"], reason="they cover bytecode")
+def test_code_digests_are_unchanged():
+    assert names_archive.code_digests() == RELEASED["code digests"]
+
+
+def test_values_that_applications_hold_keep_their_class_names(values):
+    assert names_archive.class_names(values) == RELEASED["class names"]
+
+
+@pytest.mark.parametrize("name", names_archive.PICKLED)
+def test_a_released_pickle_is_read_and_its_classes_keep_their_paths(values, name):
+    released = base64.b64decode(RELEASED["pickles"][name])
+    loaded = pickle.loads(released)
+    assert type(loaded) is type(values[name])
+    assert repr(loaded)  # fails for a field that has another name now
+    assert names_archive.names_in_pickle(pickle.dumps(loaded)) == names_archive.names_in_pickle(released)
+
+
+def test_a_new_private_name_of_a_base_class_cannot_capture_an_attribute_of_a_subclass():
+    """It must have the prefix `_aioraft_`, or two leading underscores, to which Python adds the name of the class."""
+    is_safe = re.compile(r"_aioraft_|_[A-Z]\w*__|__\w+__$").match
+    new = {
+        kind: [name for name in members if name not in RELEASED["private members"][kind].split() and not is_safe(name)]
+        for kind, members in names_archive.private_members().items()
+    }
+    assert not {kind: names for kind, names in new.items() if names}
