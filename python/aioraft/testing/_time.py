@@ -157,10 +157,10 @@ class ClusterTime:
         """Return the leader of a log, if it is in touch with a majority."""
         copies = self._copies(group)
         for copy in sorted(copies, key=lambda copy: -copy.context.driver.leadership[1]):
-            if copy.context.driver.leadership[2] == copy.site.id:
+            if copy.context.driver.leadership[2] == copy.context.id:
                 voters = {number for number, member in copy.context.members().items() if member.votes}
                 if 2 * sum(
-                    it.context.id in voters and self._are_in_touch(copy.site.id, it.site.id) for it in copies
+                    it.context.id in voters and self._are_in_touch(copy.context.id, it.context.id) for it in copies
                 ) > len(voters):
                     return copy
         return None
@@ -180,7 +180,7 @@ class ClusterTime:
                 *(it.context.driver.read_barrier(0.02) for it in self._copies(group)), return_exceptions=True
             )
             await asyncio.sleep(POLL_S)
-        reached = [copy for copy in self._copies(group) if self._are_in_touch(leader.context.id, copy.site.id)]
+        reached = [copy for copy in self._copies(group) if self._are_in_touch(leader.context.id, copy.context.id)]
         await asyncio.gather(*(copy.context.driver.read_barrier(None) for copy in reached), return_exceptions=True)
         return leader
 
@@ -205,7 +205,7 @@ class ClusterTime:
     async def _propose_skip(self, leader: Replica, group: int, seconds: float) -> None:
         live: list[int] = []
         for copy in self._copies(group):
-            if self._are_in_touch(leader.context.id, copy.site.id):
+            if self._are_in_touch(leader.context.id, copy.context.id):
                 live.append(copy.context.id)
             elif copy.held is not None:  # rule L1: it must give up its locks before others get them
                 copy.held._leases.renewed_at -= seconds

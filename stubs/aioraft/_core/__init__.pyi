@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -594,20 +594,16 @@ class DriverHandle:
 
         Returns False while the node is `full`, and proposes nothing then.
         """
-    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = False) -> Awaitable[Any]:
+    def propose_in_task(self, data: bytes | bytearray | memoryview, timeout: "float | None", options: "ProposalOptions | None" = None, /) -> Awaitable[Any]:
         """
         Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
-        it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
-
-        With `term`, a node appends the command only while it leads in that term, and otherwise the call fails with
-        `LockLostError`. With `encode_result`, a node passes the result through
-        `aioraft._binding._wire._outcomes.copy_result` before it applies another entry.
+        it. `Log.send` ends here.
         """
-    def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", kind: "int" = 1, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = False) -> Future[list[Any]]:
+    def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", options: "ProposalOptions | None" = None) -> Future[list[Any]]:
         """
         Propose each of `items`, in no particular order and not atomically. The future resolves with a list of the
         result or exception of each item, in order. If this raises, no item is proposed. All else is as for
-        `propose_in_task`.
+        `propose_in_task`, but the options `key` and `unchecked` are ignored.
         """
     def propose_unless_full(self, data: bytes | bytearray | memoryview, timeout: "float | None", encode_result: "bool", /) -> Awaitable[Any] | None:
         """
@@ -1088,6 +1084,29 @@ class Machines:
     def use_loopback(self, /) -> None:
         """
         Let machine 0 run any number of nodes, at the addresses and in the directories that they are given.
+        """
+
+@final
+class ProposalOptions:
+    """
+    How `DriverHandle.propose_in_task` and `propose_many` propose a command. It is immutable, so most proposals share
+    a constant. Private.
+
+    - `kind` becomes `Entry.kind`. It is unused with a `key`, because such a command has a kind of its own.
+    - `key`: of all commands with the same key, only the first is applied, and the others fail with
+      `AppliedWithoutResultError`. `aioraft._binding._wire._entries` encodes it.
+    - `unchecked`: a client's host checks the command first, and may fail it with `DeclinedError`.
+    - `fence`: the owner, the number and the token of a claim. Unless that claim holds its lock at the command's entry,
+      the call fails with `LockLostError`.
+    - `term`: a node appends the command only while it leads in this term, and otherwise the call fails with
+      `LockLostError`.
+    - `encode_result`: a node passes the result through `aioraft._binding._wire._outcomes.copy_result` before it applies
+      another entry.
+    """
+    def __new__(cls, /, *, kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = False) -> ProposalOptions: ...
+    def fenced(self, /, fence: "tuple[int, int, int] | None", term: "int | None") -> ProposalOptions:
+        """
+        Return a copy with this `fence` and `term`. Where one is None, the copy keeps the present value.
         """
 
 @final

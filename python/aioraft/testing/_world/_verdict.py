@@ -147,8 +147,8 @@ def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
     for log, (first, *others) in _copies(machines).items():
         for other in () if log in equal else others:
             where = f"on node {first.node.id} and node {other.node.id}"
-            if first.context.driver.applied != other.site.driver.applied:
-                yield f"{log} is applied through {first.context.driver.applied} and {other.site.driver.applied} {where}"
+            if first.context.driver.applied != other.context.driver.applied:
+                yield f"{log} is applied through {first.context.driver.applied} and {other.context.driver.applied} {where}"
             ours, theirs = _digests(first), _digests(other)
             for part in sorted(ours.keys() & theirs.keys()):
                 if ours[part][0] == theirs[part][0] and ours[part][1] != theirs[part][1]:

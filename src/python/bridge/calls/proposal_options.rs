@@ -19,14 +19,20 @@ use crate::bridge::convert::payload::Fence;
 ///   `LockLostError`.
 /// - `encode_result`: a node passes the result through `aioraft._binding._wire._outcomes.copy_result` before it applies
 ///   another entry.
-#[pyclass(frozen, skip_from_py_object, module = "aioraft._core")]
+#[pyclass(frozen, module = "aioraft._core")]
 #[derive(Clone)]
 pub struct ProposalOptions {
+    /// The number of the command's kind, which is checked when the command is built.
     pub kind: u8,
+    /// The encoded idempotency key.
     pub key: Option<Arc<[u8]>>,
+    /// Whether a client's host has yet to check the command.
     pub is_unchecked: bool,
+    /// The lock under which the command must be applied.
     pub fence: Option<Fence>,
+    /// The only term in which the command may be appended.
     pub term: Option<u64>,
+    /// Whether the result is encoded right after `apply`.
     pub encodes_result: bool,
 }
 

@@ -20,9 +20,9 @@ TIMEOUT_S, SLOW_S = 30, 0.02
 
 @dataclasses.dataclass
 class RefusingOnce:
-    """A core whose `method` fails once, slowly. It records the timeout of each call."""
+    """A driver whose `method` fails once, slowly. It records the timeout of each call."""
 
-    core: object
+    driver: object
     method: str
     error: Exception
     timeouts: list = dataclasses.field(default_factory=list)

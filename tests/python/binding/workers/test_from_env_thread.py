@@ -64,7 +64,7 @@ async def test_a_loop_that_ends_without_aclose_closes_the_node():
 async def test_a_waiting_worker_polls_only_if_the_holder_has_no_bell(monkeypatch, has_bell):
     monkeypatch.setattr(_node_supervisor, "_REVIEW_S", 3600)
     if not has_bell:
-        monkeypatch.setattr(_takeover_signal.Bell, "hold", lambda _: None)
+        monkeypatch.setattr(_takeover_signal.TakeoverSignal, "hold", lambda _: None)
     async with from_env() as first, from_env() as second:
         assert second._node is None
         if has_bell:

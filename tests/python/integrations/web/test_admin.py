@@ -195,7 +195,7 @@ async def test_prometheus_can_scrape_it(server: str, monkeypatch: pytest.MonkeyP
                 assert response.content_type == accepted.partition(";")[0]
                 assert 'aioraft_is_leader{cluster="default",node="1"} 1.0\n' in await response.text()
         monkeypatch.delitem(sys.modules, "aioraft.prometheus")
-        monkeypatch.setitem(sys.modules, "prometheus_client.metrics_driver", None)  # as if it were not installed
+        monkeypatch.setitem(sys.modules, "prometheus_client.metrics_core", None)  # as if it were not installed
         async with session.get(url + "metrics") as response:
             assert response.status == 501
             assert "pip install 'aioraft[prometheus]'" in await response.text()

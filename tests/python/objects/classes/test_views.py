@@ -18,7 +18,7 @@ def test_a_view_takes_over_every_field_of_the_declared_signature(kind):
     schema = kind()._schema()
     declaration = declaration_of(schema)
     held = RegisteredObject(declaration.kind, declaration.keys, [revision_of(declaration, 0)], 0, None)
-    view = SchemaAdapter(held.schema, held.history, 0, schema)
+    view = SchemaAdapter(held.class_schema, held.history, 0, schema)
     names = {*vars(Signature(lambda self: None, {}, "")), *vars(Signature)} - OF_THE_REPLICA - {"result_shape"}
     fields = [it for it in names if it[0] != "_" and not callable(getattr(Signature, it, None))]
     for name, versions in schema.commands.items():
