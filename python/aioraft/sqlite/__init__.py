@@ -18,7 +18,8 @@ logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 # | `_connections` | `self.db`: what it refuses, so that a command cannot escape from its transaction |
 # | `_functions` | SQL's clock, and the functions whose values differ between nodes |
 # | `_simulated_clock` | the clock of reads in a simulation |
-# | `_statements` | reads the text of SQL |
+# | `_sql_tokenizer`, `_sql_normalization` | split SQL into tokens; reduce it to the form of which digests are made |
+# | `_refused_sql`, `_date_rules`, `_rowid_limit` | the statements, date functions and rowids that are rejected |
 # | `_tables`, `_row_scans` | what replicas compare; hashes that for the consistency check |
 # | `_copies` | copies a database for a snapshot, for a restore, and for a comparison |
 # | `_snapshot_space`, `_integrity` | whether a snapshot fits on the disk; whether a file is corrupt |

@@ -15,7 +15,7 @@ from typing import Final
 
 from .. import ConfigError
 from ._connections import Reader, Writer
-from ._statements import first_word, parse_pragma
+from ._sql_normalization import first_word, parse_pragma
 
 _WRITER_SETTINGS: Final = (
     "query_only = OFF",

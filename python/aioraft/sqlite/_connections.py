@@ -23,7 +23,10 @@ from .._binding._runtime._fork_gate import fork_gate
 from ._blobs import RecordingBlob
 from ._callbacks import RecordingConnection
 from ._functions import EqualFunctions
-from ._statements import TEMPORARY, changes_schema, is_plain, split_script, why_refused
+from ._refused_sql import TEMPORARY, is_plain, why_refused
+from ._rowid_limit import ROWID_MAX, last_rowid_error
+from ._sql_normalization import changes_schema
+from ._sql_tokenizer import split_script
 
 C = TypeVar("C", bound=sqlite3.Connection)
 
@@ -41,8 +44,6 @@ _LAST_ROWID: Final = "SELECT last_insert_rowid()" + _UNCHECKED_MARK
 
 _new_cursor: Final = sqlite3.Connection.cursor
 _execute: Final = sqlite3.Cursor.execute
-
-ROWID_MAX: Final = 2**63 - 1
 
 NO_LIMIT: Final = 2**31 - 1
 """`setlimit` reduces this to the maximum with which SQLite was compiled."""
@@ -680,8 +681,6 @@ class _CheckedCursor(sqlite3.Cursor):
         # `executemany` leaves `lastrowid` alone.
         rowid = self.lastrowid if method is _execute else writer.run_own(_LAST_ROWID).fetchall()[0][0]
         if rowid == ROWID_MAX:
-            writer.veto = sqlite3.NotSupportedError(
-                f"after the rowid {ROWID_MAX}, SQLite chooses at random: use a lower one"
-            )
+            writer.veto = last_rowid_error()
             raise writer.veto
         return self

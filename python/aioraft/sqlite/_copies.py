@@ -17,7 +17,8 @@ from ._connections import closed_on_error, connect
 from ._integrity import ABOUT_VALUE, ABOUT_VIRTUAL_TABLE, complaints, is_corruption
 from ._readers import Readers
 from ._snapshot_space import SnapshotSpace
-from ._statements import quoted, sql_digest
+from ._sql_normalization import sql_digest
+from ._sql_tokenizer import quoted
 from ._tables import Tables
 
 SCRATCH_NAME: Final = "scratch"

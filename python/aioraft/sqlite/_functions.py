@@ -9,20 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NoReturn
 
 from ._callbacks import RecordingConnection
+from ._date_rules import DATE_FUNCTIONS, DATE_KEYWORDS
 from ._iso_dates import ISO_FUNCTIONS
-
-DATE_FUNCTIONS: Final = {
-    "date": (0,),
-    "time": (0,),
-    "datetime": (0,),
-    "julianday": (0,),
-    "unixepoch": (0,),
-    "strftime": (1,),
-    "timediff": (0, 1),
-}
-"""Where each has its time values. Modifiers follow the last one."""
-
-DATE_KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
 
 _OF_WHOLE_SECONDS: Final = frozenset({"date", "time", "datetime", "unixepoch"})
 _CACHED_FRACTION_MAX: Final = 0.999

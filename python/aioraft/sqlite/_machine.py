@@ -12,7 +12,7 @@ from .. import ConfigError, Entry, FatalError, StateMachine
 from .._binding._database import EmbeddedDatabase
 from ._compat import UPGRADE_METHODS
 from ._integrity import is_corruption
-from ._statements import sql_digest
+from ._sql_normalization import sql_digest
 from ._store import Store, UnusedDatabase
 from ._transactions import Isolation
 

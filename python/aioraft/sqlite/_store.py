@@ -23,7 +23,8 @@ from ._readers import PinnedRead, Readers, decode_text
 from ._row_scans import RowScanner
 from ._simulated_clock import SimulatedClock
 from ._slow_writes import LoopWrites, SlowWrite
-from ._statements import normalised, recomputes_date
+from ._sql_normalization import normalised
+from ._date_rules import recomputes_date
 from ._transactions import Isolation, Transactions
 from ._wal import Wal
 from ._watchdog import Watchdog

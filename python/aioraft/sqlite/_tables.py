@@ -11,7 +11,8 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from ._statements import normalised, quoted
+from ._sql_normalization import normalised
+from ._sql_tokenizer import folded, quoted
 
 _OWN_TABLES: Final = frozenset({"aioraft_position", "aioraft_schema"})
 
@@ -160,8 +161,3 @@ def shadow_tables(cursor: sqlite3.Cursor) -> set[str]:
             suffixes += ("content",)
         names.update(f"{folded(name)}_{suffix}" for suffix in suffixes)
     return names
-
-
-def folded(name: str) -> str:
-    """SQLite ignores the case of ASCII letters only."""
-    return name.encode().lower().decode()

@@ -21,7 +21,7 @@ from .._binding._state_machine import fault_check
 from .._core import TrackedEntries
 from ._connections import InterruptedWrite, NeedsThread, Writer, own_statement
 from ._readers import Readers
-from ._statements import drops_table
+from ._sql_normalization import drops_table
 
 OWN_TABLES: Final = {
     "aioraft_position": "CREATE TABLE aioraft_position (entry_index INTEGER NOT NULL, entry_term INTEGER NOT NULL)",

@@ -15,24 +15,16 @@ from typing import Final
 import msgspec
 
 from .._connections import DESCRIBING_PRAGMAS
-from .._statements import parse_pragma, split_script
+from .._sql_normalization import parse_pragma
+from .._sql_tokenizer import TOKEN, has_sql, split_script, tokens_of, unquoted
 from .._tables import SHADOW_SUFFIXES
 from .._transactions import Isolation
 from ._format import STATEMENT_BYTES_MAX
-from ._schema_rules import check_schema_change, configures_fts5, unquoted
+from ._schema_rules import check_schema_change, configures_fts5
 from ._workarounds import with_safe_snippets, with_safe_tokenizer
 
 ALLOW_RECURSION: Final = "/* allow recursion */"
 """The permission is part of the text, so that it does not depend on the statements that a node has cached."""
-
-TOKEN: Final = re.compile(
-    r"""
-    --[^\n]* | /\*.*?(?:\*/|\Z) | \ufeff
-    | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^\]]*\] | [:@\#]?[\w$\x80-\U0010ffff]+ | \S )
-    """,
-    re.VERBOSE | re.DOTALL | re.ASCII,
-)
-"""Unlike the pattern in `_statements`, which stored digests depend on, it keeps each name and placeholder whole."""
 
 QUERIES: Final = frozenset({"SELECT", "VALUES"})
 INSERTS: Final = frozenset({"INSERT", "REPLACE"})
@@ -142,16 +134,6 @@ def statements_in(script: str) -> Iterator[str]:
     for statement in split_script(script) if ";" in script else [script]:
         if has_sql(statement):
             yield statement
-
-
-def has_sql(text: str) -> bool:
-    """Whether the text has anything but comments and semicolons."""
-    return any(token[1] not in (None, ";") for token in TOKEN.finditer(text))
-
-
-def tokens_of(sql: str) -> list[str]:
-    """Return the tokens, without comments."""
-    return list(filter(None, TOKEN.findall(sql)))
 
 
 def _executed_sql(sql: str, verb: str, words: list[str]) -> str:

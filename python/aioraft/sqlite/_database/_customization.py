@@ -9,7 +9,7 @@ from typing import Final
 
 from ..._binding._errors import ConfigError, safe_repr
 from .._connections import Writer
-from .._statements import first_word, parse_pragma
+from .._sql_normalization import first_word, parse_pragma
 from ._format import VALUE_TYPES
 
 _TUNING_PRAGMAS: Final = (

@@ -13,14 +13,14 @@ from typing import Any, Final
 import msgspec
 
 from ..._binding._runtime import runtime
-from .._connections import NO_LIMIT, ROWID_MAX, Reader, Writer
-from .._statements import quoted
-from .._tables import SHADOW_SUFFIXES, folded, shadow_tables
-from ._analysis import INSERTS, ROW_CHANGES, SCHEMA_CHANGES, Analysis, analyze, tokens_of
+from .._connections import NO_LIMIT, Reader, Writer
+from .._rowid_limit import ROWID_MAX, changed_table_error, rowid_lookup
+from .._sql_tokenizer import folded, quoted, tokens_of, unquoted
+from .._tables import SHADOW_SUFFIXES, shadow_tables
+from ._analysis import INSERTS, ROW_CHANGES, SCHEMA_CHANGES, Analysis, analyze
 from ._errors import RowCountError, SQLError
 from ._format import RESULT_BYTES_MAX, RESULT_ROWS_MAX, Bindings, Step, Table
 from ._fts3_indexes import may_run_unlimited
-from ._schema_rules import unquoted
 from ._trigger_targets import TriggerTargets
 from ._workarounds import original_column_name
 
@@ -171,11 +171,11 @@ class Writes(_Steps):
         ):
             table.lastrowid = self._last_rowid
         if self._has_row(target, ROWID_MAX):
-            raise _highest_rowid_error(target)
+            raise changed_table_error(target)
         if writer.changed_rows - changes_before != table.rowcount:
             for name in self._trigger_targets.current():
                 if self._has_row(name, ROWID_MAX):
-                    raise _highest_rowid_error(name)
+                    raise changed_table_error(name)
         return table
 
     def _check(self, statement: Analysis) -> None:
@@ -225,20 +225,9 @@ class Writes(_Steps):
 
     def _has_row(self, table: str, rowid: int) -> bool:
         try:
-            return self._db.has_rows(_row_lookup(table), (rowid,))
+            return self._db.has_rows(rowid_lookup(table), (rowid,))
         except (sqlite3.OperationalError, sqlite3.NotSupportedError):  # it has no rowids; a fault still stops the node
             return False
-
-
-def _highest_rowid_error(table: str) -> sqlite3.Error:
-    return sqlite3.NotSupportedError(
-        f"{table} would have the rowid {ROWID_MAX}, after which SQLite chooses at random: use a lower one"
-    )
-
-
-@functools.lru_cache(maxsize=256)
-def _row_lookup(table: str) -> str:
-    return f"SELECT 1 FROM {quoted(table)} WHERE _rowid_ = ?"  # noqa: S608
 
 
 @functools.lru_cache(maxsize=64)

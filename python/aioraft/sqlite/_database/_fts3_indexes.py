@@ -15,8 +15,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from .._connections import Writer
-from .._statements import normalised, quoted
-from .._tables import folded, module_of
+from .._sql_normalization import normalised
+from .._sql_tokenizer import folded, quoted
+from .._tables import module_of
 from ._format import VALUE_BYTES_MAX
 
 _WARNING_BYTES: Final = VALUE_BYTES_MAX // 2

@@ -8,10 +8,11 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from .._connections import ROWID_MAX
 from .._integrity import ABOUT_VALUE, complaints
-from .._statements import quoted, why_refused
-from .._tables import folded, module_of, shadow_tables
+from .._refused_sql import why_refused
+from .._rowid_limit import ROWID_MAX, imported_table_error, rowid_lookup
+from .._sql_tokenizer import folded, quoted
+from .._tables import module_of, shadow_tables
 from .._transactions import OWN_TABLES
 from ._analysis import analyze
 from ._errors import reworded
@@ -135,7 +136,7 @@ def _check_object(db: sqlite3.Connection, kind: str, name: str, sql: str) -> Non
         columns = [quoted(column) for (column,) in db.execute("SELECT name FROM pragma_table_info(?)", [name])]
         _compile_changes(db, quoted(name), columns)
         if kind == "table":
-            _check_rows(db, quoted(name), columns)
+            _check_rows(db, name, columns)
 
 
 def _compile_changes(db: sqlite3.Connection, table: str, columns: list[str]) -> None:
@@ -152,10 +153,10 @@ def _compile_changes(db: sqlite3.Connection, table: str, columns: list[str]) -> 
 
 def _check_rows(db: sqlite3.Connection, table: str, columns: list[str]) -> None:
     sizes = ", ".join(f"max(length(CAST({column} AS BLOB)))" for column in columns)
-    db.execute(f"SELECT {sizes} FROM {table}").fetchall()  # noqa: S608
+    db.execute(f"SELECT {sizes} FROM {quoted(table)}").fetchall()  # noqa: S608
     with contextlib.suppress(sqlite3.OperationalError):  # WITHOUT ROWID
-        if db.execute(f"SELECT 1 FROM {table} WHERE _rowid_ = ?", [ROWID_MAX]).fetchall():  # noqa: S608
-            raise sqlite3.NotSupportedError(f"it has the rowid {ROWID_MAX}, after which SQLite chooses at random")
+        if db.execute(rowid_lookup(table), [ROWID_MAX]).fetchall():
+            raise imported_table_error()
 
 
 def _is_virtual(sql: str) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ._analysis import TOKEN
+from .._sql_tokenizer import TOKEN
 
 SHOWN_CHARS_MAX: Final = 500
 

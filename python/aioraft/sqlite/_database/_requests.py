@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 
 from ..._binding._errors import describe_type
-from .._statements import normalised, parse_pragma
+from .._sql_normalization import normalised, parse_pragma
 from .._transactions import Isolation
 from ._analysis import ALLOW_RECURSION, Analysis, analyze, statements_in
 from ._errors import note_row

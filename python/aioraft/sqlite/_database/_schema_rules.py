@@ -3,21 +3,13 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Sequence
 
 from .._connections import OWN_PREFIX
-from .._functions import DATE_FUNCTIONS, why_call_refused
-from .._tables import folded
+from .._date_rules import is_recomputed_date
+from .._functions import why_call_refused
+from .._sql_tokenizer import function_calls, unquoted
 from ._errors import reworded
-
-_BEFORE_TABLE_NAME: Final = frozenset({"TABLE", "EXISTS", "INTO", "ON", "REFERENCES", "."})
-
-
-class _Call(NamedTuple):
-    name: str
-    literals: list[str]
-    is_in_generated_column: bool
 
 
 def check_schema_change(tokens: Sequence[str], words: Sequence[str]) -> None:
@@ -30,12 +22,10 @@ def check_schema_change(tokens: Sequence[str], words: Sequence[str]) -> None:
         raise sqlite3.NotSupportedError("a trigger cannot change an FTS5 setting: do that in a statement of its own")
     if "VIEW" in words[1:2]:
         return
-    has_columns = "TABLE" in words[1:2] and "SELECT" not in words
-    for call in _calls(names, words):
+    for call in function_calls(names, words):
         if (reason := why_call_refused(call.name, call.literals)) is not None:
             raise sqlite3.NotSupportedError(reworded(reason))
-        # SQLite's own date functions reject 'now' there at run time. Ours cannot tell from where they are called.
-        if call.name in DATE_FUNCTIONS and ("INDEX" in words[1:3] or (has_columns and call.is_in_generated_column)):
+        if is_recomputed_date(call):
             raise sqlite3.NotSupportedError(
                 f"{call.name}() in an index or a generated column would corrupt it for a row with the text 'now': "
                 "index the column itself and search it by range, or use substr()"
@@ -50,23 +40,3 @@ def configures_fts5(words: Sequence[str]) -> bool:
             if "rank" in columns and not columns.isdisjoint(target):
                 return True
     return False
-
-
-def _calls(names: Sequence[str], words: Sequence[str]) -> Iterator[_Call]:
-    open_calls: list[_Call] = []
-    for position, word in enumerate(words):
-        if word == "(":
-            name = "" if words[position - 2] in _BEFORE_TABLE_NAME else names[position - 1]
-            is_inside = bool(open_calls) and open_calls[-1].is_in_generated_column
-            open_calls.append(_Call(name, [], is_inside or words[position - 1] == "AS"))
-        elif open_calls and word == ")":
-            yield open_calls.pop()
-        elif open_calls and word[0] in "'\"" and words[position - 1] == ",":
-            open_calls[-1].literals.append(names[position])
-
-
-def unquoted(token: str) -> str:
-    """Return a name or a string without its quotes, in lower case."""
-    if token[0] == "[":
-        return folded(token[1:-1])
-    return folded(token[1:-1].replace(2 * token[0], token[0]) if token[0] in "'\"`" else token)

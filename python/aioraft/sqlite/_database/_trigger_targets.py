@@ -9,9 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from .._connections import Writer
-from .._tables import folded
-from ._analysis import tokens_of
-from ._schema_rules import unquoted
+from .._sql_tokenizer import folded, tokens_of, unquoted
 
 
 class TriggerTargets:

@@ -15,7 +15,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from ._schema_rules import unquoted
+from .._sql_tokenizer import unquoted
 
 # The argument keeps its neighboring tokens, which a syntax error quotes.
 _MARKER_PREFIX: Final = "/*aioraft<*/ifnull(coalesce(NULL,"

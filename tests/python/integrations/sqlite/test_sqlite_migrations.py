@@ -9,7 +9,7 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft.sqlite import SQLiteStateMachine
-from aioraft.sqlite._statements import sql_digest
+from aioraft.sqlite._sql_normalization import sql_digest
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing._cluster import _CLUSTER_NAME as CLUSTER
 from processes import reserved_addresses

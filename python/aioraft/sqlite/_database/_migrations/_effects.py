@@ -5,8 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from .._analysis import TOKEN, tokens_of
-from .._schema_rules import unquoted
+from ..._sql_tokenizer import TOKEN, tokens_of, unquoted
 
 # These match the result of `_outline`. A table is (name, ""), and a column is (table, name).
 _CREATES_TABLE: Final = re.compile(r"; create (?:virtual )?table (?:if not exists )?(\S+)()")

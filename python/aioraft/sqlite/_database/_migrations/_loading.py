@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from ...._binding._errors import ConfigError, safe_repr
-from ..._statements import sql_digest
+from ..._sql_normalization import sql_digest
 from .._requests import Script
 from ._directory import read_directory
 from ._plan import Defect, Migration, Plan

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ...._binding._errors import ConfigError
-from .._analysis import TOKEN, has_sql
+from ..._sql_tokenizer import TOKEN, has_sql
 from ._effects import removes_data, undoes
 from ._plan import Defect
 

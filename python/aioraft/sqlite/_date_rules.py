@@ -1,0 +1,79 @@
+"""SQL's date functions, and the rules for their use in an index or a generated column.
+
+SQLite *recomputes* such an expression for a stored row, so one that reads the clock corrupts the file. SQLite's own
+date functions reject 'now' there at run time. The writer's replacements cannot, because a Python function does not know
+from where it is called. So the text of the schema is checked, by two rules:
+
+- `recomputes_now` finds a literal 'now'. Every `SQLiteStateMachine` rejects that.
+- `is_recomputed_date` finds any date function, because a row may hold the text 'now'. Only `Database` rejects that.
+  Other state machines log a warning, because their logs may have such statements, which release 0.3.0 has accepted.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from ._sql_tokenizer import TOKEN, FunctionCall, function_calls, tokens_of, unquoted
+
+DATE_FUNCTIONS: Final = {
+    "date": (0,),
+    "time": (0,),
+    "datetime": (0,),
+    "julianday": (0,),
+    "unixepoch": (0,),
+    "strftime": (1,),
+    "timediff": (0, 1),
+}
+"""The positions of each function's time values among its arguments. Modifiers follow the last one."""
+
+DATE_KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
+"""The function that each keyword calls."""
+
+
+def _functions_with_time_value_at(position: int) -> str:
+    return "|".join(name for name, positions in DATE_FUNCTIONS.items() if position in positions)
+
+
+_READS_CLOCK: Final = re.compile(
+    rf"\b({_functions_with_time_value_at(0)}) \( (\)|'(now|subsec\w*)')"
+    rf"|\b({_functions_with_time_value_at(1)}) \( ('[^']*' \)|\S+ , 'now')",
+    re.IGNORECASE,
+)
+"""Matches a call in normalized SQL whose time value is 'now', or is omitted, which means the same."""
+
+
+def is_recomputed_date(call: FunctionCall) -> bool:
+    return call.is_recomputed and call.name in DATE_FUNCTIONS
+
+
+def recomputes_date(definition: str) -> bool:
+    """Whether the SQL of a schema object calls a date function in an index or a generated column."""
+    tokens = tokens_of(definition)
+    names = [unquoted(token) for token in tokens]
+    words = [token.upper() for token in tokens]
+    return any(map(is_recomputed_date, function_calls(names, words)))
+
+
+def recomputes_now(statement: str) -> bool:
+    """Whether a normalized statement defines an index or a generated column that reads the clock.
+
+    This searches the text instead of using `function_calls`, which would change the outcomes of entries. For example,
+    the search misses a quoted name, as in `"date"('now')`, and it finds a call inside a string.
+    """
+    return any(map(_READS_CLOCK.search, _recomputed_parts(statement)))
+
+
+def _recomputed_parts(statement: str) -> Iterator[str]:
+    """Yield the whole of a normalized CREATE INDEX, or the expression of each generated column."""
+    if statement.startswith(("CREATE INDEX ", "CREATE UNIQUE INDEX ")):
+        yield statement
+    elif statement.startswith(("CREATE TABLE ", "ALTER TABLE ")):
+        for generated in re.finditer(r" AS \(", statement):
+            depth = 1
+            for token in TOKEN.finditer(statement, generated.end()):
+                depth += (token[0] == "(") - (token[0] == ")")
+                if depth == 0:
+                    yield statement[generated.end() : token.start()]
+                    break
