@@ -27,7 +27,7 @@ _PRAGMA: Final = re.compile(r"pragma (?:main \. )?(\w+)(?: [=(] (\S+)|$)")
 
 
 def _fragments(sql: str) -> Iterator[re.Match[str]]:
-    """Yield the tokens without comments, and split these:
+    """Yield the tokens without comments, with three kinds of them split further.
 
     - A quoted token at each doubled quote: `'it''s'` becomes `'it'` and `'s'`.
     - A placeholder after its prefix: `:name` becomes `:` and `name`.

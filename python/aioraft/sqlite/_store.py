@@ -19,12 +19,12 @@ from .._core import inspect
 from ._configuration import Configuration, provide_temporary_directory
 from ._connections import Writer, connect
 from ._copies import Copies, content_of, replace_content
+from ._date_rules import recomputes_date
 from ._readers import PinnedRead, Readers, decode_text
 from ._row_scans import RowScanner
 from ._simulated_clock import SimulatedClock
 from ._slow_writes import LoopWrites, SlowWrite
 from ._sql_normalization import normalised
-from ._date_rules import recomputes_date
 from ._transactions import Isolation, Transactions
 from ._wal import Wal
 from ._watchdog import Watchdog

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import abc
 import collections
 import functools
 import sqlite3
@@ -27,28 +26,108 @@ from ._workarounds import original_column_name
 _ARRAY_32: Final = 0xDD
 _NO_ROWS: Final = msgspec.Raw(b"\x90")
 
+_STATEMENT_ERRORS: Final = (sqlite3.Error, OverflowError, UnicodeError)
+"""What a statement or its values can cause. Even SQLite's own message may quote text that is not UTF-8."""
+
 _encode_into: Final = msgspec.msgpack.Encoder().encode_into
 _array_header: Final = functools.partial(struct.Struct(">BI").pack, _ARRAY_32)
 
 
-class _Steps(abc.ABC):
-    """Runs one request at a time.
+class _ResultBudget:
+    """How many more bytes and rows the result of a request may have."""
 
-    Rows are encoded as they arrive, so that an endless result fails before it fills the memory.
+    __slots__ = ("bytes_left", "rows_left")
+
+    bytes_left: int
+    rows_left: int
+
+    def fetch(self, cursor: sqlite3.Cursor, table: Table, rows: bytearray) -> None:
+        """Append the cursor's rows to `rows`, and count them in `table`.
+
+        Rows are encoded as they arrive, so that an endless result fails before it fills the memory.
+        """
+        table.columns = _column_names(cursor.description)
+        bytes_max = len(rows) + self.bytes_left
+        count = 0
+        for row in cursor:
+            count += 1
+            _encode_into(row, rows, -1)
+            if len(rows) > bytes_max or count > self.rows_left:
+                raise sqlite3.DataError("the result exceeds 32 MiB or 1,000,000 rows: read it in parts, with LIMIT")
+        table.rowcount += count
+        self.bytes_left = bytes_max - len(rows)
+        self.rows_left -= count
+
+
+def run_reads(reader: Reader, steps: Sequence[Step], times_s: list[float]) -> list[Table]:
+    """Run the steps of a read, in the thread that has the reader. Raises `SQLError`.
+
+    The end time of each successful step is appended to `times_s`, for `SlowLog`.
     """
+    # The reader need not track this cursor, because its statement never outlasts this call.
+    cursor = sqlite3.Cursor(reader)
+    budget = _ResultBudget()
+    budget.bytes_left = RESULT_BYTES_MAX
+    budget.rows_left = RESULT_ROWS_MAX
+    tables: list[Table] = []
+    try:
+        for step in steps:
+            table = _read_step(reader, cursor, budget, step)
+            if step.expect is not None and step.expect != table.rowcount:
+                raise RowCountError(len(tables), step.expect, table.rowcount)
+            tables.append(table)
+            times_s.append(runtime.monotonic())
+    except BaseException as error:
+        cursor.close()  # its statement may be half read
+        if isinstance(error, _STATEMENT_ERRORS):
+            raise _as_sql_error(error, len(tables), None) from error
+        raise
+    return tables
 
-    __slots__ = ("_bytes_left", "_cursor", "_last_rowid", "_row_position", "_rows_left")
 
-    _cursor: sqlite3.Cursor
-    """Runs all statements. Unless a request fails, each is read to its end."""
+def _read_step(reader: Reader, cursor: sqlite3.Cursor, budget: _ResultBudget, step: Step) -> Table:
+    statement = analyze(step.sql)
+    if not statement.is_read:
+        statement.require_read()
+    table = Table([], _NO_ROWS, 0, None)
+    rows = bytearray()
+    for bindings in step.bindings:
+        if reader.is_aborted:  # SQLite ignores an interrupt that arrives between two statements
+            raise sqlite3.OperationalError("interrupted")
+        cursor.execute(statement.executed_sql, bindings)
+        budget.fetch(cursor, table, rows)
+    return _with_rows(table, rows)
 
-    def run(self, steps: Sequence[Step], times_s: list[float]) -> list[Table]:
-        """Raises `SQLError`. Appends the end time of each successful step to `times_s`, which is only for `SlowLog`."""
-        self._bytes_left = RESULT_BYTES_MAX
-        self._rows_left = RESULT_ROWS_MAX
+
+class Writes:
+    """Runs the writes of a database. It keeps nothing from one entry that could change the outcome of another."""
+
+    __slots__ = ("_budget", "_cursor", "_db", "_last_rowid", "_row_position", "_trigger_targets")
+
+    def __init__(self, writer: Writer) -> None:
+        self._db = writer
+        self._cursor = writer.lasting_cursor()
+        """Runs all statements. Unless a request fails, each is read to its end."""
+        self._trigger_targets = TriggerTargets(writer)
+        # `run` resets the following for each request.
+        self._budget = _ResultBudget()
         self._last_rowid = 0
         self._row_position: int | None = None
-        """The bindings with which a write is running."""
+        """The position of the bindings with which a statement is running."""
+
+    @property
+    def writer(self) -> Writer:
+        return self._db
+
+    def run(self, steps: Sequence[Step], times_s: list[float]) -> list[Table]:
+        """Run the steps of a write, inside `apply`. Raises `SQLError`.
+
+        The end time of each successful step is appended to `times_s`, for `SlowLog`.
+        """
+        self._budget.bytes_left = RESULT_BYTES_MAX
+        self._budget.rows_left = RESULT_ROWS_MAX
+        self._last_rowid = 0
+        self._row_position = None
         tables: list[Table] = []
         try:
             for step in steps:
@@ -59,91 +138,22 @@ class _Steps(abc.ABC):
                 times_s.append(runtime.monotonic())
         except BaseException as error:
             self._abandon_cursor()
-            if isinstance(error, sqlite3.Error):
-                raise SQLError.of(self._explained(error), len(tables), self._row_position) from error
-            if isinstance(error, OverflowError | UnicodeError):  # SQLite's own message may quote text that is not UTF-8
-                raise SQLError.of(sqlite3.DataError(str(error)), len(tables), self._row_position) from error
+            if isinstance(error, _STATEMENT_ERRORS):
+                raise _as_sql_error(self._with_refusal(error), len(tables), self._row_position) from error
             raise
         return tables
 
-    @abc.abstractmethod
-    def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table: ...
-
-    @abc.abstractmethod
     def _abandon_cursor(self) -> None:
-        """End the statement that a failed request may have left half read."""
-
-    def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
-        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_TOOBIG:
-            error.args = (f"{error}: the limit for a value or a stored row is 16 MiB",)
-        return error
-
-    def _fetch(self, table: Table, rows: bytearray) -> None:
-        """Append the rows of the cursor's statement."""
-        cursor = self._cursor
-        table.columns = _column_names(cursor.description)
-        bytes_max = len(rows) + self._bytes_left
-        count = 0
-        for row in cursor:
-            count += 1
-            _encode_into(row, rows, -1)
-            if len(rows) > bytes_max or count > self._rows_left:
-                raise sqlite3.DataError("the result exceeds 32 MiB or 1,000,000 rows: read it in parts, with LIMIT")
-        table.rowcount += count
-        self._bytes_left = bytes_max - len(rows)
-        self._rows_left -= count
-
-
-class Reads(_Steps):
-    """Serves a single request, in the thread that has the reader."""
-
-    __slots__ = ("_reader",)
-
-    def __init__(self, reader: Reader) -> None:
-        self._reader = reader
-        # The reader need not track this cursor, because its statement never outlasts `run`.
-        self._cursor = sqlite3.Cursor(reader)
-
-    def _abandon_cursor(self) -> None:
-        self._cursor.close()
-
-    def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
-        if not statement.is_read:
-            statement.require_read()
-        table = Table([], _NO_ROWS, 0, None)
-        rows = bytearray()
-        for bindings in all_bindings:
-            if self._reader.is_aborted:  # SQLite ignores an interrupt that arrives between two statements
-                raise sqlite3.OperationalError("interrupted")
-            self._cursor.execute(statement.executed_sql, bindings)
-            self._fetch(table, rows)
-        return _with_rows(table, rows)
-
-
-class Writes(_Steps):
-    """Serves all entries of a database. It keeps nothing from one entry that could change the outcome of another."""
-
-    __slots__ = ("_db", "_trigger_targets")
-
-    def __init__(self, writer: Writer) -> None:
-        self._db = writer
-        self._cursor = writer.lasting_cursor()
-        self._trigger_targets = TriggerTargets(writer)
-
-    @property
-    def writer(self) -> Writer:
-        return self._db
-
-    def _abandon_cursor(self) -> None:
+        """Replace the cursor, whose statement a failed request may have left half read."""
         # Ending a statement can write, so this must happen when the length limit no longer holds.
         self._db.close_after_entry(self._cursor)
         self._cursor = self._db.lasting_cursor()
 
-    def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
-        """A function such as `random()` may be rejected at a later row, where SQLite hides the reason."""
+    def _with_refusal(self, error: Exception) -> Exception:
+        """Restore the reason that SQLite hides if a function such as `random()` is rejected at a later row."""
         if type(error) is sqlite3.OperationalError and self._db.refusal is not None:
             return sqlite3.NotSupportedError(self._db.refusal)
-        return super()._explained(error)
+        return error
 
     def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         if not statement.is_ordinary_change:
@@ -209,7 +219,7 @@ class Writes(_Steps):
                 count = cursor.rowcount  # Python does not count after a WITH clause
                 table.rowcount += count if count >= 0 else cursor.execute("SELECT changes()").fetchall()[0][0]
             elif statement.verb in ROW_CHANGES or statement.is_read:
-                self._fetch(table, rows)
+                self._budget.fetch(cursor, table, rows)
             else:
                 cursor.fetchall()  # ALTER TABLE runs its checks as queries, which differ between releases
             self._row_position += 1
@@ -228,6 +238,15 @@ class Writes(_Steps):
             return self._db.has_rows(rowid_lookup(table), (rowid,))
         except (sqlite3.OperationalError, sqlite3.NotSupportedError):  # it has no rowids; a fault still stops the node
             return False
+
+
+def _as_sql_error(error: Exception, position: int, row_position: int | None) -> SQLError:
+    """Return what to raise for one of `_STATEMENT_ERRORS` in the step at `position`."""
+    if not isinstance(error, sqlite3.Error):
+        error = sqlite3.DataError(str(error))
+    elif getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_TOOBIG:
+        error.args = (f"{error}: the limit for a value or a stored row is 16 MiB",)
+    return SQLError.of(error, position, row_position)
 
 
 @functools.lru_cache(maxsize=64)

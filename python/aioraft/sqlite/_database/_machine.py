@@ -16,7 +16,7 @@ from .._transactions import Isolation
 from ._analysis import ALLOW_RECURSION
 from ._customization import AdapterRegistered, reject_adapters, tuning_only
 from ._errors import ConstraintViolation, SQLError
-from ._execution import Reads, Writes
+from ._execution import Writes, run_reads
 from ._format import (
     BACKOFF_TABLE,
     ISOLATION_OFFSET,
@@ -157,7 +157,7 @@ class Database(
             if reader.schema_epoch != schema_epoch:
                 reader.reload_schema()
                 reader.schema_epoch = schema_epoch
-            return encode_answer(Reads(reader).run(request.steps, times_s))
+            return encode_answer(run_reads(reader, request.steps, times_s))
         except MemoryError as error:
             failure = sqlite3.DataError(f"the query needs more memory than the node has. {_MEMORY_ADVICE}")
             raise SQLError.of(failure) from error
@@ -169,7 +169,7 @@ class Database(
 def _read_in_thread(reader: Reader, steps: list[Step], times_s: list[float]) -> list[Table]:
     reader.reload_schema()  # its pinned state may be from an earlier epoch than the writer's
     with guarding_memory(reader, steps):
-        return Reads(reader).run(steps, times_s)
+        return run_reads(reader, steps, times_s)
 
 
 def _write(writes: Writes, request: Request, command: bytes, times_s: list[float]) -> list[Table]:
