@@ -13,15 +13,15 @@ logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 # | `_slow_writes` | moves a slow write of `Database` from the event loop to a thread |
 # | `_configuration` | adapts the statements of `configure` |
 # | `_wal` | checkpoints and syncs |
-# | `_readers`, `_watchdog` | the read-only connections of all threads; interrupts a query on the event loop |
+# | `_readers`, `_query_watchdog` | the read-only connections of all threads; interrupts a query on the event loop |
 # | `_callbacks`, `_blobs` | keep the exceptions that `sqlite3` discards, and those of blobs that `apply` catches |
 # | `_connections` | `self.db`: what it refuses, so that a command cannot escape from its transaction |
-# | `_functions` | SQL's clock, and the functions whose values differ between nodes |
+# | `_deterministic_functions` | SQL's clock, and the functions whose values differ between nodes |
 # | `_simulated_clock` | the clock of reads in a simulation |
 # | `_sql_tokenizer`, `_sql_normalization` | split SQL into tokens; reduce it to the form of which digests are made |
 # | `_refused_sql`, `_date_rules`, `_rowid_limit` | the statements, date functions and rowids that are rejected |
-# | `_tables`, `_row_scans` | what replicas compare; hashes that for the consistency check |
-# | `_copies` | copies a database for a snapshot, for a restore, and for a comparison |
+# | `_compared_tables`, `_row_scans` | what replicas compare; hashes that for the consistency check |
+# | `_file_copies` | copies a database for a snapshot, for a restore, and for a comparison |
 # | `_snapshot_space`, `_integrity` | whether a snapshot fits on the disk; whether a file is corrupt |
 # | `_inspection` | checks the database of a stopped node |
 

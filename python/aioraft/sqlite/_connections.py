@@ -22,7 +22,7 @@ from typing import Any, Final, Literal, NoReturn, Self, TypeVar, cast
 from .._binding._runtime._fork_gate import fork_gate
 from ._blobs import RecordingBlob
 from ._callbacks import RecordingConnection
-from ._functions import EqualFunctions
+from ._deterministic_functions import EqualFunctions
 from ._refused_sql import TEMPORARY, is_plain, why_refused
 from ._rowid_limit import ROWID_MAX, last_rowid_error
 from ._sql_normalization import changes_schema

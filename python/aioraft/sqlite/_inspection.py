@@ -11,7 +11,7 @@ from collections.abc import Generator
 from typing import Final, NamedTuple
 
 from .._binding._wire._entries import plain_index
-from ._copies import SCRATCH_NAME
+from ._file_copies import SCRATCH_NAME
 from ._integrity import ABOUT_PAGES, is_corruption
 from ._machine import FILE_NAME
 from ._readers import decode_text

@@ -20,9 +20,9 @@ from msgspec import msgpack
 
 from .._binding._database import UNREADABLE, Position, RangeDigests
 from .._binding._runtime import runtime
+from ._compared_tables import OrderedTable, Tables
 from ._connections import Reader
 from ._readers import Readers, decode_text
-from ._tables import OrderedTable, Tables
 
 _ROW_OVERHEAD_BYTES: Final = 64
 _TABLE_OVERHEAD_BYTES: Final = 16 << 10

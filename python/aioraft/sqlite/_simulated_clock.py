@@ -11,7 +11,7 @@ from typing import Any
 from .._binding._runtime import runtime
 from ._connections import Reader
 from ._date_rules import DATE_FUNCTIONS, DATE_KEYWORDS
-from ._functions import call_date_function, date_text
+from ._deterministic_functions import call_date_function, date_text
 
 
 class SimulatedClock:

@@ -16,10 +16,12 @@ from .._binding._runtime import runtime
 from .._binding._runtime._fork_gate import fork_gate
 from .._binding._shortages import DescriptorShortage, run_repeatable
 from .._core import inspect
+from ._compared_tables import content_of
 from ._configuration import Configuration, provide_temporary_directory
 from ._connections import Writer, connect
-from ._copies import Copies, content_of, replace_content
 from ._date_rules import recomputes_date
+from ._file_copies import Copies, replace_content
+from ._query_watchdog import Watchdog
 from ._readers import PinnedRead, Readers, decode_text
 from ._row_scans import RowScanner
 from ._simulated_clock import SimulatedClock
@@ -27,7 +29,6 @@ from ._slow_writes import LoopWrites, SlowWrite
 from ._sql_normalization import normalised
 from ._transactions import Isolation, Transactions
 from ._wal import Wal
-from ._watchdog import Watchdog
 
 STEP_S: Final = 0.007
 """A step begins no further command after this time. Its commit and its callers take the rest of about 10 ms."""

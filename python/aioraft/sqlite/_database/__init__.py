@@ -5,7 +5,7 @@
 | in the caller | `_connection`, `_values` | the calls; their arguments and results |
 | | `_row_types` | converts rows for `row=` |
 | | `_requests` | checks statements, and converts their parameters |
-| | `_migrations`, `_migrator`, `_backoff` | reads a build's migrations; runs the pending ones; delays retries |
+| | `_migrations`, `_migrator`, `_migration_backoff` | reads a build's migrations; runs the pending ones; delays retries |
 | | `_migration_timeout` | decides how long `migrate` waits |
 | on each node | `_machine`, `_execution` | the state machine; runs statements within the limits |
 | | `_migration_tracker` | the latest, running and failed migration, for the status |
@@ -15,7 +15,7 @@
 | | `_slow_log`, `_redaction` | logs slow requests; removes the values from their SQL |
 | | `_customization` | rejects the application's functions, adapters and settings |
 | on both | `_format`, `_errors` | the encoding of commands, results and errors |
-| | `_analysis`, `_schema_rules` | what a statement's text says about it; the schemas that are rejected |
-| | `_workarounds` | rewrites statements that trigger bugs in SQLite |
+| | `_statement_analysis`, `_schema_rules` | what a statement's text says about it; the schemas that are rejected |
+| | `_bug_workarounds` | rewrites statements that trigger bugs in SQLite |
 | without a node | `_import`, `_export` | converts from and to a plain SQLite file |
 """

@@ -15,13 +15,13 @@ from ..._binding._runtime import runtime
 from .._connections import NO_LIMIT, Reader, Writer
 from .._rowid_limit import ROWID_MAX, changed_table_error, rowid_lookup
 from .._sql_tokenizer import folded, quoted, tokens_of, unquoted
-from .._tables import SHADOW_SUFFIXES, shadow_tables
-from ._analysis import INSERTS, ROW_CHANGES, SCHEMA_CHANGES, Analysis, analyze
+from .._virtual_tables import SHADOW_SUFFIXES, shadow_tables
+from ._bug_workarounds import original_column_name
 from ._errors import RowCountError, SQLError
 from ._format import RESULT_BYTES_MAX, RESULT_ROWS_MAX, Bindings, Step, Table
 from ._fts3_indexes import may_run_unlimited
+from ._statement_analysis import INSERTS, ROW_CHANGES, SCHEMA_CHANGES, Analysis, analyze
 from ._trigger_targets import TriggerTargets
-from ._workarounds import original_column_name
 
 _ARRAY_32: Final = 0xDD
 _NO_ROWS: Final = msgspec.Raw(b"\x90")

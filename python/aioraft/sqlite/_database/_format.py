@@ -3,7 +3,7 @@
 A command is `HEADER`, its `Isolation` in one byte, and a `Request` in MessagePack. A query has the same form. The
 answer to either is `HEADER` and a list with one `Table` for each step.
 
-The limits here, and the rules in `_analysis`, `_schema_rules` and `_execution`, decide the outcome of a command, so
+The limits here, and the rules in `_statement_analysis`, `_schema_rules` and `_execution`, decide the outcome of a command, so
 they are part of the format. A change needs a new version byte, which callers send only with `needs=` for a new version
 of `Database`.
 """

@@ -17,7 +17,7 @@ from typing import Final
 from .._connections import Writer
 from .._sql_normalization import normalised
 from .._sql_tokenizer import folded, quoted
-from .._tables import module_of
+from .._virtual_tables import module_of
 from ._format import VALUE_BYTES_MAX
 
 _WARNING_BYTES: Final = VALUE_BYTES_MAX // 2

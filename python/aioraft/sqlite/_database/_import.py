@@ -12,13 +12,13 @@ from .._integrity import ABOUT_VALUE, complaints
 from .._refused_sql import why_refused
 from .._rowid_limit import ROWID_MAX, imported_table_error, rowid_lookup
 from .._sql_tokenizer import folded, quoted
-from .._tables import module_of, shadow_tables
 from .._transactions import OWN_TABLES
-from ._analysis import analyze
+from .._virtual_tables import module_of, shadow_tables
 from ._errors import reworded
 from ._format import BACKOFF_TABLE, MIGRATION_TABLE, SCHEMA, SQLITE_LIMITS, TABLES
 from ._fts3_indexes import fts3_tables, size_warnings
 from ._machine import MODULES
+from ._statement_analysis import analyze
 
 MAGIC: Final = b"SQLite format 3\0"
 _WAL_VERSIONS: Final = b"\2\2"

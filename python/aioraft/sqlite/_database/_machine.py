@@ -13,7 +13,6 @@ from ..._binding._wire._status import MigrationStatus
 from .._connections import NO_LIMIT, Reader, Writer, why_forbidden
 from .._machine import SQLiteStateMachine
 from .._transactions import Isolation
-from ._analysis import ALLOW_RECURSION
 from ._customization import AdapterRegistered, reject_adapters, tuning_only
 from ._errors import ConstraintViolation, SQLError
 from ._execution import Writes, run_reads
@@ -34,6 +33,7 @@ from ._fts3_indexes import IndexSizeMonitor
 from ._json_aggregates import guarding_memory
 from ._migration_tracker import MigrationTracker
 from ._slow_log import SLOW_S, SlowLog
+from ._statement_analysis import ALLOW_RECURSION
 
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
 """Other virtual tables read files, or the state of one node."""

@@ -28,9 +28,9 @@ from ..._binding._errors import (
 from ..._binding._runtime import runtime
 from ..._binding._runtime._futures import ignore_failure
 from ..._binding._runtime._tasks import start_task
-from ._backoff import read_backoff, store_backoff
 from ._errors import MigrationError, SQLError, sql_error_in
 from ._format import decode_answer
+from ._migration_backoff import read_backoff, store_backoff
 from ._migration_timeout import MigrationTimeout
 from ._migrations import Migration, Plan
 from ._requests import RequestBuilder

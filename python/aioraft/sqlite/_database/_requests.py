@@ -15,9 +15,9 @@ import msgspec
 from ..._binding._errors import describe_type
 from .._sql_normalization import normalised, parse_pragma
 from .._transactions import Isolation
-from ._analysis import ALLOW_RECURSION, Analysis, analyze, statements_in
 from ._errors import note_row
 from ._format import Bindings, Request, Step, encode_request
+from ._statement_analysis import ALLOW_RECURSION, Analysis, analyze, statements_in
 from ._values import Statement
 
 _INTEGERS: Final = range(-(2**63), 2**63)

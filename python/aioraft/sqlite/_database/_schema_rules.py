@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from .._connections import OWN_PREFIX
 from .._date_rules import is_recomputed_date
-from .._functions import why_call_refused
+from .._deterministic_functions import why_call_refused
 from .._sql_tokenizer import function_calls, unquoted
 from ._errors import reworded
 

@@ -7,7 +7,7 @@ import sqlite3
 import pytest
 
 from aioraft.sqlite import Database, Statement, connect
-from aioraft.sqlite._database import _analysis, _execution
+from aioraft.sqlite._database import _execution, _statement_analysis
 from aioraft.sqlite._database._errors import SQLError
 from aioraft.sqlite._database._format import Request, Step, decode_answer, encode_request
 from aioraft.testing import Cluster
@@ -98,13 +98,13 @@ async def test_retrying_a_rejected_call_lets_the_event_loop_run(method):
 
 
 def test_the_cache_of_analyses_is_bounded():
-    cache = _analysis._AnalysisCache()
-    long_sql = "SELECT 1" + " " * _analysis._CACHED_CHARS_MAX
+    cache = _statement_analysis._AnalysisCache()
+    long_sql = "SELECT 1" + " " * _statement_analysis._CACHED_CHARS_MAX
     assert cache[long_sql].is_read
     assert not cache
-    for number in range(_analysis._CACHED_STATEMENTS_MAX + 1):
+    for number in range(_statement_analysis._CACHED_STATEMENTS_MAX + 1):
         assert cache[f"SELECT {number}"] is cache[f"SELECT {number}"]
-    assert len(cache) <= _analysis._CACHED_STATEMENTS_MAX
+    assert len(cache) <= _statement_analysis._CACHED_STATEMENTS_MAX
 
 
 def test_a_fault_in_the_check_of_the_highest_rowid_is_not_an_outcome(machine):

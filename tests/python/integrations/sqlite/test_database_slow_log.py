@@ -10,9 +10,9 @@ import pytest
 from aioraft._binding._runtime import runtime
 from aioraft.sqlite import Database
 from aioraft.sqlite._database import _execution, _machine, _slow_log
-from aioraft.sqlite._database._analysis import analyze
 from aioraft.sqlite._database._errors import ConstraintViolation
 from aioraft.sqlite._database._format import Request, Step, decode_answer, encode_request
+from aioraft.sqlite._database._statement_analysis import analyze
 from databases import connected, entries_of, numbers
 from waiting import until
 

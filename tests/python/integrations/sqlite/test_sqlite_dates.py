@@ -8,7 +8,7 @@ import pytest
 
 import aioraft
 from aioraft.sqlite import Database
-from aioraft.sqlite._functions import EqualFunctions
+from aioraft.sqlite._deterministic_functions import EqualFunctions
 from aioraft.sqlite._iso_dates import ISO_FUNCTIONS
 from databases import DATE, Statements, numbers, run, sql
 from sql_requests import read, write

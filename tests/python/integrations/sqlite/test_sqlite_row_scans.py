@@ -8,7 +8,7 @@ import pytest
 from aioraft._binding._database import START, UNREADABLE, Position, RangeDigests
 from aioraft._binding._replica._checks._apply_failures import History
 from aioraft._binding._replica._checks._table_differences import ScannedRange, TableDifferences
-from aioraft.sqlite._tables import Tables
+from aioraft.sqlite._compared_tables import Tables
 from databases import Statements, configured, entries_of, fill, numbers, overwrite, run, sql, tamper
 
 

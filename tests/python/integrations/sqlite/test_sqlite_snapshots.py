@@ -10,7 +10,7 @@ import types
 import pytest
 
 from aioraft._cli._command import ExitStatus
-from aioraft.sqlite import _copies, _integrity
+from aioraft.sqlite import _file_copies, _integrity
 from aioraft.testing import TEST_CONFIG, Cluster
 from databases import Statements, fill, numbers, overwrite, run, sql, tamper
 from typed import Typed
@@ -69,7 +69,7 @@ def test_many_complaints_do_not_hide_corruption(is_deduplicated, opened, tmp_pat
 def volume(monkeypatch):
     volume = types.SimpleNamespace(total=1 << 40, free=1 << 40)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: volume)
-    monkeypatch.setattr(_copies, "_COPY_STEP_BYTES", 1 << 16)
+    monkeypatch.setattr(_file_copies, "_COPY_STEP_BYTES", 1 << 16)
     return volume
 
 

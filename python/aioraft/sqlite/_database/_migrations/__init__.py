@@ -4,9 +4,9 @@
 |---|---|
 | `_loading` | turns the argument of `connect` into a `Plan` |
 | `_directory` | finds the scripts of a directory, and the files that would be skipped |
-| `_names` | what names say about order, undo scripts and other databases |
-| `_sections` | separates a script's up section from its down section |
-| `_effects` | whether SQL undoes other SQL |
+| `_file_names` | what names say about order, undo scripts and other databases |
+| `_down_sections` | separates a script's up section from its down section |
+| `_undo_detection` | whether SQL undoes other SQL |
 | `_plan` | compares the migrations with those that a database has run |
 """
 

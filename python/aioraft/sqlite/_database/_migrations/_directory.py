@@ -13,7 +13,7 @@ from typing import Final
 
 from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._system.text import decode_text
-from ._names import ScriptFile, defects_in_names, file_order, folder_order, has_undo_word, is_numbered, version_of
+from ._file_names import ScriptFile, defects_in_names, file_order, folder_order, has_undo_word, is_numbered, version_of
 from ._plan import Defect
 
 _IGNORED_UNDO_SCRIPT: Final = re.compile(r"(?i:.*\.(down|rollback|undo))|U\d[\d._]*__.*")

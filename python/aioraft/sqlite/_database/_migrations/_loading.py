@@ -12,8 +12,8 @@ from ...._binding._errors import ConfigError, safe_repr
 from ..._sql_normalization import sql_digest
 from .._requests import Script
 from ._directory import read_directory
+from ._down_sections import defects_in_script, up_section
 from ._plan import Defect, Migration, Plan
-from ._sections import defects_in_script, up_section
 
 MigrationSource: TypeAlias = Mapping[str, str] | str | os.PathLike[str]
 

@@ -17,11 +17,11 @@ import msgspec
 from .._connections import DESCRIBING_PRAGMAS
 from .._sql_normalization import parse_pragma
 from .._sql_tokenizer import TOKEN, has_sql, split_script, tokens_of, unquoted
-from .._tables import SHADOW_SUFFIXES
 from .._transactions import Isolation
+from .._virtual_tables import SHADOW_SUFFIXES
+from ._bug_workarounds import with_safe_snippets, with_safe_tokenizer
 from ._format import STATEMENT_BYTES_MAX
 from ._schema_rules import check_schema_change, configures_fts5
-from ._workarounds import with_safe_snippets, with_safe_tokenizer
 
 ALLOW_RECURSION: Final = "/* allow recursion */"
 """The permission is part of the text, so that it does not depend on the statements that a node has cached."""
@@ -51,7 +51,7 @@ class Analysis(msgspec.Struct, frozen=True):
     sql: str
     """Without what follows its semicolon, which not all versions of Python accept."""
     executed_sql: str
-    """What a node runs in its place: see `_workarounds`."""
+    """What a node runs in its place: see `_bug_workarounds`."""
     verb: str
     """The first keyword, after any WITH clause."""
     placeholders: tuple[str, ...]

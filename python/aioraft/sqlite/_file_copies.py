@@ -17,9 +17,7 @@ from ._connections import closed_on_error, connect
 from ._integrity import ABOUT_VALUE, ABOUT_VIRTUAL_TABLE, complaints, is_corruption
 from ._readers import Readers
 from ._snapshot_space import SnapshotSpace
-from ._sql_normalization import sql_digest
 from ._sql_tokenizer import quoted
-from ._tables import Tables
 
 SCRATCH_NAME: Final = "scratch"
 
@@ -178,15 +176,3 @@ def replace_content(target: sqlite3.Connection, source: pathlib.Path) -> None:
         opened.backup(target, pages=_COPY_STEP_BYTES // page_bytes, progress=after_step)
     # The WAL now has the size of the database, and each start would read all of it.
     sqlite3.Cursor(target).execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-
-
-def content_of(cursor: sqlite3.Cursor) -> bytes:
-    """Return the schema without its layout, and the rows that replicas compare, a line for each."""
-    schema = cursor.execute("SELECT type, lower(name), sql FROM sqlite_master ORDER BY 1, 2").fetchall()
-    lines = [f"CREATE {kind.upper()} {name}, with the SQL digest {sql_digest(sql or '')}" for kind, name, sql in schema]
-    tables = Tables(cursor)
-    for name in tables.names:
-        with contextlib.suppress(sqlite3.NotSupportedError):
-            for statement, _ in tables.ordered(name).statements():
-                lines += (f"{name} {row!r}" for row in cursor.execute(statement))
-    return "\n".join(lines).encode()

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from ...._binding._errors import ConfigError
 from ..._sql_tokenizer import TOKEN, has_sql
-from ._effects import removes_data, undoes
 from ._plan import Defect
+from ._undo_detection import removes_data, undoes
 
 _DIRECTIVE: Final = re.compile(
     r"--+[ \t]*(migrate:|\+goose |\+migrate )(?P<direction>up|down)\b(\s+(\w+:\w+|notransaction))*\W*(?P<prose>.*)",

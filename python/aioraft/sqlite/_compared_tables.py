@@ -6,34 +6,16 @@ indexes behind virtual tables, whose layout depends on the batches and the relea
 
 from __future__ import annotations
 
-import re
+import contextlib
 import sqlite3
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from ._sql_normalization import normalised
+from ._sql_normalization import sql_digest
 from ._sql_tokenizer import folded, quoted
+from ._virtual_tables import INDEX_SUFFIXES, RTREE_INDEX, VIRTUAL_TABLES, module_of
 
 _OWN_TABLES: Final = frozenset({"aioraft_position", "aioraft_schema"})
-
-_FTS3_INDEX: Final = ("segments", "segdir", "docsize", "stat")
-_RTREE_INDEX: Final = ("node", "parent", "rowid")
-_INDEX_SUFFIXES: Final = {
-    "fts3": _FTS3_INDEX,
-    "fts4": _FTS3_INDEX,
-    "fts5": ("data", "idx", "docsize", "config"),
-    "rtree": _RTREE_INDEX,
-    "rtree_i32": _RTREE_INDEX,
-    "geopoly": _RTREE_INDEX,
-}
-"""The shadow tables to leave out, by module. The documents of a full-text table are compared in its `_content` table.
-`PRAGMA table_list` would name the shadow tables, but only from SQLite 3.37 on, and only for loaded modules."""
-
-SHADOW_SUFFIXES: Final = ("_content", *(f"_{suffix}" for suffixes in _INDEX_SUFFIXES.values() for suffix in suffixes))
-
-_VIRTUAL_TABLES: Final = "SELECT name, sql FROM main.sqlite_master WHERE type = 'table' AND NOT rootpage"
-
-_MODULE: Final = re.compile(r"\busing\W+(\w+)\W*?(?:\(|$)")
 
 _STORED_COLUMN_KINDS: Final = (0, 3)
 """Values of `hidden` in `PRAGMA table_xinfo`: ordinary columns, and generated ones that are stored."""
@@ -97,14 +79,14 @@ class Tables:
         spellings = [bytes.fromhex(name).decode(errors="replace") for name in (listed or "").split(",")]
         self.spellings = {folded(spelling): spelling for spelling in spellings}
         names = {name for name in self.spellings if not name.startswith("sqlite_") or name == "sqlite_sequence"}
-        for spelling, sql in cursor.execute(_VIRTUAL_TABLES).fetchall():
+        for spelling, sql in cursor.execute(VIRTUAL_TABLES).fetchall():
             self.spellings[name := folded(spelling)] = spelling
-            suffixes = _INDEX_SUFFIXES.get(module_of(sql))
+            suffixes = INDEX_SUFFIXES.get(module_of(sql))
             if suffixes is None:  # an extension's shadow tables can have any suffix
                 names = {other for other in names if not other.startswith(f"{name}_")}
             else:
                 names -= {f"{name}_{suffix}" for suffix in suffixes}
-            if suffixes is _RTREE_INDEX:
+            if suffixes is RTREE_INDEX:
                 self._rtrees.add(name)
             elif suffixes is not None:
                 self.spellings[f"{name}_content"] = spelling
@@ -147,17 +129,13 @@ class Tables:
         ]
 
 
-def module_of(create_statement: str) -> str:
-    module = _MODULE.search(normalised(create_statement).lower())
-    return module[1] if module else ""
-
-
-def shadow_tables(cursor: sqlite3.Cursor) -> set[str]:
-    """Return the names of the tables in which the virtual tables keep their data, in lower case."""
-    names: set[str] = set()
-    for name, sql in cursor.execute(_VIRTUAL_TABLES).fetchall():
-        suffixes: tuple[str, ...] = _INDEX_SUFFIXES.get(module_of(sql), ())
-        if "docsize" in suffixes and " CONTENT = " not in normalised(sql):  # a full-text table with its own documents
-            suffixes += ("content",)
-        names.update(f"{folded(name)}_{suffix}" for suffix in suffixes)
-    return names
+def content_of(cursor: sqlite3.Cursor) -> bytes:
+    """Return the schema without its layout, and the rows that replicas compare, a line for each."""
+    schema = cursor.execute("SELECT type, lower(name), sql FROM sqlite_master ORDER BY 1, 2").fetchall()
+    lines = [f"CREATE {kind.upper()} {name}, with the SQL digest {sql_digest(sql or '')}" for kind, name, sql in schema]
+    tables = Tables(cursor)
+    for name in tables.names:
+        with contextlib.suppress(sqlite3.NotSupportedError):
+            for statement, _ in tables.ordered(name).statements():
+                lines += (f"{name} {row!r}" for row in cursor.execute(statement))
+    return "\n".join(lines).encode()

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from ._effects import removes_data, undoes
 from ._plan import Defect
+from ._undo_detection import removes_data, undoes
 
 Version: TypeAlias = tuple[int, ...]
 
