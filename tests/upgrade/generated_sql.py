@@ -112,6 +112,8 @@ def generate(random, templates):
     """Return one text. About half are left valid, apart from the choices in their template."""
     text = random.choice(("", "", "", *_SEPARATORS))
     noise_rate = random.choice((0, 0, 0.03, 0.15))
+    if random.random() < noise_rate:
+        text += random.choice(_NOISE)
     for token in _expand(random, random.choice(templates)):
         text += random.choice((str, str, str.lower, str.upper))(token)
         if random.random() < noise_rate:

@@ -6,22 +6,25 @@ logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 
 # | module | what |
 # |---|---|
-# | `_database`, `_connect`, `sync` | `Database` and its connections, built on the rest |
+# | `_database`, `_connect`, `sync` | `Database` and its connections, built on the other modules |
 # | `_machine` | `SQLiteStateMachine` |
+# | `_compat` | keeps the digest of its `upgrade` equal to that of release 0.3.0 |
 # | `_store` | its open database, which combines the following parts |
-# | `_transactions` | runs commands and migrations, and tells their results from local failures |
+# | `_transactions` | runs commands and migrations, and separates their results from local failures |
 # | `_slow_writes` | moves a slow write of `Database` from the event loop to a thread |
 # | `_configuration` | adapts the statements of `configure` |
 # | `_wal` | checkpoints and syncs |
 # | `_readers`, `_query_watchdog` | the read-only connections of all threads; interrupts a query on the event loop |
-# | `_callbacks`, `_blobs` | keep the exceptions that `sqlite3` discards, and those of blobs that `apply` catches |
-# | `_connections` | `self.db`: what it refuses, so that a command cannot escape from its transaction |
-# | `_deterministic_functions` | SQL's clock, and the functions whose values differ between nodes |
-# | `_simulated_clock` | the clock of reads in a simulation |
-# | `_sql_tokenizer`, `_sql_normalization` | split SQL into tokens; reduce it to the form of which digests are made |
+# | `_callbacks`, `_blobs` | record the exceptions that `sqlite3` discards, and those of blobs that `apply` catches |
+# | `_connections` | `self.db`, which rejects what would let a command escape from its transaction |
 # | `_refused_sql`, `_date_rules`, `_rowid_limit` | the statements, date functions and rowids that are rejected |
+# | `_deterministic_functions` | replaces SQL's clock, and rejects the functions whose values differ between nodes |
+# | `_iso_dates` | a fast path for date functions |
+# | `_simulated_clock` | the clock of reads in a simulation |
+# | `_sql_tokenizer`, `_sql_normalization` | splits SQL into tokens; reduces it to the form of which digests are made |
+# | `_virtual_tables` | recognizes virtual tables and their shadow tables |
 # | `_compared_tables`, `_row_scans` | what replicas compare; hashes that for the consistency check |
-# | `_file_copies` | copies a database for a snapshot, for a restore, and for a comparison |
+# | `_file_copies` | copies the database file for a snapshot, a restore or a rebuild |
 # | `_snapshot_space`, `_integrity` | whether a snapshot fits on the disk; whether a file is corrupt |
 # | `_inspection` | checks the database of a stopped node |
 

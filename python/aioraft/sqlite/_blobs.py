@@ -8,6 +8,8 @@ from typing import Any, Self
 
 
 def _recorded(name: str) -> Callable[..., Any]:
+    """Return a method that calls the blob's method `name`, and records its SQL errors."""
+
     def method(self: RecordingBlob, *arguments: object) -> Any:
         try:
             return getattr(self._blob, name)(*arguments)
@@ -19,7 +21,7 @@ def _recorded(name: str) -> Callable[..., Any]:
 
 
 class RecordingBlob:
-    """Reports the errors of a blob even if `apply` catches them, because only this node may get them (rule E17)."""
+    """Records the errors of a blob even if `apply` catches them, because only this node may get them (rule E17)."""
 
     __class__ = sqlite3.Blob  # type: ignore[assignment]  # for the application's `isinstance`
 

@@ -1,4 +1,4 @@
-"""Keeps the exceptions of the Python callbacks that SQLite runs (rule E17).
+"""Records the exceptions of the Python callbacks that SQLite runs (rule E17).
 
 `sqlite3` replaces such an exception by an ordinary SQL error, which would become the command's result. If the cause is
 local, such as Ctrl-C during a slow statement, this replica alone would then lack the command.
@@ -10,7 +10,7 @@ import functools
 import sqlite3
 import types
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, overload
 
 from .._core import RecordingCallback
 
@@ -23,14 +23,19 @@ class RecordingConnection(sqlite3.Connection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.callback_errors: list[BaseException] = []
+        """What the callbacks have raised. `Transactions` checks and clears this after each entry."""
         self.callback_count = 0
+        """How many callbacks were registered or removed. By this, `Database` notices one from `configure`."""
 
-    def create_function(self, name: str, narg: int, func: Any, *, deterministic: bool = False) -> None:
+    def create_function(
+        self, name: str, narg: int, func: Callable[..., object] | None, *, deterministic: bool = False
+    ) -> None:
         super().create_function(name, narg, self.recording(func), deterministic=deterministic)
 
     def create_cached_function(self, name: str, function: Callable[[], object]) -> Callable[[], None]:
         """Register a function without arguments, and return what clears its cache. A hit runs no Python code."""
-        super().create_function(name, 0, cached := functools.cache(self.recording(function)))
+        cached = functools.cache(self.recording(function))
+        super().create_function(name, 0, cached)
         return cached.cache_clear
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Any) -> None:
@@ -39,20 +44,26 @@ class RecordingConnection(sqlite3.Connection):
     def create_window_function(self, name: str, num_params: int, aggregate_class: Any, /) -> None:
         super().create_window_function(name, num_params, self._recording_aggregate(aggregate_class))
 
-    def create_collation(self, name: str, callback: Any, /) -> None:
+    def create_collation(self, name: str, callback: Callable[[str, str], object] | None, /) -> None:
         super().create_collation(name, self.recording(callback))
 
-    def set_authorizer(self, authorizer_callback: Any) -> None:
+    def set_authorizer(self, authorizer_callback: Callable[..., object] | None) -> None:
         super().set_authorizer(self.recording(authorizer_callback))
 
-    def set_progress_handler(self, progress_handler: Any, n: int) -> None:
+    def set_progress_handler(self, progress_handler: Callable[[], object] | None, n: int) -> None:
         super().set_progress_handler(self.recording(progress_handler), n)
 
-    def recording(self, callback: Callable[..., object] | None) -> Any:
+    @overload
+    def recording(self, callback: Callable[..., object]) -> RecordingCallback: ...
+    @overload
+    def recording(self, callback: None) -> None: ...
+    def recording(self, callback: Callable[..., object] | None) -> RecordingCallback | None:
+        """Return a wrapper of `callback` that appends its exceptions to `callback_errors`, and raises them again."""
         self.callback_count += 1
         return None if callback is None else RecordingCallback(callback, self.callback_errors)
 
     def _recording_aggregate(self, aggregate_class: Callable[[], object] | None) -> Any:
+        """Return a factory to register in place of the class. It wraps the constructor and each method."""
         if aggregate_class is None:
             return None
 

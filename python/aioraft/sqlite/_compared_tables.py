@@ -15,13 +15,15 @@ from ._sql_normalization import sql_digest
 from ._sql_tokenizer import folded, quoted
 from ._virtual_tables import INDEX_SUFFIXES, RTREE_INDEX, VIRTUAL_TABLES, module_of
 
-_OWN_TABLES: Final = frozenset({"aioraft_position", "aioraft_schema"})
+_INTERNAL_TABLES: Final = frozenset({"aioraft_position", "aioraft_schema"})
 
 _STORED_COLUMN_KINDS: Final = (0, 3)
 """Values of `hidden` in `PRAGMA table_xinfo`: ordinary columns, and generated ones that are stored."""
 
 
 class KeyColumn(NamedTuple):
+    """One column of the key by which a table is read in order."""
+
     name: str
     collation: str = ""
     """The COLLATE clause."""
@@ -38,10 +40,13 @@ class KeyColumn(NamedTuple):
 
 
 class OrderedTable(NamedTuple):
+    """The SQL fragments for reading a table in the order of its key, and for resuming after any row."""
+
     source: str
     """The FROM clause."""
     key: Sequence[KeyColumn]
     columns: Sequence[str]
+    """The columns that are selected after the key."""
 
     def statements(self, after: Sequence[str] = ()) -> Iterator[tuple[str, int]]:
         """Yield the statements that return all rows after a key, and how many of its values each one takes.
@@ -58,6 +63,7 @@ class OrderedTable(NamedTuple):
             yield self._select(conditions, self.key[depth:]), depth + 1
 
     def last_key_statement(self) -> str:
+        """Return a query for the key of the table's last row."""
         backwards = [column._replace(is_descending=not column.is_descending) for column in self.key]
         return self._replace(columns=())._select(["1"], backwards) + " LIMIT 1"
 
@@ -78,9 +84,11 @@ class Tables:
         [(listed,)] = cursor.execute(stored).fetchall()
         spellings = [bytes.fromhex(name).decode(errors="replace") for name in (listed or "").split(",")]
         self.spellings = {folded(spelling): spelling for spelling in spellings}
+        """The name to show for each lower-case name. The `_content` table of a full-text table has its owner's."""
         names = {name for name in self.spellings if not name.startswith("sqlite_") or name == "sqlite_sequence"}
         for spelling, sql in cursor.execute(VIRTUAL_TABLES).fetchall():
-            self.spellings[name := folded(spelling)] = spelling
+            name = folded(spelling)
+            self.spellings[name] = spelling
             suffixes = INDEX_SUFFIXES.get(module_of(sql))
             if suffixes is None:  # an extension's shadow tables can have any suffix
                 names = {other for other in names if not other.startswith(f"{name}_")}
@@ -90,11 +98,11 @@ class Tables:
                 self._rtrees.add(name)
             elif suffixes is not None:
                 self.spellings[f"{name}_content"] = spelling
-        self.names = sorted((names - _OWN_TABLES) | self._rtrees)
-        """In lower case, because the members' schemas may differ in the case of a name."""
+        self.names = sorted((names - _INTERNAL_TABLES) | self._rtrees)
+        """The compared tables, in lower case, because the members' schemas may differ in the case of a name."""
 
     def ordered(self, name: str) -> OrderedTable:
-        """Raises `sqlite3.NotSupportedError` if the table has no usable key."""
+        """Return how to read a table in key order. Raises `sqlite3.NotSupportedError` if it has no usable key."""
         table = f"main.{quoted(name)}"
         if name == "sqlite_sequence":  # a counter at 0 is the same as none
             counters = "(SELECT lower(name) AS name, seq FROM main.sqlite_sequence WHERE seq)"
@@ -108,7 +116,8 @@ class Tables:
         columns = [column for column, in_key in stored.items() if not in_key]
         for _, index, _, origin, *_ in self._cursor.execute(f"PRAGMA main.index_list({quoted(name)})").fetchall():
             if origin == "pk":
-                if key := self._key_without_rowid(index):
+                key = self._key_without_rowid(index)
+                if key:
                     return OrderedTable(f"{table} INDEXED BY {quoted(index)}", key, columns)
                 columns = [*stored]  # this primary key is not the rowid
         taken = {column.lower() for _, column, *_ in described}
@@ -129,7 +138,7 @@ class Tables:
         ]
 
 
-def content_of(cursor: sqlite3.Cursor) -> bytes:
+def comparable_content(cursor: sqlite3.Cursor) -> bytes:
     """Return the schema without its layout, and the rows that replicas compare, a line for each."""
     schema = cursor.execute("SELECT type, lower(name), sql FROM sqlite_master ORDER BY 1, 2").fetchall()
     lines = [f"CREATE {kind.upper()} {name}, with the SQL digest {sql_digest(sql or '')}" for kind, name, sql in schema]

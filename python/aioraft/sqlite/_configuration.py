@@ -34,8 +34,10 @@ _REJECTED: Final = {
     "journal_mode": ({"delete", "truncate", "persist", "memory", "off"}, "snapshots and queries need WAL mode"),
     "locking_mode": ({"exclusive"}, "queries and snapshots use separate connections"),
 }
+"""The values that each pragma must not have, and the reason."""
 
 _STORED_IN_FILE: Final = frozenset({"auto_vacuum", "user_version", "application_id", "default_cache_size"})
+"""Setting one of these pragmas writes to the file, so a read-only connection skips that."""
 _AUTO_VACUUM_MODES: Final = {"1": 1, "full": 1, "2": 2, "incremental": 2}
 
 _SKIPPED: Final = {
@@ -47,7 +49,7 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 
 
 class _Rejected(sqlite3.OperationalError):
-    """A program that tolerates a failing pragma catches this too."""
+    """`configure` has set a pragma of `_REJECTED`. Code that tolerates a failing pragma catches this error too."""
 
 
 class Configuration:
@@ -57,14 +59,14 @@ class Configuration:
         """The mode that the application has asked for. SQLite ignores that for a file that was created without one."""
 
     def set_up_writer(self, writer: Writer) -> None:
-        """Raises `ConfigError` for a setting that cannot work."""
+        """Run `configure`, and then set our own pragmas. Raises `ConfigError` for a setting that cannot work."""
         pages_max = writer.pragma("max_page_count")
         self._run(writer, self._adapt_for_writer)
         if writer.pragma("max_page_count") != pages_max:
             raise ConfigError("configure() sets max_page_count, but the nodes' files differ in size: limit the rows")
         if writer.in_transaction:
             raise ConfigError("configure() leaves a transaction open: remove its BEGIN, or autocommit=False")
-        if writer.own.execute("SELECT length(CAST('a' AS BLOB))").fetchall() != [(1,)]:
+        if writer.internal_cursor.execute("SELECT length(CAST('a' AS BLOB))").fetchall() != [(1,)]:
             raise ConfigError("configure() sets an encoding other than UTF-8, which is not supported: remove it")
         for setting in _WRITER_SETTINGS:
             writer.pragma(setting)
@@ -80,10 +82,12 @@ class Configuration:
             raise ConfigError(f"configure() {error}") from None
 
     def _adapt_for_writer(self, sql: str) -> str:
+        """Like `_adapt`, but also record `auto_vacuum`, log a skipped ANALYZE or VACUUM, and keep `synchronous` on."""
         name, value = parse_pragma(sql)
         if name == "auto_vacuum" and value is not None:
             self.auto_vacuum = _AUTO_VACUUM_MODES.get(value, 0)
-        if (word := first_word(sql)) in _SKIPPED:
+        word = first_word(sql)
+        if word in _SKIPPED:
             _log.warning("%s in configure() is skipped, because %s", word, _SKIPPED[word])
         if name == "synchronous" and value in ("0", "off", "no", "false"):
             return ""  # the rest of `configure` may write
@@ -91,21 +95,28 @@ class Configuration:
 
 
 def _adapt_for_reader(sql: str) -> str:
+    """Like `_adapt`. This also replaces the pragmas that a read-only connection cannot set."""
     name, value = parse_pragma(sql)
-    if (name, value) == ("journal_mode", "wal"):  # a copy may have another mode
+    if (name, value) == ("journal_mode", "wal"):  # a copy of the file may have another mode
         return "SELECT 'wal' AS journal_mode"
-    return "" if name in _STORED_IN_FILE and value is not None else _adapt(sql)
+    if name in _STORED_IN_FILE and value is not None:
+        return ""
+    return _adapt(sql)
 
 
 def _adapt(sql: str) -> str:
     """Return the statement to run in place of `sql`, which may be empty."""
     name, value = parse_pragma(sql)
-    if name in _REJECTED and value in _REJECTED[name][0]:
-        raise _Rejected(f"sets {name} = {value}, but {_REJECTED[name][1]}: remove that pragma")
+    if name in _REJECTED:
+        rejected_values, reason = _REJECTED[name]
+        if value in rejected_values:
+            raise _Rejected(f"sets {name} = {value}, but {reason}: remove that pragma")
     # `optimize` runs ANALYZE. The node itself runs checkpoints, with an incremental vacuum.
     if name in ("optimize", "incremental_vacuum") or first_word(sql) in _SKIPPED:
         return ""
-    return "SELECT 0 AS busy, 0 AS log, 0 AS checkpointed" if name == "wal_checkpoint" else sql
+    if name == "wal_checkpoint":
+        return "SELECT 0 AS busy, 0 AS log, 0 AS checkpointed"
+    return sql
 
 
 def provide_temporary_directory(folder: pathlib.Path) -> None:

@@ -1,4 +1,4 @@
-"""`connect`."""
+"""`connect`: creates a connection to a `Database`, and makes the node's readiness depend on its migrations."""
 
 from __future__ import annotations
 

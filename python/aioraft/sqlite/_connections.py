@@ -1,7 +1,10 @@
-"""`self.db` is the `Writer` in `apply`, and a `Reader` everywhere else.
+"""The connection classes behind `SQLiteStateMachine.db`: the `Writer` in `apply`, and a `Reader` everywhere else.
 
 Nodes put different commands into one transaction, and restart at different entries. So a command must neither end its
 transaction, nor leave anything in the connection that a later one could see.
+
+The writer *checks* the statements of commands and migrations against those rules. *Internal* statements are the ones
+that aioraft itself runs around them, such as BEGIN, and are not checked.
 """
 
 from __future__ import annotations
@@ -17,12 +20,12 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, Final, Literal, NoReturn, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeVar, cast
 
 from .._binding._runtime._fork_gate import fork_gate
 from ._blobs import RecordingBlob
 from ._callbacks import RecordingConnection
-from ._deterministic_functions import EqualFunctions
+from ._deterministic_functions import DeterministicFunctions
 from ._refused_sql import TEMPORARY, is_plain, why_refused
 from ._rowid_limit import ROWID_MAX, last_rowid_error
 from ._sql_normalization import changes_schema
@@ -33,8 +36,8 @@ C = TypeVar("C", bound=sqlite3.Connection)
 LOCK_WAIT_S: Final = 5.0
 """How long to wait for another program that holds the write lock."""
 
-OWN_PREFIX: Final = "aioraft_"
-"""Of the tables that only `SQLiteStateMachine` writes."""
+RESERVED_PREFIX: Final = "aioraft_"
+"""Begins the names of the tables that only `SQLiteStateMachine` writes, and of its savepoints."""
 
 _UNCHECKED_MARK: Final = "\n-- unchecked"
 """Ends each statement that the authorizer has not checked. It does not see a cached one again, so no statement of a
@@ -57,10 +60,13 @@ DESCRIBING_PRAGMAS: Final = frozenset(
     {"table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list"}
     | {"foreign_key_check", "quick_check", "integrity_check"}  # ALTER TABLE runs one of these for a new constraint
 )
-_PRAGMAS_OF_MODULES: Final = frozenset({"data_version", "page_size"})
+"""These pragmas only describe or check the schema and the rows, so a command may run them."""
+_MODULE_PRAGMAS: Final = frozenset({"data_version", "page_size"})
 """Full-text and spatial indexes read these."""
 _LOCAL_TABLES: Final = frozenset({"dbstat", "sqlite_dbpage", "sqlite_stmt"})
+"""These virtual tables describe one node's file or connection."""
 
+# The authorizer's actions that create a schema object, and those that change the table named by one of its arguments.
 _CREATES: Final = frozenset(
     getattr(sqlite3, f"SQLITE_CREATE_{temporary}{kind}")
     for kind in ("TABLE", "INDEX", "TRIGGER", "VIEW")
@@ -98,7 +104,8 @@ class NeedsThread(Exception):
         """The entry's position in its step."""
 
 
-def own_statement(sql: str) -> str:
+def internal_statement(sql: str) -> str:
+    """Mark SQL that runs unchecked, so that a command cannot get it from the statement cache."""
     return sql + _UNCHECKED_MARK
 
 
@@ -116,7 +123,7 @@ def connect(path: pathlib.Path, kind: type[C], *, is_read_only: bool = False, is
 
 @contextlib.contextmanager
 def closed_on_error(db: sqlite3.Connection) -> Generator[None]:
-    """A connection is part of a reference cycle, so its files would stay open until a garbage collection."""
+    """Close `db` if the body raises. It is part of a reference cycle, so its files would otherwise stay open."""
     try:
         yield
     except BaseException:
@@ -125,7 +132,7 @@ def closed_on_error(db: sqlite3.Connection) -> Generator[None]:
 
 
 class _Connection(sqlite3.Connection):
-    """Knows its cursors and blobs. One that is half read keeps its statement running."""
+    """Tracks its cursors and blobs so that it can close them: one that is half read keeps its statement running."""
 
     adapt: Callable[[str], str] | None = None
     """While `configure` runs: returns the statement to run in place of the given one."""
@@ -133,10 +140,11 @@ class _Connection(sqlite3.Connection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         # A `WeakSet` would add two Python calls to each statement.
-        self._unfinished: set[weakref.ref[sqlite3.Cursor] | weakref.ref[sqlite3.Blob]] = set()
+        self._unfinished: set[weakref.ref[sqlite3.Cursor | sqlite3.Blob]] = set()
 
     @contextlib.contextmanager
     def being_configured(self, adapt: Callable[[str], str]) -> Generator[None]:
+        """Surround the application's `configure`: pass its statements through `adapt`, and close its cursors."""
         self.adapt = adapt
         try:
             yield
@@ -144,14 +152,15 @@ class _Connection(sqlite3.Connection):
             self.adapt = None
             self.finish_statements()
 
-    def _track(self, opened: Any) -> None:
+    def _track(self, opened: sqlite3.Cursor | sqlite3.Blob) -> None:
         self._unfinished.add(weakref.ref(opened, self._unfinished.discard))
 
     def blobopen(self, *arguments: Any, **options: Any) -> sqlite3.Blob:
-        self._track(blob := super().blobopen(*arguments, **options))
+        blob = super().blobopen(*arguments, **options)
+        self._track(blob)
         return blob
 
-    # Those of the base class do not call `cursor` in every version of Python.
+    # In the base class, the following methods do not call `cursor` in every version of Python.
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
         cursor: sqlite3.Cursor = self.cursor()
@@ -166,8 +175,11 @@ class _Connection(sqlite3.Connection):
         return cursor.executescript(script)
 
     def finish_statements(self) -> None:
+        """Close the tracked cursors and blobs that still exist."""
         while self._unfinished:
-            if (opened := self._unfinished.pop()()) is not None:
+            reference = self._unfinished.pop()
+            opened = reference()
+            if opened is not None:
                 opened.close()
 
     def recover_from_interrupt(self) -> None:
@@ -185,12 +197,13 @@ class _Connection(sqlite3.Connection):
     def close(self) -> None:
         raise sqlite3.NotSupportedError("self.db serves all commands and queries: its node closes it")
 
-    def close_for_good(self) -> None:
+    def force_close(self) -> None:
+        """Close the connection. `close` raises instead, because the application must not do that."""
         super().close()
 
 
 class Reader(_Connection):
-    """It cannot write, has SQLite's own functions, and belongs to one thread at a time.
+    """A read-only connection. It has SQLite's built-in functions, and belongs to one thread at a time.
 
     A call from another thread, such as `to_thread(db.backup, target)`, is redirected to that thread's own connection.
     """
@@ -199,14 +212,17 @@ class Reader(_Connection):
     __slots__ = ("is_aborted", "is_confined", "schema_epoch")
 
     thread_id: int | None = None
-    of_current_thread: Callable[[], sqlite3.Connection]
+    """The thread to which it belongs; None if it is closed, or is waiting to serve a `PinnedRead`."""
+    current_connection: Callable[[], sqlite3.Connection]
     """Returns the calling thread's own connection. Raises while the database is closed or being restored."""
     opened_by_current_thread: Callable[[], sqlite3.Connection | None]
     """Returns that connection if it exists, even then: a transaction that stays open keeps its thread's reads stale."""
 
-    _progress: tuple[Any, int] = None, 0
+    _progress: tuple[Callable[[], int | None] | None, int] = None, 0
+    """The arguments of the last `set_progress_handler`."""
     _pauses_for_forks = False
     _shared_read: sqlite3.Cursor | None = None
+    """The cursor that pins the state from `begin_shared_read` on."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._pid = os.getpid()  # noqa: TID251 - a simulated process does not fork
@@ -224,18 +240,18 @@ class Reader(_Connection):
             _inherited.append(self)
             return
         try:
-            self.close_for_good()
+            self.force_close()
         except sqlite3.ProgrammingError:  # it is confined to another thread, or was never opened
             getattr(super(), "__del__", lambda: None)()
 
-    def close_for_good(self) -> None:
+    def force_close(self) -> None:
         self.thread_id = None
         self.end_shared_read()  # while a cursor has a statement, SQLite defers the close
-        super().close_for_good()
+        super().force_close()
 
     def cursor(self, factory: Any = None) -> Any:
         if self.thread_id != threading.get_ident():
-            redirected: sqlite3.Cursor = self.of_current_thread().cursor(factory)
+            redirected: sqlite3.Cursor = self.current_connection().cursor(factory)
             if self.row_factory is not None and isinstance(redirected.connection, Reader):
                 redirected.row_factory = self.row_factory
             return redirected
@@ -251,7 +267,7 @@ class Reader(_Connection):
         self._unfinished.add(weakref.ref(cursor, self._unfinished.discard))
         return _execute(cursor, sql, parameters)
 
-    def set_progress_handler(self, progress_handler: Any, n: int) -> None:
+    def set_progress_handler(self, progress_handler: Callable[[], int | None] | None, n: int) -> None:
         super().set_progress_handler(progress_handler, n)
         self._progress = progress_handler, n
         self._pauses_for_forks = False
@@ -262,13 +278,14 @@ class Reader(_Connection):
             return
         handler, handler_opcodes = self._progress
 
-        def pause_and_call_handler() -> object:
-            fork_gate.pause_if_forking()
-            return handler()
-
         if handler is None or handler_opcodes < 1:
             self.set_progress_handler(fork_gate.pause_if_forking, opcodes)
         else:
+
+            def pause_and_call_handler() -> int | None:
+                fork_gate.pause_if_forking()
+                return handler()
+
             self.set_progress_handler(pause_and_call_handler, handler_opcodes)
         self._pauses_for_forks = True
 
@@ -276,29 +293,32 @@ class Reader(_Connection):
         return self
 
     def __exit__(self, *exception: Any) -> Literal[False]:
-        if (own := self._own_reader()) is not None:
-            sqlite3.Connection.__exit__(own, *exception)
+        reader = self._local_reader()
+        if reader is not None:
+            sqlite3.Connection.__exit__(reader, *exception)
         return False
 
     def commit(self) -> None:
-        if (own := self._own_reader()) is not None:
-            sqlite3.Connection.commit(own)
+        reader = self._local_reader()
+        if reader is not None:
+            sqlite3.Connection.commit(reader)
 
     def rollback(self) -> None:
-        if (own := self._own_reader()) is not None:
-            sqlite3.Connection.rollback(own)
+        reader = self._local_reader()
+        if reader is not None:
+            sqlite3.Connection.rollback(reader)
 
     @property
     def in_transaction(self) -> bool:
-        own = self._own_reader()
-        return own is not None and super(Reader, own).in_transaction
+        reader = self._local_reader()
+        return reader is not None and super(Reader, reader).in_transaction
 
-    def _own_reader(self) -> Reader | None:
+    def _local_reader(self) -> Reader | None:
         """Return the reader that has the calling thread's transaction. A command's transaction must not be ended."""
         if self.thread_id == threading.get_ident():
             return self
-        own = self.opened_by_current_thread()
-        return own if isinstance(own, Reader) else None
+        db = self.opened_by_current_thread()
+        return db if isinstance(db, Reader) else None
 
     @property
     def has_cursors(self) -> bool:
@@ -328,9 +348,10 @@ class Reader(_Connection):
             self._shared_read = None
 
     def reload_schema(self) -> None:
-        """SQLite notices another connection's schema change only when a statement reads a table.
+        """Make the following statements use the current schema.
 
-        Until then, it compiles against the old schema. Even afterwards, it keeps cached statements that read no table.
+        SQLite notices another connection's schema change only when a statement reads a table. Until then, it compiles
+        against the old schema. Even afterwards, it keeps cached statements that read no table.
         """
         try:
             self.pin_state().close()
@@ -341,12 +362,15 @@ class Reader(_Connection):
                 raise
 
     def abort(self) -> None:
-        """Called by another thread."""
+        """Interrupt the running statement from another thread, and fail all later ones until `end_reads`."""
         self.is_aborted = True
         self.interrupt()
 
     def end_reads(self) -> None:
-        """Call this before each change. As long as a read goes on, all others would see its older state."""
+        """Close all cursors, end the transaction, and accept statements again after an `abort`.
+
+        Call this before each change. As long as one read goes on, all others on this connection see its older state.
+        """
         self.finish_statements()
         self.end_shared_read()
         if self.is_aborted:
@@ -378,11 +402,13 @@ _REDIRECTED_METHODS: Final = (
 
 
 def _redirected(method: Callable[..., object]) -> Callable[..., object]:
+    """Wrap a method of `Reader`, so that a call from another thread goes to that thread's own connection."""
+
     @functools.wraps(method)
     def call(reader: Reader, /, *arguments: object, **options: object) -> object:
         if reader.thread_id == threading.get_ident():
             return method(reader, *arguments, **options)
-        return getattr(reader.of_current_thread(), method.__name__)(*arguments, **options)
+        return getattr(reader.current_connection(), method.__name__)(*arguments, **options)
 
     return call
 
@@ -393,28 +419,35 @@ for _name in _REDIRECTED_METHODS:
 
 
 class _ReadCursor(sqlite3.Cursor):
+    """A cursor of a `Reader`. It fails after an `abort`, and adapts the statements of `configure`."""
+
     __slots__ = ()
 
+    if TYPE_CHECKING:
+
+        @property
+        def connection(self) -> Reader: ...
+
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        reader: Any = self.connection
+        reader = self.connection
         if reader.is_aborted:
             raise sqlite3.OperationalError("interrupted")
         _execute(self, sql if reader.adapt is None else reader.adapt(sql), parameters)
         return self
 
     def executescript(self, script: str, /) -> sqlite3.Cursor:
-        reader: Any = self.connection
+        reader = self.connection
         if reader.adapt is not None:
             script = "\n;".join(map(reader.adapt, split_script(script)))
         return super().executescript(script)
 
 
 class Writer(_Connection, RecordingConnection):
-    """Refuses, with a `NotSupportedError`, what would let the copies differ."""
+    """The only connection that writes. It raises `NotSupportedError` for whatever would let the replicas diverge."""
 
     # These are used for each statement. Python reads a slot much faster than the dict of a built-in type's subclass.
     __slots__ = (
-        "_of_entry",
+        "_entry_handles",
         "before_commit",
         "callback_errors",
         "current_sql",
@@ -424,50 +457,54 @@ class Writer(_Connection, RecordingConnection):
         "is_checking",
         "must_be_quick",
         "refusal",
-        "run_own",
+        "run_internal",
         "schema_epoch",
         "veto",
     )
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self._of_entry: list[sqlite3.Cursor | sqlite3.Blob] = []
-        """Strong references: when an entry's statement ends must not depend on the garbage collector."""
-        self.own: sqlite3.Cursor = _OwnCursor(self)
-        """For the statements of `SQLiteStateMachine`."""
-        self.run_own: Callable[..., sqlite3.Cursor] = functools.partial(_execute, self.own)
-        """As `own.execute`, without a Python call. It takes the result of `own_statement`."""
+        self._entry_handles: list[sqlite3.Cursor | sqlite3.Blob] = []
+        """The cursors and blobs to close after the current entry. The references are strong, because the garbage
+        collector must not decide when a statement ends."""
+        self.internal_cursor: sqlite3.Cursor = _InternalCursor(self)
+        """Runs the statements of `SQLiteStateMachine` itself."""
+        self.run_internal: Callable[..., sqlite3.Cursor] = functools.partial(_execute, self.internal_cursor)
+        """Like `internal_cursor.execute`, but without a Python call. It takes the result of `internal_statement`."""
         self.is_checking = False
-        """Whether the user's code runs."""
+        """Whether a command or a migration is running, whose statements must be checked."""
         self.must_be_quick = False
         """Whether the entry runs on the event loop, and could run in a thread instead."""
         self.before_commit: Callable[[], None] | None = None
-        """If it raises, the transaction is rolled back."""
+        """Called before each commit of entries. If it raises, the transaction is rolled back."""
         self.errors: list[Exception] = []
-        """Those of the user's statements, also if the user's code has caught them."""
+        """The errors of the current command's statements, even if the command has caught them."""
         self.refusal: str | None = None
-        """Why a function or the authorizer has refused the present statement."""
+        """Why a function or the authorizer has refused the current statement."""
         self.veto: sqlite3.Error | None = None
-        """Set if the command has made a change that must be undone, also if its code catches this error."""
+        """Set if the command has made a change that must be undone, even if its code catches this error."""
         self.has_changed_schema = False
+        """Set by a checked CREATE, ALTER or DROP, and cleared when the next batch of commands begins."""
         self.schema_epoch = 0
         """Increases after each transaction or restore that may have changed the schema."""
         self.current_sql = ""
+        """The last checked statement, which is the one that the authorizer is called for."""
         self.why_forbidden: Callable[[int, str, str | None, str | None], str | None] = why_forbidden
         """The authorizer's rules. Because of the statement cache, they may depend on no state but `current_sql`."""
-        self.functions = EqualFunctions(self, self._refuse)
+        self.functions = DeterministicFunctions(self, self._refuse)
         self.set_authorizer(self._authorize)
 
     def cursor(self, factory: Any = None) -> Any:
         if factory is not None:
             raise sqlite3.NotSupportedError("a cursor of another class would skip the checks of self.db: leave it out")
-        self._track(cursor := _new_cursor(self, _CheckedCursor))
+        cursor = _new_cursor(self, _CheckedCursor)
+        self._track(cursor)
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
         cursor: sqlite3.Cursor = _new_cursor(self, _CheckedCursor)
         if self.adapt is None:
-            self._of_entry.append(cursor)
+            self._entry_handles.append(cursor)
         else:
             self._track(cursor)
         return cursor.execute(sql, parameters)
@@ -478,11 +515,11 @@ class Writer(_Connection, RecordingConnection):
         return cursor
 
     def close_after_entry(self, cursor: sqlite3.Cursor) -> None:
-        self._of_entry.append(cursor)
+        self._entry_handles.append(cursor)
 
-    def _track(self, opened: Any) -> None:
+    def _track(self, opened: sqlite3.Cursor | sqlite3.Blob) -> None:
         if self.adapt is None:
-            self._of_entry.append(opened)
+            self._entry_handles.append(opened)
         else:  # as on a plain connection, a pragma ends with its cursor, even if its rows were not fetched
             super()._track(opened)
 
@@ -491,18 +528,20 @@ class Writer(_Connection, RecordingConnection):
         return cast("sqlite3.Blob", RecordingBlob(blob, self.errors.append)) if self.is_checking else blob
 
     def finish_entry(self) -> None:
-        while self._of_entry:
-            self._of_entry.pop().close()
+        """Close the cursors and blobs of the current entry, the latest first."""
+        while self._entry_handles:
+            self._entry_handles.pop().close()
 
     def has_rows(self, sql: str, parameters: tuple[object, ...]) -> bool:
-        """Run a SELECT of our own as a part of the entry, whose authorizer and fault detection apply to it.
+        """Return whether a SELECT of our own finds a row.
 
-        The other checks of `execute` concern only statements that can write.
+        It runs as a part of the entry, so the authorizer and the fault detection apply to it. The other checks of
+        `execute` concern only statements that can write.
         """
         self.refusal = None
         self.current_sql = sql
         try:
-            return bool(self.run_own(sql, parameters).fetchall())
+            return bool(self.run_internal(sql, parameters).fetchall())
         except (sqlite3.Error, MemoryError) as error:
             if self.refusal is not None:
                 raise sqlite3.NotSupportedError(self.refusal) from None
@@ -511,11 +550,14 @@ class Writer(_Connection, RecordingConnection):
 
     def pragma(self, text: str) -> Any:
         """Run a pragma of our own, and return its first value, if any."""
-        rows = self.own.execute(f"PRAGMA {text}").fetchall()
+        rows = self.internal_cursor.execute(f"PRAGMA {text}").fetchall()
         return rows[0][0] if rows else None
 
     def require_thread(self) -> None:
-        """Call this in an entry, before work that may be slow and cannot be interrupted."""
+        """Raise `NeedsThread` if the entry is running on the event loop, and could run in a thread instead.
+
+        Call this before work that may be slow and cannot be interrupted.
+        """
         if self.must_be_quick:
             error = NeedsThread()
             self.callback_errors.append(error)
@@ -525,10 +567,15 @@ class Writer(_Connection, RecordingConnection):
         """Whether the current entry is going to run again in a thread."""
         return any(isinstance(error, NeedsThread) for error in self.callback_errors)
 
-    set_own_progress_handler = sqlite3.Connection.set_progress_handler
-    """Only for a `Database`, whose application cannot have one. It takes the result of `recording`."""
+    set_internal_progress_handler = sqlite3.Connection.set_progress_handler
+    """Sets a handler that `recording` has wrapped. Only for a `Database`, whose application cannot have a handler."""
 
-    def set_progress_handler(self, progress_handler: Any, n: int) -> None:
+    def set_progress_handler(self, progress_handler: Callable[[], object] | None, n: int) -> None:
+        """Set the application's handler. If it interrupts a write, the node stops, because its peers may finish it."""
+        if progress_handler is None:
+            super().set_progress_handler(None, n)
+            return
+
         def stop_node_if_interrupted() -> None:
             if not self.is_checking:
                 return
@@ -539,7 +586,7 @@ class Writer(_Connection, RecordingConnection):
             if interrupts:
                 raise InterruptedWrite
 
-        super().set_progress_handler(None if progress_handler is None else stop_node_if_interrupted, n)
+        super().set_progress_handler(stop_node_if_interrupted, n)
 
     def commit(self) -> None:
         self._require_configure()
@@ -554,6 +601,7 @@ class Writer(_Connection, RecordingConnection):
         return self
 
     def _require_configure(self) -> None:
+        """Raise unless `configure` is running, which is the only code of the application that may end a transaction."""
         if self.adapt is None:
             raise sqlite3.NotSupportedError(_TRANSACTION)
 
@@ -562,23 +610,24 @@ class Writer(_Connection, RecordingConnection):
         raise sqlite3.NotSupportedError("total_changes counts from the start of each node: use the cursor's rowcount")
 
     changed_rows: int = cast("int", sqlite3.Connection.total_changes)
-    """A counter that includes the changes of triggers."""
+    """SQLite's `total_changes`, for our own use. It includes the changes of triggers."""
 
-    def close_for_good(self) -> None:
+    def force_close(self) -> None:
         self.functions.close()
         # While a cursor has a statement, SQLite defers the close, and keeps the lock of an interrupted transaction.
         self.finish_entry()
-        self.own.close()
-        super().close_for_good()
+        self.internal_cursor.close()
+        super().force_close()
 
     def _refuse(self, reason: str) -> NoReturn:
+        """Fail an SQL function, and record the reason, because SQLite replaces the exception with its own error."""
         self.refusal = reason
         raise sqlite3.NotSupportedError(reason)
 
     def _authorize(
         self, action: int, first: str | None, second: str | None, database: str | None, _trigger: str | None
     ) -> int:
-        """SQLite asks this when it compiles a statement, and not again while that is cached."""
+        """The authorizer. SQLite calls it when it compiles a statement, and not again while that is cached."""
         if self.is_checking and (reason := self.why_forbidden(action, first or "", second, database)) is not None:
             self.refusal = reason
             return sqlite3.SQLITE_DENY
@@ -586,9 +635,13 @@ class Writer(_Connection, RecordingConnection):
 
 
 def why_forbidden(action: int, first: str, second: str | None, database: str | None) -> str | None:
+    """Return why a command must not do what the authorizer is called for; None if it may.
+
+    The meaning of `first` and `second` depends on the action: see https://sqlite.org/c3ref/c_alter_table.html.
+    """
     if action == sqlite3.SQLITE_TRANSACTION:
         return _TRANSACTION
-    if action == sqlite3.SQLITE_SAVEPOINT and (second or "").lower().startswith(OWN_PREFIX):
+    if action == sqlite3.SQLITE_SAVEPOINT and (second or "").lower().startswith(RESERVED_PREFIX):
         return _TRANSACTION
     if action == sqlite3.SQLITE_ATTACH:
         return "an attached database is not replicated: keep all tables in this one"
@@ -599,34 +652,42 @@ def why_forbidden(action: int, first: str, second: str | None, database: str | N
             "what ANALYZE leaves in the connection changes the order of rows on one node only: name the index instead"
         )
     if action == sqlite3.SQLITE_PRAGMA and first.lower() not in DESCRIBING_PRAGMAS:
-        is_of_module = first.lower() in _PRAGMAS_OF_MODULES and second is None
-        return None if is_of_module else f"PRAGMA {first} concerns one node's connection or file: set it in configure()"
+        is_read_by_module = first.lower() in _MODULE_PRAGMAS and second is None
+        if is_read_by_module:
+            return None
+        return f"PRAGMA {first} concerns one node's connection or file: set it in configure()"
     if action == sqlite3.SQLITE_READ and first.lower() in _LOCAL_TABLES:
         return f"{first} describes one node's file: read it in query()"
-    changed = first if action in _CHANGES_FIRST_ARGUMENT else second if action in _CHANGES_SECOND_ARGUMENT else None
-    if changed is not None and changed.lower().startswith(OWN_PREFIX):
-        return f"the tables whose names begin with {OWN_PREFIX} are aioraft's own: leave {changed} out"
+    changed: str | None = None
+    if action in _CHANGES_FIRST_ARGUMENT:
+        changed = first
+    elif action in _CHANGES_SECOND_ARGUMENT:
+        changed = second
+    if changed is not None and changed.lower().startswith(RESERVED_PREFIX):
+        return f"the tables whose names begin with {RESERVED_PREFIX} are aioraft's own: leave {changed} out"
     return None
 
 
-class _OwnCursor(sqlite3.Cursor):
+class _InternalCursor(sqlite3.Cursor):
+    """A cursor of the `Writer` that marks each statement as internal."""
+
     __slots__ = ()
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        _execute(self, own_statement(sql), parameters)
+        _execute(self, internal_statement(sql), parameters)
         return self
 
 
-def _record_fetch_error(cursor: Any, error: Exception) -> None:
-    """A statement can also fail at a later row."""
+def _record_fetch_error(cursor: _CheckedCursor, error: Exception) -> None:
+    """Add an error to `Writer.errors` that a command's statement has raised at a later row, after `execute`."""
     if cursor.connection.is_checking and cursor.connection.refusal is None:
         cursor.connection.errors.append(error)
 
 
 def _recording_errors(fetch: Callable[[sqlite3.Cursor], Any]) -> Any:
-    """Only for methods without arguments: forwarding any would slow down each row."""
+    """Wrap a fetch method to record its errors. It takes no arguments: forwarding any would slow down each row."""
 
-    def recorded(cursor: sqlite3.Cursor) -> Any:
+    def recorded(cursor: _CheckedCursor) -> Any:
         try:
             return fetch(cursor)
         except (sqlite3.Error, MemoryError) as error:
@@ -637,7 +698,14 @@ def _recording_errors(fetch: Callable[[sqlite3.Cursor], Any]) -> Any:
 
 
 class _CheckedCursor(sqlite3.Cursor):
+    """The application's cursor on the `Writer`. It checks each statement of a command, and records its errors."""
+
     __slots__ = ()
+
+    if TYPE_CHECKING:
+
+        @property
+        def connection(self) -> Writer: ...
 
     fetchone = _recording_errors(sqlite3.Cursor.fetchone)
     fetchall = _recording_errors(sqlite3.Cursor.fetchall)
@@ -654,15 +722,15 @@ class _CheckedCursor(sqlite3.Cursor):
         return self.execute(sql, parameters, sqlite3.Cursor.executemany)
 
     def executescript(self, script: str, /) -> Self:
-        """That of the base class would commit first."""
+        """Run the statements one by one. The method of the base class would commit first."""
         for statement in split_script(script):
             self.execute(statement).fetchall()
         return self
 
     def execute(self, sql: str, parameters: Any = (), method: Callable[[Self, str, Any], object] = _execute, /) -> Self:
-        writer: Any = self.connection
+        writer = self.connection
         if not writer.is_checking:
-            method(self, own_statement(sql if writer.adapt is None else writer.adapt(sql)), parameters)
+            method(self, internal_statement(sql if writer.adapt is None else writer.adapt(sql)), parameters)
             return self
         if not writer.in_transaction:  # this statement would be committed at once, without the entry's position
             raise sqlite3.OperationalError("an earlier error of this command has ended its transaction")
@@ -670,7 +738,8 @@ class _CheckedCursor(sqlite3.Cursor):
             if (reason := why_refused(sql)) is not None:
                 raise sqlite3.NotSupportedError(reason)
             writer.has_changed_schema |= changes_schema(sql)
-        writer.refusal, writer.current_sql = None, sql
+        writer.refusal = None
+        writer.current_sql = sql
         try:
             method(self, sql, parameters)
         except (sqlite3.Error, MemoryError) as error:
@@ -678,8 +747,10 @@ class _CheckedCursor(sqlite3.Cursor):
                 raise sqlite3.NotSupportedError(writer.refusal) from None
             writer.errors.append(error)
             raise
-        # `executemany` leaves `lastrowid` alone.
-        rowid = self.lastrowid if method is _execute else writer.run_own(_LAST_ROWID).fetchall()[0][0]
+        if method is _execute:
+            rowid = self.lastrowid
+        else:  # `executemany` leaves `lastrowid` alone
+            [(rowid,)] = writer.run_internal(_LAST_ROWID).fetchall()
         if rowid == ROWID_MAX:
             writer.veto = last_rowid_error()
             raise writer.veto

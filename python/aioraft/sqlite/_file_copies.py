@@ -1,4 +1,7 @@
-"""Copies a whole database, with little memory. A snapshot is an ordinary SQLite file, in chunks."""
+"""Copies the whole database file, with little memory: for a snapshot, for a restore, and to change its page layout.
+
+A snapshot is an ordinary SQLite file, in chunks. The *scratch* directory beside the database holds the temporary files.
+"""
 
 from __future__ import annotations
 
@@ -29,16 +32,17 @@ _COPY_STEP_BYTES: Final = 8 << 20
 _log: Final = logging.getLogger("aioraft.sqlite")
 
 
-class Copies:
+class FileCopies:
     def __init__(self, path: pathlib.Path, readers: Readers) -> None:
-        self._path, self._readers = path, readers
+        self._path = path
+        self._readers = readers
         self.space = SnapshotSpace(path)
         self._scratch = path.with_name(SCRATCH_NAME)
         shutil.rmtree(self._scratch, ignore_errors=True)  # what a killed process has left
         self._scratch.mkdir(exist_ok=True)
 
     def begin_snapshot(self) -> Callable[[], Iterator[bytes]]:
-        """Return a function for a thread. It gives the present state, whatever is written until then."""
+        """Pin the current state, and return a function that yields it in chunks. A thread can call that later."""
         reader = connect(self._path, sqlite3.Connection, is_read_only=True)
         with closed_on_error(reader):
             reader.execute("BEGIN")
@@ -77,7 +81,7 @@ class Copies:
             yield copy
 
     def _check(self, copy: pathlib.Path) -> None:
-        """Raise if SQLite reports corruption. It copies pages without looking at them."""
+        """Raise if the copy is corrupt. SQLite's backup copies pages without checking them."""
         try:
             corruption = self._find_corruption(copy)
         except Exception as error:
@@ -94,6 +98,7 @@ class Copies:
             )
 
     def _find_corruption(self, copy: pathlib.Path) -> str | None:
+        """Return the first serious complaint of `quick_check`, if any, and log the harmless ones before it."""
         # A read-only connection skips CHECK constraints, which may depend on the date of their entry.
         with self._readers.for_maintenance(copy) as cursor:
             for complaint in complaints(cursor, "quick_check"):
@@ -109,15 +114,17 @@ class Copies:
 
     @contextlib.contextmanager
     def received(self, chunks: Iterable[bytes]) -> Generator[pathlib.Path]:
-        """Write the database in a snapshot to a file."""
+        """Write the chunks of a snapshot to a scratch file, and yield its path."""
         with self._scratch_file() as copy:
             with copy.open("wb") as file:
                 file.writelines(chunks)
             yield copy
 
-    def require_room_to_rebuild(self) -> None:
-        """The rebuilt copy passes through the WAL, and must not fill the volume of the Raft log."""
-        if shutil.disk_usage(self._path).free < (needed_bytes := 3 * self._path.stat().st_size):
+    def require_space_to_rebuild(self) -> None:
+        """Raise if a rebuild could fill the volume of the Raft log. The rebuilt copy also passes through the WAL."""
+        free_bytes = shutil.disk_usage(self._path).free
+        needed_bytes = 3 * self._path.stat().st_size
+        if free_bytes < needed_bytes:
             raise sqlite3.OperationalError(f"it needs {needed_bytes >> 20} MiB of free disk space")
 
     @contextlib.contextmanager
@@ -139,6 +146,7 @@ class Copies:
 
     @contextlib.contextmanager
     def _scratch_file(self) -> Generator[pathlib.Path]:
+        """Yield the path for a new database file, and delete that file afterwards."""
         folder = pathlib.Path(tempfile.mkdtemp(dir=self._scratch))
         try:
             yield folder / "copy"
@@ -151,7 +159,7 @@ class Copies:
 
 
 def _rowid_ranges(cursor: sqlite3.Cursor) -> dict[str, object]:
-    """Renumbering closes the gaps between rowids, which changes the lowest or the highest one of a table."""
+    """Return each table's lowest and highest rowid. Renumbering closes the gaps, and so changes one of these."""
     ranges: dict[str, object] = {}
     for (name,) in cursor.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage").fetchall():
         ends = (f"(SELECT {end}(_rowid_) FROM {quoted(name)})" for end in ("min", "max"))  # noqa: S608
@@ -161,7 +169,7 @@ def _rowid_ranges(cursor: sqlite3.Cursor) -> dict[str, object]:
 
 
 def replace_content(target: sqlite3.Connection, source: pathlib.Path) -> None:
-    """Copy `source` in one transaction, so that a kill leaves the old state or the new one.
+    """Overwrite `target` with `source` in one transaction, so that a kill leaves the old state or the new one.
 
     To rename the file would be quicker. But another program may have the old one open, and the two would share a WAL.
     """

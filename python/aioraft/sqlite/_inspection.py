@@ -23,6 +23,7 @@ class Findings(NamedTuple):
     applied_index: int = 0
     """The last entry in the database; 0 if it has none, or is missing or corrupt."""
     corruption: str | None = None
+    """A description of the damage; None if none was found."""
 
 
 def has_sqlite_layout(folder: pathlib.Path) -> bool:
@@ -32,13 +33,17 @@ def has_sqlite_layout(folder: pathlib.Path) -> bool:
 
 
 def inspect_database(path: pathlib.Path) -> Findings | None:
-    """Return None for a database without aioraft's tables. Raises `OSError` or `sqlite3.Error` if it is unreadable."""
+    """Check the pages of the database, and read its position in the log. Return None if it lacks aioraft's tables.
+
+    Raises `OSError` or `sqlite3.Error` if it is unreadable.
+    """
     if _size_bytes(path) == 0:  # SQLite would delete the WAL of an empty file
         return Findings()
     try:
         with _opened_read_only(path.resolve()) as db:
             db.text_factory = decode_text
-            if (corruption := _damaged_pages(db)) is not None:
+            corruption = _damaged_pages(db)
+            if corruption is not None:
                 return Findings(corruption=corruption)
             if not db.execute("SELECT 1 FROM sqlite_master WHERE name = 'aioraft_position'").fetchall():
                 return None
@@ -66,7 +71,10 @@ def _applied_index(db: sqlite3.Connection) -> int:
 
 
 def _damaged_pages(db: sqlite3.Connection) -> str | None:
-    """Complaints about rows do not count, because they can depend on the application's functions and collations."""
+    """Return SQLite's complaint about damaged pages, if it has one.
+
+    Complaints about rows do not count, because they can depend on the application's functions and collations.
+    """
     try:
         [(complaint,), *_] = db.execute("PRAGMA quick_check(1)").fetchall()
     except sqlite3.Error as error:
@@ -80,7 +88,10 @@ def _damaged_pages(db: sqlite3.Connection) -> str | None:
 
 @contextlib.contextmanager
 def _opened_read_only(path: pathlib.Path) -> Generator[sqlite3.Connection]:
-    """With `mode=ro` alone, SQLite would create a WAL, and create or rewrite its index, the `-shm` file."""
+    """Open the database without creating or changing a file in its directory.
+
+    With `mode=ro` alone, SQLite would create a WAL, and create or rewrite its index, the `-shm` file.
+    """
     wal = pathlib.Path(f"{path}-wal")
     with contextlib.ExitStack() as stack:
         if _size_bytes(wal) <= _WAL_HEADER_BYTES:

@@ -1,6 +1,7 @@
-"""Runs SQLite's integrity checks, and tells corruption from the complaints that a sound file can cause.
+"""Runs SQLite's integrity checks, and separates corruption from the complaints that a sound file can cause.
 
-The patterns must match at the beginning of a complaint. The rest may contain the names of tables and columns.
+A *complaint* is one row of a check's result. The patterns must match at its beginning, because the rest may contain the
+names of tables and columns.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ ABOUT_VALUE: Final = re.compile(r"(NULL|NUMERIC|TEXT|non-[A-Z]+) value in ")
 key is not its first column, and for the default values of added columns."""
 
 ABOUT_VIRTUAL_TABLE: Final = re.compile(r"In RTree |(malformed|unable to validate the) inverted index |fts5: ")
-"""Commands can make such an index inconsistent on all nodes, and the cluster must still be able to replace a node."""
+"""An inconsistent full-text or spatial index. Commands can cause that on all nodes, and the cluster must still be able
+to replace a node."""
 
 ABOUT_PAGES: Final = re.compile(r"\*\*\* in database ")
 """Damaged pages. SQLite reports them first, in a single complaint."""
@@ -39,6 +41,7 @@ def is_corruption(error: BaseException) -> bool:
 
 
 def _rows(cursor: sqlite3.Cursor, check: str) -> Iterator[str]:
+    """Yield all rows of the check's result, possibly with duplicates."""
     # The first run has a limit, because the complaint about damaged pages could otherwise be too long to return.
     count = 0
     for (complaint,) in cursor.execute(f"PRAGMA main.{check}({_FIRST_LIMIT})"):
@@ -52,7 +55,10 @@ def _rows(cursor: sqlite3.Cursor, check: str) -> Iterator[str]:
 
 
 def _unlimited_statement(check: str) -> str:
-    """Let SQLite drop the duplicates if it can. Every row may cause a complaint, and each fetch waits for the GIL."""
+    """Return a statement that runs the check without a limit on its complaints.
+
+    It lets SQLite drop the duplicates if it can. Every row may cause a complaint, and each fetch waits for the GIL.
+    """
     # With `temp`, the name cannot refer to one of the application's tables.
     distinct = f"SELECT DISTINCT * FROM temp.pragma_{check}({_NO_LIMIT}, 'main')"  # noqa: S608
     with contextlib.closing(sqlite3.connect(":memory:")) as empty:

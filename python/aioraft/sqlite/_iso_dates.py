@@ -41,6 +41,7 @@ _from_iso_format: Final = datetime.datetime.fromisoformat
 
 
 def _parse(text: str) -> datetime.datetime | None:
+    """Return the time value, or None unless it is certain that every release of SQLite reads it the same way."""
     if text.encode().translate(_DIGITS_TO_ZEROS) not in _LAYOUTS:
         return None
     if text[11:13] == "24":  # Python 3.14 would read this as the next day

@@ -1,4 +1,7 @@
-"""`SQLiteStateMachine`."""
+"""`SQLiteStateMachine`, the public base class of state machines that keep their state in SQLite.
+
+It validates a subclass, and delegates the work to a `Store`, which exists while the node runs.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ FILE_NAME: Final = "state.sqlite3"
 
 _QUERY_THREADS_MAX: Final = 64
 
-_OWN_METHODS: Final = ("apply_batch", "upgrade", "snapshot", "restore", "durable_applied", "make_durable")
+_RESERVED_METHODS: Final = ("apply_batch", "upgrade", "snapshot", "restore", "durable_applied", "make_durable")
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
@@ -57,7 +60,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
     _aioraft_digested_as = UPGRADE_METHODS
 
     _aioraft_isolation_of: Callable[[bytes], Isolation] | None = None
-    """Determines which commands need a separate transaction. Only `Database` has any."""
+    """Returns whether a command needs a separate transaction, and which kind. Only `Database` has such commands."""
 
     __store: Store
     __is_open = False
@@ -77,7 +80,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
                 f"{cls.__name__} has version={version!r} and a schema up to {len(cls.schema)}: leave version= out, "
                 'and give a version without SQL the empty string ""'
             )
-        for name in _OWN_METHODS:
+        for name in _RESERVED_METHODS:
             if getattr(cls, name) is not getattr(SQLiteStateMachine, name):
                 raise ConfigError(
                     f"{cls.__name__} overrides {name}(), which must store its changes together with the log's "
@@ -86,12 +89,14 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
         super().__init_subclass__(version=len(cls.schema) or None, **options)
 
     def _aioraft_sql_digests(self) -> Sequence[int]:
+        """Return a digest of each version's SQL, by which the members compare their schemas."""
         return [sql_digest(self.schema[version]) for version in sorted(self.schema)]
 
     def _aioraft_database(self) -> EmbeddedDatabase:
         return self.__store
 
     def _aioraft_configure(self, db: sqlite3.Connection) -> None:
+        """Set up a new connection. `Database` extends this, so that `configure` remains free for its subclasses."""
         self.configure(db)
 
     @property
@@ -173,7 +178,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
     @final
     def snapshot(self) -> Callable[[], Iterator[bytes]]:
         """Copy the database and check the copy, in a thread. Only another node or a backup needs that."""
-        return self.__store.copies.begin_snapshot()
+        return self.__store.file_copies.begin_snapshot()
 
     @final
     def restore(self, data: bytes | Iterable[bytes]) -> Callable[[], None]:
@@ -186,6 +191,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
 
 
 def _check_schema(name: str, schema: Any) -> None:
+    """Raise `ConfigError` unless the `schema` of the class `name` has SQL for each version from 1 to its highest."""
     versions = range(1, len(schema) + 1) if issubclass(type(schema), Mapping) else None
     if versions is None or not all(isinstance(schema.get(version), str) for version in versions):
         raise ConfigError(

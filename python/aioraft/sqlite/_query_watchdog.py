@@ -19,26 +19,31 @@ _IDLE_TICKS: Final = 10
 
 
 class Watchdog:
-    """A thread that looks at the running query once per tick, so that a quick query needs no system call."""
+    """A thread that checks the running query once per tick, so that a quick query needs no system call."""
 
     def __init__(self, tick_s: float) -> None:
         self._tick_s = tick_s
         self._lock = threading.Lock()
         """Keeps an interrupt from reaching a statement after its query has ended."""
         self._running: tuple[Reader, Callable[[], bool]] | None = None
+        """The connection and the `must_stop` of the running query."""
         self._query_count = 0
-        self._is_ticking = self._is_closed = False
+        self._is_ticking = False
+        self._is_closed = False
         self._woken = threading.Semaphore(0)
 
     def start(self) -> None:
-        """Call this before the first query, which could not wait for a thread."""
+        """Start the thread. Call this before the first query, which could not wait for a thread."""
         if runtime.has_threads:
             runtime.start_thread("aioraft-watchdog", self._watch)
 
     def run(
         self, reader: Reader, query: Callable[[bytes], object], question: bytes, must_stop: Callable[[], bool]
     ) -> object:
-        """See `EmbeddedDatabase.query_until`."""
+        """Return `query(question)`, or `UNFINISHED` if it was interrupted.
+
+        Once the query has run for a whole tick, the thread polls `must_stop`, and interrupts `reader` if it is true.
+        """
         try:
             with self._lock:
                 self._running = reader, must_stop
@@ -82,6 +87,8 @@ class Watchdog:
                     reader, must_stop = self._running
                     if reader.is_aborted or must_stop():
                         reader.abort()  # at each tick, because SQLite ignores an interrupt between two statements
-                elif (idle_ticks := idle_ticks + 1) == _IDLE_TICKS:
-                    self._is_ticking = False
-                    return
+                else:
+                    idle_ticks += 1
+                    if idle_ticks == _IDLE_TICKS:
+                        self._is_ticking = False
+                        return

@@ -31,66 +31,79 @@ class _ThreadEnd:
     """Kept in a thread-local, it calls a function when its thread ends."""
 
     def __init__(self, function: Callable[[], None]) -> None:
-        self._function, self._thread_id = function, threading.get_ident()
+        self._function = function
+        self._thread_id = threading.get_ident()
 
     def __del__(self) -> None:
         if threading.get_ident() == self._thread_id:
             self._function()
 
 
-class _OfThread(threading.local):
+class _ThreadState(threading.local):
+    """The connections of one thread."""
+
     reader: Reader | None = None
     end: _ThreadEnd | None = None
+    """Closes `reader` when the thread ends."""
     lent: sqlite3.Connection | None = None
     """Replaces `reader` for a while: the writer in a command, or the connection of a `PinnedRead`."""
 
 
 class Readers:
     def __init__(self, path: pathlib.Path, configure: Callable[[Reader], None]) -> None:
-        self.of_thread = _OfThread()
+        self.thread_state = _ThreadState()
         self.why_unavailable: str | None = None
-        self._path, self._configure = path, configure
+        """If this is set, `current` raises it as an error: the database is closed, or is being restored."""
+        self._path = path
+        self._configure = configure
         self._lock = threading.Lock()
         """Protects the following collections, and keeps a connection open while it is being interrupted."""
-        self._of_other_threads = weakref.WeakSet[Reader]()
+        self._thread_readers = weakref.WeakSet[Reader]()
+        """The readers of all threads but the node's."""
         self._pinned = weakref.WeakKeyDictionary[PinnedRead, Reader]()
         self._idle: list[Reader] = []
+        """The pool from which each `PinnedRead` gets its connection."""
         self._is_closed = False
 
     def current(self) -> sqlite3.Connection:
         """Return what `SQLiteStateMachine.db` is in this thread."""
         if self.why_unavailable is not None:
             raise sqlite3.ProgrammingError(self.why_unavailable)
-        of_thread = self.of_thread
-        if (found := of_thread.lent or of_thread.reader) is not None:
+        thread_state = self.thread_state
+        found = thread_state.lent or thread_state.reader
+        if found is not None:
             return found
-        reader = of_thread.reader = self._open(self._path)
+        reader = thread_state.reader = self._open(self._path)
         with self._lock:
-            self._of_other_threads.add(reader)
-        of_thread.end = _ThreadEnd(functools.partial(self._close_unless_used, reader))
+            self._thread_readers.add(reader)
+        thread_state.end = _ThreadEnd(functools.partial(self._close_unless_used, reader))
         return reader
 
     def _opened_by_current_thread(self) -> sqlite3.Connection | None:
-        return self.of_thread.lent or self.of_thread.reader
+        return self.thread_state.lent or self.thread_state.reader
 
     def _close_unless_used(self, reader: Reader) -> None:
-        """A connection is part of a reference cycle. With a thread for each request, its files would pile up."""
+        """Close the reader of a thread that has ended, unless another thread may still have one of its cursors.
+
+        A connection is part of a reference cycle. With a thread for each request, its files would otherwise pile up.
+        """
         if not reader.has_cursors:
             with self._lock:
-                self._of_other_threads.discard(reader)
-                reader.close_for_good()
+                self._thread_readers.discard(reader)
+                reader.force_close()
 
-    def of_node(self) -> Reader:
-        """Return the reader of the thread that applies the entries. Each entry closes its cursors, so `sqlite3` must
-        reject their use in any other thread.
+    def node_reader(self) -> Reader:
+        """Return the reader of the thread that applies the entries, which must be the calling one.
+
+        Each entry closes this reader's cursors, so `sqlite3` must reject their use in any other thread.
         """
-        reader = self.of_thread.reader
+        reader = self.thread_state.reader
         if reader is None or not reader.is_confined:
-            reader = self.of_thread.reader = self._open(self._path, is_confined=True)
+            reader = self.thread_state.reader = self._open(self._path, is_confined=True)
         return reader
 
     def open_unlimited(self, path: pathlib.Path, *, is_read_only: bool = True) -> Reader:
-        """Open the database or a copy with the application's functions and collations, but without its limits."""
+        """Open the database or a copy, with the application's functions and collations, but without its limits."""
         reader = self._open(path, is_read_only=is_read_only)
         reader.set_progress_handler(None, 0)
         reader.set_authorizer(None)
@@ -99,6 +112,7 @@ class Readers:
 
     @contextlib.contextmanager
     def for_maintenance(self, path: pathlib.Path, *, is_read_only: bool = True) -> Generator[sqlite3.Cursor]:
+        """Yield a cursor on a new connection of `open_unlimited`, and close both afterwards."""
         reader = self.open_unlimited(path, is_read_only=is_read_only)
         if fork_gate.is_inside():  # in the main thread, a progress handler would swallow a KeyboardInterrupt
             reader.pause_for_forks(_MAINTENANCE_OPCODES_PER_PAUSE)
@@ -106,11 +120,12 @@ class Readers:
             with contextlib.closing(sqlite3.Cursor(reader)) as cursor:
                 yield cursor
         finally:
-            reader.close_for_good()
+            reader.force_close()
 
     def _open(self, path: pathlib.Path, *, is_confined: bool = False, is_read_only: bool = True) -> Reader:
         reader = connect(path, Reader, is_read_only=is_read_only, is_confined=is_confined)
-        reader.is_confined, reader.of_current_thread = is_confined, self.current
+        reader.is_confined = is_confined
+        reader.current_connection = self.current
         reader.opened_by_current_thread = self._opened_by_current_thread
         with closed_on_error(reader), self.lending(reader):
             self._configure(reader)
@@ -118,16 +133,20 @@ class Readers:
 
     @contextlib.contextmanager
     def lending(self, reader: Reader) -> Generator[None]:
-        of_thread, reader.thread_id = self.of_thread, threading.get_ident()
-        before, of_thread.lent = of_thread.lent, reader
+        """Make `reader` the calling thread's `db` for the body."""
+        thread_state = self.thread_state
+        reader.thread_id = threading.get_ident()
+        before = thread_state.lent
+        thread_state.lent = reader
         try:
             yield
         finally:
-            of_thread.lent = before
+            thread_state.lent = before
 
     # Queries in threads
 
     def pin(self, query: Callable[[bytes], object]) -> PinnedRead:
+        """Pin the current state on a connection from the pool, so that a thread can run `query` on it."""
         reader = self._idle.pop() if self._idle else self._open(self._path)
         reader.thread_id = None
         with closed_on_error(reader):
@@ -140,10 +159,11 @@ class Readers:
         """Return the connection of `read` to the pool, and return whether it was interrupted."""
         with self._lock:
             reader = self._pinned.pop(read)
-            is_aborted, reader.thread_id = reader.is_aborted, None
+            is_aborted = reader.is_aborted
+            reader.thread_id = None
             reader.end_reads()
             if self._is_closed:
-                reader.close_for_good()
+                reader.force_close()
             else:
                 self._idle.append(reader)
         return is_aborted
@@ -159,30 +179,37 @@ class Readers:
             for read, reader in self._pinned.items():
                 read.has_outgrown_wal = is_for_wal
                 reader.abort()
-            for reader in self._of_other_threads:
+            for reader in self._thread_readers:
                 reader.interrupt()
 
     def close(self) -> None:
         self.why_unavailable = "the database is open only while its node runs"
         self.interrupt_all()
-        own, self.of_thread = self.of_thread.reader, _OfThread()
+        reader = self.thread_state.reader
+        self.thread_state = _ThreadState()
         with self._lock:
             self._is_closed = True
             while self._idle:
-                self._idle.pop().close_for_good()
-        if own is not None and own.is_confined:
-            own.close_for_good()
+                self._idle.pop().force_close()
+        if reader is not None and reader.is_confined:
+            reader.force_close()
 
 
 class PinnedRead:
-    """See the protocol of the same name in `_binding._database`."""
+    """One query on the state as it was when this was created. Any thread can run it, or interrupt it.
+
+    This implements the protocol of the same name in `_binding._database`.
+    """
 
     def __init__(self, readers: Readers, reader: Reader, query: Callable[[bytes], object]) -> None:
         self.has_outgrown_wal = False
-        self._readers, self._reader, self._query = readers, reader, query
+        self._readers = readers
+        self._reader = reader
+        self._query = query
         self._pin = reader.pin_state()
 
     def run(self, question: bytes) -> object:
+        """Return the query's result, or `UNFINISHED` if it was interrupted. Either way, release the state."""
         with fork_gate.inside(self.interrupt):
             return self._run(question)
 
@@ -201,7 +228,7 @@ class PinnedRead:
         return UNFINISHED if is_aborted else answer
 
     def release(self) -> bool:
-        """Return whether the read was interrupted."""
+        """Release the state and the connection, and return whether the read was interrupted."""
         self._pin.close()
         return self._readers.release(self)
 

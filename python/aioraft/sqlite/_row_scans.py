@@ -2,6 +2,9 @@
 
 Rows are hashed as MessagePack, which keeps each value's type and bits. SQLite's own text for a number depends on its
 release. The constants and the encoding decide what peers compare: see `REPORT_PART`.
+
+A *pass* covers the whole database, in *ranges* that each end when a budget of bytes is used up. A *scan* hashes one
+range. It is a generator that yields after each *slice* of time, so that the event loop can run.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import pathlib
 import sqlite3
 import zlib
 from collections.abc import Generator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import msgpack
 
@@ -33,18 +36,19 @@ _CORRUPTION_CODES: Final = frozenset({sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOT
 _raw_text: Final = functools.partial(msgpack.Ext, 0)
 """Keeps text apart from blobs, without decoding it: SQLite accepts invalid UTF-8."""
 
-_Key: TypeAlias = Sequence[Any]
+_Key: TypeAlias = Sequence[object]
 _Slices: TypeAlias = Generator[None, None, tuple[RangeDigests, Position | None]]
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
 
 class RowScanner:
-    """See the protocol of the same name in `_binding._database`."""
+    """Runs one scan at a time, on a separate connection. It implements `RowScanner` of `_binding._database`."""
 
     def __init__(self, path: pathlib.Path, readers: Readers) -> None:
         self.spellings: dict[str, str] = {}
-        self._path, self._readers = path, readers
+        self._path = path
+        self._readers = readers
         self._opened = contextlib.ExitStack()
         self._slices: _Slices | None = None
         self._slice_end_s = 0.0
@@ -54,7 +58,7 @@ class RowScanner:
     def _db(self) -> Reader:
         reader = self._readers.open_unlimited(self._path)
         with contextlib.ExitStack() as opened:
-            opened.callback(reader.close_for_good)
+            opened.callback(reader.force_close)
             reader.set_trace_callback(None)
             # With mmap, a read error would kill the process.
             sqlite3.Cursor(reader).executescript(
@@ -64,10 +68,12 @@ class RowScanner:
         return reader
 
     def begin(self, start: Position, budget_bytes: int) -> None:
+        """Pin the current state, for a scan of the range that begins at `start`."""
         self._slices = self._scan(start, budget_bytes)
         next(self._slices)
 
     def proceed(self, until_s: float) -> tuple[RangeDigests, Position | None] | None:
+        """Run one slice. After the last one, return the digests, and the start of the next range if there is one."""
         self._slice_end_s = until_s
         try:
             return None if self._slices is None else next(self._slices)
@@ -84,7 +90,7 @@ class RowScanner:
         self._opened.close()
 
     def _scan(self, start: Position, budget_bytes: int) -> _Slices:
-        """The first slice only pins the state."""
+        """Hash one range in a single read transaction. The first slice only pins the state."""
         with contextlib.ExitStack() as transaction:
             try:
                 transaction.callback(self._db.end_reads)
@@ -94,7 +100,7 @@ class RowScanner:
                 tables = Tables(cursor)  # the first read pins the state
                 self.spellings = tables.spellings
             except sqlite3.Error as error:
-                if self._digest_after(error, "sqlite_master") != UNREADABLE:
+                if self._digest_for_error(error, "sqlite_master") != UNREADABLE:
                     raise
                 yield
                 return RangeDigests({}, None), None  # every table counts as missing
@@ -117,7 +123,9 @@ class RowScanner:
                 hashed = yield from self._hash_rows(cursor, tables.ordered(name), after, budget_bytes)
                 digests[name], table_bytes, continuation = hashed
             except (sqlite3.Error, MemoryError) as error:
-                digests[name], table_bytes, continuation = self._digest_after(error, name), 0, None
+                digests[name] = self._digest_for_error(error, name)
+                table_bytes = 0
+                continuation = None
             if continuation is not None:
                 return RangeDigests(digests, name), Position(name, continuation)
             used_bytes += table_bytes + _TABLE_OVERHEAD_BYTES
@@ -134,8 +142,11 @@ class RowScanner:
         """Return the digest, the bytes used, and the `Position.after` of the next range if that is in this table."""
         key, final_key = _decode_keys(after, table)
         placeholders, values = _as_parameters(key)
-        encode, crc32, now = msgpack.Encoder().encode, zlib.crc32, runtime.monotonic
-        digest = used_bytes = 0
+        encode = msgpack.Encoder().encode
+        crc32 = zlib.crc32
+        now = runtime.monotonic
+        digest = 0
+        used_bytes = 0
         self._db.text_factory = _raw_text
         try:
             for statement, value_count in table.statements(placeholders):
@@ -154,10 +165,11 @@ class RowScanner:
             self._db.text_factory = decode_text
         return digest, used_bytes, None
 
-    def _digest_after(self, error: Exception, table: str) -> int | None:
+    def _digest_for_error(self, error: Exception, table: str) -> int | None:
         """Return what stands in for the digest of a table that could not be read, and log that once."""
         is_corrupt = getattr(error, "sqlite_errorcode", 0) & 0xFF in _CORRUPTION_CODES
-        if (problem := f"table {table!r} in {self._path} cannot be read ({error!r})") not in self._logged_problems:
+        problem = f"table {table!r} in {self._path} cannot be read ({error!r})"
+        if problem not in self._logged_problems:
             self._logged_problems.add(problem)
             if is_corrupt:
                 _log.error("%s: check this disk, and run `aioraft repair --from NODE` with another node", problem)
@@ -190,7 +202,7 @@ def _decode_keys(after: str | None, table: OrderedTable) -> tuple[_Key, _Key]:
 
 
 def _as_parameters(key: _Key) -> tuple[list[str], list[object]]:
-    """Return their SQL, and their values."""
+    """Return a placeholder and a parameter for each value of a key. Raw text is bound as a blob, and cast back."""
     # The plus sign removes the affinity of the cast.
     placeholders = ["+CAST(? AS TEXT)" if isinstance(value, msgpack.Ext) else "?" for value in key]
     return placeholders, [value.data if isinstance(value, msgpack.Ext) else value for value in key]

@@ -1,4 +1,4 @@
-"""`SimulatedClock`: makes 'now' the simulated time in reads. SQLite's own functions ask the operating system."""
+"""`SimulatedClock`: makes 'now' the simulated time in reads. SQLite's own functions read the system clock."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ._deterministic_functions import call_date_function, date_text
 
 
 class SimulatedClock:
-    """Exists only in a simulation. Unlike the writer's functions, its own accept 'localtime' and 'utc'."""
+    """Replaces the readers' date functions. Unlike those of the writer, these accept 'localtime' and 'utc'."""
 
     def __init__(self, configure: Callable[[Reader], None]) -> None:
         self._configure = configure
@@ -41,13 +41,14 @@ class SimulatedClock:
             reader.execute("PRAGMA trusted_schema = ON")
 
     def _has_function(self, name: str) -> bool:
+        """Whether this release of SQLite has the function. Older ones lack `unixepoch` and `timediff`."""
         try:
             self._builtins.execute(f"SELECT {name}(NULL, NULL)")
         except sqlite3.OperationalError:
             return False
         return True
 
-    def _call(self, name: str, *arguments: Any) -> Any:
+    def _call(self, name: str, *arguments: object) -> Any:
         return call_date_function(self._builtins, name, arguments, self._now)
 
     def _now(self) -> str:

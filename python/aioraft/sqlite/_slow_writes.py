@@ -55,7 +55,7 @@ class LoopWrites:
         else:
             self._deadline_s = now_s
             opcodes = runtime.random.randint(1, _SIMULATED_OPCODES_MAX)
-        writer.set_own_progress_handler(self._progress_handler, opcodes)
+        writer.set_internal_progress_handler(self._progress_handler, opcodes)
         writer.must_be_quick = True
         try:
             return self._transactions.apply(entries, now_s + step_s)
@@ -64,7 +64,7 @@ class LoopWrites:
             was_interrupted = error.was_interrupted
         finally:
             writer.must_be_quick = False
-            writer.set_own_progress_handler(None, 0)
+            writer.set_internal_progress_handler(None, 0)
         if was_interrupted:
             # The outcome must not depend on how well a virtual table recovers from an error half-way.
             self._transactions.forget_schema()
@@ -73,6 +73,7 @@ class LoopWrites:
         return self._transactions.apply(quick_entries) if quick_entries else []
 
     def _interrupt_if_late(self) -> bool:
+        """The progress handler: interrupt a command's statement once the loop's budget is used up."""
         if runtime.monotonic() < self._deadline_s or not self._writer.is_checking:
             return False
         # This record decides, and not the SQL error, which a virtual table may replace or swallow.
@@ -81,7 +82,10 @@ class LoopWrites:
 
 
 class SlowWrite:
-    """See the protocol of the same name in `_binding._database`."""
+    """One entry that a thread applies. It commits only after the event loop has called `allow_commit`.
+
+    This implements the protocol of the same name in `_binding._database`.
+    """
 
     def __init__(
         self,
@@ -91,6 +95,7 @@ class SlowWrite:
         transactions: Transactions,
     ) -> None:
         self.was_slow = False
+        """Whether it has taken longer than a write may take on the event loop."""
         self._entry = entry
         self._writer = writer
         self._writer_lock = writer_lock
@@ -102,6 +107,7 @@ class SlowWrite:
         self._failure: BaseException | None = None
 
     def run(self, request_commit: Callable[[], None]) -> None:
+        """Execute the entry, call `request_commit`, wait for the decision, and commit. `outcome` raises any error."""
         began_s = runtime.monotonic()
 
         def before_commit() -> None:
@@ -120,13 +126,13 @@ class SlowWrite:
 
     def _apply(self, before_commit: Callable[[], None]) -> None:
         writer = self._writer
-        writer.set_own_progress_handler(writer.recording(self._on_progress), _OPCODES_PER_CHECK_IN_THREAD)
+        writer.set_internal_progress_handler(writer.recording(self._on_progress), _OPCODES_PER_CHECK_IN_THREAD)
         writer.before_commit = before_commit
         try:
             [self._outcome] = self._transactions.apply([self._entry])
         finally:
             writer.before_commit = None
-            writer.set_own_progress_handler(None, 0)
+            writer.set_internal_progress_handler(None, 0)
 
     def _on_progress(self) -> bool:
         fork_gate.pause_if_forking()
@@ -140,6 +146,7 @@ class SlowWrite:
         self._decided.set()
 
     def interrupt(self) -> None:
+        """End `run` without a change, unless its commit was allowed. The database can then only be closed."""
         is_committing = self._decided.is_set() and not self._is_interrupted
         if is_committing:
             return

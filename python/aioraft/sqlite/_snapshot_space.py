@@ -14,7 +14,7 @@ _HEADROOM_BYTES_MAX: Final = 16 << 20
 
 
 class SnapshotSpace:
-    """A snapshot writes the database twice: to a scratch copy, and from there to the core's snapshot file.
+    """A snapshot writes the database twice: to a scratch copy, and from there to the node's snapshot file.
 
     A node takes one snapshot at a time. Its thread calls all methods except `trouble`.
     """
@@ -31,7 +31,7 @@ class SnapshotSpace:
     def begin(self, database_bytes: int) -> None:
         """Raise `OSError` if a snapshot of this size does not fit."""
         self._needed_bytes = database_bytes + min(database_bytes // 4, _HEADROOM_BYTES_MAX)
-        # The state machine's directory may be a separate volume. The core checks the volume of its own file.
+        # The state machine's directory may be a separate volume. Rust checks the volume of the snapshot file.
         if self._folder.stat().st_dev == self._folder.parent.stat().st_dev:
             self._needed_bytes += database_bytes
         self._initial_wal_bytes = self._wal_bytes()
@@ -56,7 +56,7 @@ class SnapshotSpace:
         return _describe(awaited_bytes)
 
     def _has_free(self, wanted_bytes: int) -> bool:
-        """Also true if the file system does not report its size."""
+        """Whether the volume has this much free space. Also true if the file system does not report its size."""
         try:
             volume = shutil.disk_usage(self._folder)
         except OSError:

@@ -1,4 +1,8 @@
-"""`Store`: the open database of a `SQLiteStateMachine`. It is the node's `EmbeddedDatabase`."""
+"""`Store`: the open database of a `SQLiteStateMachine`. It is the node's `EmbeddedDatabase`.
+
+It owns the writer, the readers and the WAL, and serializes the threads that use the writer. A *step* is one transaction
+of entries on the event loop, which is kept short so that other tasks can run.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +20,11 @@ from .._binding._runtime import runtime
 from .._binding._runtime._fork_gate import fork_gate
 from .._binding._shortages import DescriptorShortage, run_repeatable
 from .._core import inspect
-from ._compared_tables import content_of
+from ._compared_tables import comparable_content
 from ._configuration import Configuration, provide_temporary_directory
 from ._connections import Writer, connect
 from ._date_rules import recomputes_date
-from ._file_copies import Copies, replace_content
+from ._file_copies import FileCopies, replace_content
 from ._query_watchdog import Watchdog
 from ._readers import PinnedRead, Readers, decode_text
 from ._row_scans import RowScanner
@@ -36,6 +40,7 @@ STEP_S: Final = 0.007
 _QUERY_BUDGET_S: Final = 0.003
 """With threads, a query may run on the event loop for once or twice this time."""
 _DEADLINE_TICK_S: Final = 0.02
+"""Without query threads, the watchdog checks a query at this interval."""
 
 _DUMPED_VIRTUAL_TABLE: Final = (
     ". A dump does that for a virtual table: use its CREATE VIRTUAL TABLE statement instead, leave out its shadow "
@@ -63,9 +68,12 @@ class Store:
     ) -> None:
         """Open the database, or create it. Raises `ConfigError` if the schema or the configuration is wrong."""
         self.query_threads = query_threads
-        # Only a `Database` can. Any other `query` is the user's code, and SQLite rejects some calls during a read.
+        # Only a `Database` has `isolation_of`. Any other `query` is the user's code, and SQLite rejects some calls
+        # during a read.
         self.can_share_reads = isolation_of is not None
-        self._path, self._machine, self._schema = path, machine, schema
+        self._path = path
+        self._machine = machine
+        self._schema = schema
         self._configuration = Configuration(configure)
         self._watchdog = Watchdog(_QUERY_BUDGET_S if query_threads else _DEADLINE_TICK_S)
         self._writer_lock = threading.RLock()
@@ -79,10 +87,10 @@ class Store:
                 opened.callback(clock.close)
                 set_up_reader = clock.set_up_reader
             self.readers = Readers(path, set_up_reader)
-            self.copies = Copies(path, self.readers)
+            self.file_copies = FileCopies(path, self.readers)
             self.scanner = RowScanner(path, self.readers)
             writer = self._writer = connect(path, Writer)
-            opened.callback(writer.close_for_good)
+            opened.callback(writer.force_close)
             opened.callback(self.readers.close)
             opened.callback(self.scanner.close)
             self._configuration.set_up_writer(writer)
@@ -95,7 +103,7 @@ class Store:
             self.wal = Wal(path, writer, functools.partial(self.readers.interrupt_all, is_for_wal=True))
             opened.callback(self.wal.close)
             self.wal.start()
-            self.readers.of_node()
+            self.readers.node_reader()
             self._watchdog.start()
             self._opened = opened.pop_all()
 
@@ -108,7 +116,10 @@ class Store:
             self._opened.close()
 
     def _create_or_check(self) -> None:
-        if not self._writer.own.execute("SELECT 1 FROM sqlite_master WHERE name = 'aioraft_schema'").fetchall():
+        """Run `schema[1]` in a new database, and check the stored SQL. Raises `ConfigError` or `UnusedDatabase`."""
+        if not self._writer.internal_cursor.execute(
+            "SELECT 1 FROM sqlite_master WHERE name = 'aioraft_schema'"
+        ).fetchall():
             self._create()
         try:
             self._check_stored_schema(self._writer)
@@ -119,7 +130,7 @@ class Store:
 
     def _create(self) -> None:
         name = type(self._machine).__name__
-        if self._writer.own.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall():
+        if self._writer.internal_cursor.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall():
             raise FatalError(
                 f"{self._path} has tables that do not come from {name}.schema: create them there, not in configure() "
                 "or by hand, and move that file away"
@@ -133,7 +144,10 @@ class Store:
             raise ConfigError(f"{name}.schema[1] cannot be run: {error}{advice}") from error
 
     def _check_stored_schema(self, db: sqlite3.Connection) -> None:
-        """With edited SQL, a new node would get other tables than the ones that have run the old text."""
+        """Raise `ConfigError` if the SQL of a version differs from what `db` has run.
+
+        With edited SQL, a new node would get other tables than the nodes that have run the old text.
+        """
         as_bytes = "SELECT version, CAST(sql AS BLOB) FROM aioraft_schema"  # `configure` may set a `text_factory`
         name = type(self._machine).__name__
         for version, sql in sqlite3.Cursor(db).execute(as_bytes).fetchall():
@@ -146,9 +160,12 @@ class Store:
                 )
 
     def _warn_of_indexed_dates(self) -> None:
-        """`Database` rejects these. Here that would change the outcome of entries that 0.3.0 has accepted."""
+        """Log each index and generated column that calls a date function.
+
+        `Database` rejects these. Here that would change the outcome of entries that 0.3.0 has accepted.
+        """
         definitions = "SELECT CAST(name AS BLOB), CAST(sql AS BLOB) FROM sqlite_master WHERE sql NOT NULL"
-        for name, sql in self._writer.own.execute(definitions).fetchall():
+        for name, sql in self._writer.internal_cursor.execute(definitions).fetchall():
             if recomputes_date(decode_text(sql)):
                 _log.warning(
                     "%r calls a date function in an index or a generated column. If that gets the text 'now', the "
@@ -157,8 +174,12 @@ class Store:
                 )
 
     def _enable_auto_vacuum(self) -> None:
-        """A file that was created without it, here or on the sender of a snapshot, has to be rebuilt."""
-        writer, wanted = self._writer, self._configuration.auto_vacuum
+        """Set the `auto_vacuum` mode that `configure` has requested.
+
+        A file that was created without one, here or on the sender of a snapshot, has to be rebuilt.
+        """
+        writer = self._writer
+        wanted = self._configuration.auto_vacuum
         if not wanted:
             return
         if writer.pragma("auto_vacuum"):
@@ -166,8 +187,8 @@ class Store:
             return
         _log.info("rebuilding %s to enable auto_vacuum", self._path)
         try:
-            self.copies.require_room_to_rebuild()
-            with self.copies.rebuilt(self._path, writer.pragma("page_size"), wanted) as rebuilt:
+            self.file_copies.require_space_to_rebuild()
+            with self.file_copies.rebuilt(self._path, writer.pragma("page_size"), wanted) as rebuilt:
                 replace_content(writer, rebuilt)
         except sqlite3.Error as error:
             if self._machine.is_fault(error):
@@ -176,7 +197,8 @@ class Store:
 
     # Writes
 
-    def apply_step(self, entries: Sequence[Entry]) -> list[Any]:
+    def apply_step(self, entries: Sequence[Entry]) -> list[object]:
+        """Apply the first entries, and return their outcomes. There are none if the first needs `begin_slow_write`."""
         with self._writer_lock:
             self._prepare_write()
             if self._loop_writes is not None:
@@ -188,16 +210,17 @@ class Store:
         return self._slow_write
 
     def finish_slow_write(self) -> object:
+        """Return the outcome of the slow write, whose thread has finished it."""
         write = self._slow_write
         if write is None or self._loop_writes is None:
             raise sqlite3.ProgrammingError("the database was closed during a write")
         self._slow_write = None
         self._loop_writes.expects_slow_write = write.was_slow
-        self.readers.of_node().end_reads()
+        self.readers.node_reader().end_reads()
         return write.outcome()
 
     def apply_all(self, entries: Sequence[Entry]) -> list[Any]:
-        """For a caller without an event loop, such as the replay of a backup. It waits for the checkpoints."""
+        """Apply all entries and wait for checkpoints, for a caller without an event loop, such as a backup's replay."""
         outcomes: list[Any] = []
         with self._writer_lock:
             while len(outcomes) < len(entries):
@@ -213,8 +236,9 @@ class Store:
             run_repeatable(functools.partial(self._transactions.migrate, version, self._schema[version], entry))
 
     def _prepare_write(self) -> None:
+        """Raise if a checkpoint or sync has failed. End the node's reads, which would keep seeing the old state."""
         self.wal.raise_failure()
-        self.readers.of_node().end_reads()
+        self.readers.node_reader().end_reads()
 
     def needs_checkpoint(self) -> bool:
         with self._writer_lock:
@@ -233,7 +257,7 @@ class Store:
 
     def begin_restore(self, chunks: Iterable[bytes]) -> Callable[[], None]:
         """Return the function that replaces the content of the database. Call it again after a `DescriptorShortage`."""
-        self.readers.of_node().end_reads()
+        self.readers.node_reader().end_reads()
         self.readers.interrupt_all()
         self.readers.why_unavailable = "the database is being restored from a snapshot: read it with query()"
         scratch = contextlib.ExitStack()
@@ -242,7 +266,7 @@ class Store:
         @functools.cache
         def receive() -> pathlib.Path:
             with fork_gate.outside():
-                return scratch.enter_context(self.copies.received(chunks))
+                return scratch.enter_context(self.file_copies.received(chunks))
 
         @functools.cache
         def replace() -> None:
@@ -269,12 +293,12 @@ class Store:
         if self._check_snapshot(source) == page_bytes:
             replace_content(self._writer, source)
         else:
-            with self.copies.rebuilt(source, page_bytes) as rebuilt:
+            with self.file_copies.rebuilt(source, page_bytes) as rebuilt:
                 replace_content(self._writer, rebuilt)
         self._writer.schema_epoch += 1
 
     def _check_snapshot(self, path: pathlib.Path) -> int:
-        """Return its page size."""
+        """Check that the snapshot is from a state machine with this schema, and return its page size."""
         with contextlib.closing(sqlite3.connect(path)) as source:
             try:
                 self._check_stored_schema(source)
@@ -288,50 +312,59 @@ class Store:
     # Reads
 
     def query_until(self, question: bytes, must_stop: Callable[[], bool]) -> object:
-        return self._watchdog.run(self.readers.of_node(), self._machine.query, question, must_stop)
+        """Run a query on the event loop. Return its result, or `UNFINISHED` if `must_stop` has interrupted it."""
+        return self._watchdog.run(self.readers.node_reader(), self._machine.query, question, must_stop)
 
     def share_read(self) -> None:
-        self.readers.of_node().begin_shared_read()
+        """Let the following queries share one read transaction, until `end_shared_read` or the next write."""
+        self.readers.node_reader().begin_shared_read()
 
     def end_shared_read(self) -> None:
-        if (reader := self.readers.of_thread.reader) is not None:
+        if (reader := self.readers.thread_state.reader) is not None:
             reader.end_shared_read()
 
     def pin(self) -> PinnedRead:
         return self.readers.pin(self._machine.query)
 
     def position(self) -> tuple[int, int] | None:
+        """Return the index and term of the last entry that the database holds; None if it has none."""
         with self._committed_state() as cursor:
             rows = cursor.execute("SELECT entry_index, entry_term FROM aioraft_position").fetchall()
-        return (rows[0][0], rows[0][1]) if rows else None
+        if not rows:
+            return None
+        index, term = rows[0]
+        return index, term
 
     def size_bytes(self) -> int:
         with self._writer_lock:
             return int(self._writer.pragma("page_count") * self._writer.pragma("page_size"))
 
     def snapshot_trouble(self) -> str | None:
-        return self.copies.space.trouble()
+        return self.file_copies.space.trouble()
 
     def content(self) -> bytes:
         with self._committed_state() as cursor:
-            return content_of(cursor)
+            return comparable_content(cursor)
 
     @contextlib.contextmanager
     def _committed_state(self) -> Generator[sqlite3.Cursor]:
+        """Yield a cursor that reads the last committed state, and returns text as `str`."""
         if self._slow_write is not None:  # it holds the writer's lock, and waits for the event loop before its commit
             with self.readers.for_maintenance(self._path) as cursor:
                 yield cursor.execute("BEGIN")
             return
         writer = self._writer
         with self._writer_lock:
-            text_factory, writer.text_factory = writer.text_factory, decode_text
+            text_factory = writer.text_factory
+            writer.text_factory = decode_text
             try:
-                yield writer.own
+                yield writer.internal_cursor
             finally:
                 writer.text_factory = text_factory
 
 
 def _has_empty_log(data_dir: pathlib.Path) -> bool:
+    """Whether the node's Raft log is known to have never had an entry."""
     try:
         report = inspect(str(data_dir))
     except RaftError:

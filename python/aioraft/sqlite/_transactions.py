@@ -1,4 +1,9 @@
-"""`Transactions`: runs commands and migrations, and tells their results from local failures (rule E17)."""
+"""`Transactions`: runs commands and migrations, and separates their results from local failures (rule E17).
+
+An exception that every replica gets, such as a constraint violation, is the *outcome* of its command, which is undone
+through a savepoint. A *local failure* or *fault*, such as a full disk, affects only this node. As an outcome it would
+make the replicas diverge, so it is raised instead, and the whole transaction is rolled back.
+"""
 
 from __future__ import annotations
 
@@ -19,24 +24,24 @@ from .._binding._runtime import runtime
 from .._binding._shortages import repeat_or_raise, run_repeatable
 from .._binding._state_machine import fault_check
 from .._core import TrackedEntries
-from ._connections import InterruptedWrite, NeedsThread, Writer, own_statement
+from ._connections import InterruptedWrite, NeedsThread, Writer, internal_statement
 from ._readers import Readers
 from ._sql_normalization import drops_table
 
-OWN_TABLES: Final = {
+INTERNAL_TABLES: Final = {
     "aioraft_position": "CREATE TABLE aioraft_position (entry_index INTEGER NOT NULL, entry_term INTEGER NOT NULL)",
     "aioraft_schema": "CREATE TABLE aioraft_schema (version INTEGER PRIMARY KEY, sql TEXT NOT NULL)",
 }
 
 # It also gives `last_insert_rowid()` and `changes()` the same values on all nodes, whatever has run there before.
-_STORE_POSITION: Final = own_statement(
+_STORE_POSITION: Final = internal_statement(
     "INSERT OR REPLACE INTO aioraft_position (rowid, entry_index, entry_term) VALUES (0, ?, ?)"
 )
-_SAVEPOINT: Final = own_statement("SAVEPOINT aioraft_command")
-_RELEASE: Final = own_statement("RELEASE aioraft_command")
-_BEGIN: Final = own_statement("BEGIN IMMEDIATE")
-_COMMIT: Final = own_statement("COMMIT")
-_DATA_VERSION: Final = own_statement("PRAGMA data_version")
+_SAVEPOINT: Final = internal_statement("SAVEPOINT aioraft_command")
+_RELEASE: Final = internal_statement("RELEASE aioraft_command")
+_BEGIN: Final = internal_statement("BEGIN IMMEDIATE")
+_COMMIT: Final = internal_statement("COMMIT")
+_DATA_VERSION: Final = internal_statement("PRAGMA data_version")
 
 _LOCAL_CODES: Final = frozenset(
     {sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_PERM, sqlite3.SQLITE_PROTOCOL}
@@ -52,11 +57,12 @@ class Isolation(enum.IntEnum):
     """How a command runs. `Database` stores these numbers in the log."""
 
     BATCHED = 0
+    """The command may share its transaction with others."""
     ALONE = 1
-    """Virtual tables keep settings and statements in the connection, which a restarted node lacks. A command that can
-    outdate those begins and ends without them."""
+    """The command has its own transaction. Virtual tables keep settings and statements in the connection, which a
+    restarted node lacks. A command that can outdate those begins and ends without them."""
     WITHOUT_FOREIGN_KEYS = 2
-    """As `ALONE`. The command must check the foreign keys itself."""
+    """Like `ALONE`, with foreign keys turned off. The command must check the foreign keys itself."""
 
 
 class _Full(Exception):
@@ -70,37 +76,42 @@ class _Full(Exception):
 
 
 class _Transaction:
-    """A reusable context manager, in whose body `db` is the writer."""
+    """A reusable context manager for a write transaction. In its body, `SQLiteStateMachine.db` is the writer."""
 
     def __init__(self, path: pathlib.Path, writer: Writer, readers: Readers) -> None:
-        self._path, self._writer, self._readers = path, writer, readers
-        self._changes_by_others = writer.run_own(_DATA_VERSION).fetchall()
+        self._path = path
+        self._writer = writer
+        self._readers = readers
+        self._data_version = writer.run_internal(_DATA_VERSION).fetchall()
+        """It changes whenever another connection has committed."""
 
     def __enter__(self) -> None:
-        self._writer.run_own(_BEGIN)
-        if (count := self._writer.run_own(_DATA_VERSION).fetchall()) != self._changes_by_others:
-            self._changes_by_others = count
+        self._writer.run_internal(_BEGIN)
+        data_version = self._writer.run_internal(_DATA_VERSION).fetchall()
+        if data_version != self._data_version:
+            self._data_version = data_version
             _log.warning(
                 "another program has written to %s, or has reset its WAL. If it changed data, this replica has "
                 "diverged: adopt another node's state with `aioraft repair`",
                 self._path,
             )
-        self._readers.of_thread.lent = self._writer
+        self._readers.thread_state.lent = self._writer
 
     def __exit__(self, raised: object, *_: object) -> None:
-        writer, self._readers.of_thread.lent = self._writer, None
+        writer = self._writer
+        self._readers.thread_state.lent = None
         try:
             if raised is None:
                 if writer.before_commit is not None:
                     writer.before_commit()
-                writer.run_own(_COMMIT)
+                writer.run_internal(_COMMIT)
             else:
                 writer.errors.clear()  # the entry may run again
         finally:
             if writer.has_changed_schema:
                 writer.schema_epoch += 1
             if writer.in_transaction:
-                writer.own.execute("ROLLBACK")
+                writer.internal_cursor.execute("ROLLBACK")
 
 
 class Transactions:
@@ -112,29 +123,34 @@ class Transactions:
         readers: Readers,
         isolation_of: Callable[[bytes], Isolation] | None,
     ) -> None:
-        self._machine, self._path, self._writer = machine, path, writer
+        self._machine = machine
+        self._path = path
+        self._writer = writer
         self._isolation_of = isolation_of
         self._transaction = _Transaction(path, writer, readers)
 
     # Commands
 
-    def apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
+    def apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[object]:
         """Apply the first entries in one transaction, at least one. Return their results or exceptions.
 
         Raises `DescriptorShortage` and `NeedsThread` after a rollback, even if `apply` has caught the SQL error.
         """
-        if self._isolation_of is not None and (isolation := self._isolation_of(entries[0].data)):
-            return self._apply_alone(entries[0], isolation)
+        if self._isolation_of is not None:
+            isolation = self._isolation_of(entries[0].data)
+            if isolation:
+                return self._apply_alone(entries[0], isolation)
         try:
             return self._apply(entries, until_s)
         except Exception as error:
             return repeat_or_raise(error, functools.partial(self._apply, entries, until_s))
 
-    def _apply_alone(self, entry: Entry, isolation: Isolation) -> list[Any]:
+    def _apply_alone(self, entry: Entry, isolation: Isolation) -> list[object]:
+        """Apply an entry in its own transaction, and disconnect the virtual tables before and after it."""
         if self._writer.must_be_quick:  # a schema change, such as DROP TABLE, may call no progress handler
             raise NeedsThread
 
-        def attempt() -> list[Any]:
+        def attempt() -> list[object]:
             self.forget_schema()
             with self._pragma_set("foreign_keys", "ON" if isolation is Isolation.ALONE else "OFF", afterwards="ON"):
                 return self._apply([entry])
@@ -149,10 +165,15 @@ class Transactions:
     def forget_schema(self) -> None:
         """Disconnect all virtual tables. `PRAGMA writable_schema = RESET` would need SQLite 3.35."""
         for statement in ("BEGIN IMMEDIATE", "CREATE VIEW aioraft_reset AS SELECT 1", "ROLLBACK"):
-            self._writer.own.execute(statement)
+            self._writer.internal_cursor.execute(statement)
 
-    def _apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
-        outcomes: list[Any] = []
+    def _apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[object]:
+        """Run `_apply_into`, and handle SQLITE_FULL, which rolls back the whole transaction.
+
+        If that error comes from a later entry, the entries before it are applied again. If it comes from the first,
+        that entry runs again in memory. Only if it then fails again is the error its outcome, and not a full disk.
+        """
+        outcomes: list[object] = []
         try:
             self._apply_into(outcomes, entries, until_s)
             return outcomes
@@ -170,8 +191,14 @@ class Transactions:
             self._begin_entry(entries[0])
         return [error]
 
-    def _apply_into(self, outcomes: list[Any], entries: Sequence[Entry], until_s: float) -> None:
-        writer, now, runs_alone = self._writer, runtime.monotonic, self._isolation_of
+    def _apply_into(self, outcomes: list[object], entries: Sequence[Entry], until_s: float) -> None:
+        """Apply entries in one transaction, and append their outcomes.
+
+        This stops at the time `until_s`, after a schema change, and before an entry that must run alone.
+        """
+        writer = self._writer
+        now = runtime.monotonic
+        runs_alone = self._isolation_of
         with self._transaction:
             writer.has_changed_schema = False
             tracked = TrackedEntries(entries)
@@ -185,11 +212,14 @@ class Transactions:
                     tracked.stop()
                     break
 
-    def _apply_one(self, entry: Entry) -> Any:
+    def _apply_one(self, entry: Entry) -> object:
+        """Call the state machine's `apply` within a savepoint, and return its result or exception."""
         writer = self._writer
         self._begin_entry(entry)
-        writer.run_own(_SAVEPOINT)
-        writer.is_checking, writer.veto, writer.refusal = True, None, None
+        writer.run_internal(_SAVEPOINT)
+        writer.is_checking = True
+        writer.veto = None
+        writer.refusal = None
         try:
             outcome = self._machine.apply(entry)
         except Exception as error:
@@ -205,25 +235,28 @@ class Transactions:
             outcome = writer.veto
         if writer.errors or isinstance(outcome, Exception) or not writer.in_transaction:
             self._handle_errors(outcome if isinstance(outcome, Exception) else None)
-        writer.run_own(_RELEASE)
+        writer.run_internal(_RELEASE)
         return outcome
 
     def _handle_errors(self, raised: Exception | None) -> None:
         """Undo a command that has raised. A fault ends the transaction, even if `apply` has caught it."""
         writer = self._writer
-        errors, writer.errors = writer.errors, []
-        for error in errors if raised is None else [*errors, raised]:
+        errors = writer.errors
+        writer.errors = []
+        possible_faults = errors if raised is None else [*errors, raised]
+        for error in possible_faults:
             if self._machine.is_fault(error, self._path.parent):
                 raise error
         _raise_if_local(errors)
-        if (full := next(filter(_is_full, errors), None)) is not None:
-            raise _Full(full)
+        for error in errors:
+            if _is_full(error):
+                raise _Full(error)
         if raised is not None and _is_full(raised):  # from another connection
             raise _no_space(raised) from raised
         if not writer.in_transaction:  # no other error that a command can cause ends it
             raise sqlite3.OperationalError("SQLite has rolled the transaction back") from raised
         if raised is not None:
-            writer.own.execute("ROLLBACK TO aioraft_command")
+            writer.internal_cursor.execute("ROLLBACK TO aioraft_command")
 
     # The schema
 
@@ -237,20 +270,23 @@ class Transactions:
             self._run_version(1, script, None, checks_keys_at_end=True)
 
     def migrate(self, version: int, script: str, entry: Entry) -> None:
+        """Run the SQL of a later version, at the entry of its version upgrade."""
         # SQLite changes a column by rebuilding its table. Dropping the old one must not delete the rows that refer to
         # it, so the foreign keys are checked at the end instead (https://sqlite.org/lang_altertable.html).
         self._run_version(version, script, entry, checks_keys_at_end=drops_table(script))
 
     def _run_version(self, version: int, script: str, entry: Entry | None, *, checks_keys_at_end: bool) -> None:
+        """Run a version's script and record it, in one transaction. Without an entry, first create our own tables."""
+
         def run() -> None:
             with self._transaction:
                 if entry is None:
-                    for statement in OWN_TABLES.values():
-                        self._writer.own.execute(statement)
+                    for statement in INTERNAL_TABLES.values():
+                        self._writer.internal_cursor.execute(statement)
                 else:
                     self._begin_entry(entry)
                 self._run_script(script)
-                self._writer.own.execute("INSERT INTO aioraft_schema VALUES (?, ?)", (version, script))
+                self._writer.internal_cursor.execute("INSERT INTO aioraft_schema VALUES (?, ?)", (version, script))
                 if checks_keys_at_end:
                     self._check_foreign_keys()
 
@@ -272,6 +308,7 @@ class Transactions:
             self._raise_fault_of_callback()  # the authorizer also runs for the statements around the script
 
     def _run_script(self, script: str) -> None:
+        """Run a version's script under the same checks as a command."""
         writer = self._writer
         writer.is_checking = True
         try:
@@ -287,8 +324,10 @@ class Transactions:
             self._raise_fault_of_callback()
 
     def _check_foreign_keys(self) -> None:
-        if broken := self._writer.own.execute("SELECT * FROM pragma_foreign_key_check LIMIT 1").fetchall():
-            raise sqlite3.IntegrityError(f"a row of {broken[0][0]} would refer to none in {broken[0][2]}")
+        violations = self._writer.internal_cursor.execute("SELECT * FROM pragma_foreign_key_check LIMIT 1").fetchall()
+        if violations:
+            child, _, parent, *_ = violations[0]
+            raise sqlite3.IntegrityError(f"a row of {child} would refer to none in {parent}")
 
     # Local failures
 
@@ -304,13 +343,14 @@ class Transactions:
 
     @contextlib.contextmanager
     def _without_files(self, full: Exception) -> Generator[None]:
-        """Surround the repetition of SQL that has raised `full`. SQLite then writes no file before the commit, so only
-        a counter can cause that error again.
+        """Surround the retry of SQL that has raised `full`. Raises `OSError` if no such retry is possible.
+
+        SQLite then writes no file before the commit, so only an AUTOINCREMENT counter can cause that error again.
         """
-        own = self._writer.own
-        has_counters = own.execute("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
+        cursor = self._writer.internal_cursor
+        has_counters = cursor.execute("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
         # A change of `temp_store` would drop the temporary views and triggers of `configure`.
-        if not has_counters or own.execute("SELECT 1 FROM sqlite_temp_master").fetchall():
+        if not has_counters or cursor.execute("SELECT 1 FROM sqlite_temp_master").fetchall():
             raise _no_space(full) from full
         _log.warning(
             "SQLite reported %r, so the entry runs again in memory. Unless an AUTOINCREMENT counter is exhausted, "
@@ -332,7 +372,8 @@ class Transactions:
             self._writer.pragma(f"{name} = {afterwards}")
 
     def _begin_entry(self, entry: Entry) -> None:
-        self._writer.run_own(_STORE_POSITION, (entry.index, entry.term))
+        """Store the entry's position in its transaction, and make its time the 'now' of SQL."""
+        self._writer.run_internal(_STORE_POSITION, (entry.index, entry.term))
         self._writer.functions.set_date(entry.wall_time or 0.0)
 
 
@@ -345,6 +386,7 @@ def _no_space(error: Exception) -> OSError:
 
 
 def _raise_if_local(errors: Iterable[Exception]) -> None:
+    """Raise `OSError` for the first error whose code is in `_LOCAL_CODES`."""
     for error in errors:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF in _LOCAL_CODES:
             raise OSError(errno.EIO, f"SQLite has failed on this node: {error}") from error

@@ -45,11 +45,15 @@ class Wal:
     """Only `sync` and `raise_failure` may be called without the writer's lock."""
 
     def __init__(self, path: pathlib.Path, writer: Writer, interrupt_reads: Callable[[], None]) -> None:
-        self._path, self._writer, self._interrupt_reads = path, writer, interrupt_reads
+        self._path = path
+        self._writer = writer
+        self._interrupt_reads = interrupt_reads
         self._page_bytes: int = writer.pragma("page_size")
         self._interval_bytes: int = (writer.pragma("wal_autocheckpoint") or _CHECKPOINT_PAGES) * self._page_bytes
         self._due_bytes: int = self._interval_bytes
+        """The size of the WAL above which the next checkpoint is due."""
         self._patient_bytes = PATIENT_BYTES
+        """The size of the WAL above which a checkpoint waits for readers."""
         self._can_shrink = bool(writer.pragma("auto_vacuum"))
         writer.pragma("wal_autocheckpoint = 0")
         # A reset truncates the file to this size. So a larger file means that a checkpoint is due.
@@ -77,12 +81,16 @@ class Wal:
             sync_file(self._file.fileno())
 
     def raise_failure(self) -> None:
-        """A failed fsync may have lost data, and the next one would succeed. So a failure lasts until a restart."""
+        """Raise `OSError` if an earlier checkpoint or sync has failed.
+
+        A failed fsync may have lost data, and the next one would succeed. So a failure lasts until a restart.
+        """
         if self._failure is not None:
             raise OSError(errno.EIO, f"an earlier checkpoint or sync has failed: {self._failure}") from self._failure
 
     @contextlib.contextmanager
     def _using_disk(self) -> Generator[None]:
+        """Surround a checkpoint or a sync: run one at a time, and record its error for `raise_failure`."""
         with self._disk_lock:
             self.raise_failure()
             try:
@@ -100,11 +108,15 @@ class Wal:
         return size_bytes > self._due_bytes
 
     def is_checkpoint_urgent(self) -> bool:
+        """Whether the consistency check must end its read, so that the checkpoint that is due can run."""
         is_long = self._size_bytes() > self._interval_bytes + _GROWTH_BESIDE_SCAN_BYTES
         return is_long or (self._can_shrink and self._has_space_to_return())
 
     def _has_space_to_return(self) -> bool:
-        """A DELETE can free much more than it writes, and only a checkpoint truncates the database."""
+        """Whether enough of the file is unused to justify a checkpoint, which alone truncates the database.
+
+        The size of the WAL does not show that, because a DELETE can free much more than it writes.
+        """
         used_pages: int = self._writer.pragma("page_count") - self._writer.pragma("freelist_count")
         return self._path.stat().st_size - used_pages * self._page_bytes > self._interval_bytes
 
@@ -113,18 +125,22 @@ class Wal:
         with self._using_disk():
             self._can_shrink = bool(self._writer.pragma("auto_vacuum"))
             if self._can_shrink:
-                self._writer.own.executescript(f"PRAGMA incremental_vacuum({_VACUUM_PAGES_MAX})")
+                self._writer.internal_cursor.executescript(f"PRAGMA incremental_vacuum({_VACUUM_PAGES_MAX})")
             self._can_shrink &= self._copy("PASSIVE")
             self._commit()
-            if (size_bytes := self._size_bytes()) > max(self._patient_bytes, self._interval_bytes):
+            size_bytes = self._size_bytes()
+            if size_bytes > max(self._patient_bytes, self._interval_bytes):
                 self._patient_bytes = 2 * size_bytes if size_bytes > BYTES_MAX else min(2 * size_bytes, BYTES_MAX)
                 self._outwait_readers(size_bytes)
-            if (size_bytes := self._size_bytes()) <= self._interval_bytes:
-                self._due_bytes, self._patient_bytes = self._interval_bytes, PATIENT_BYTES
+            size_bytes = self._size_bytes()
+            if size_bytes <= self._interval_bytes:
+                self._due_bytes = self._interval_bytes
+                self._patient_bytes = PATIENT_BYTES
             else:
                 self._due_bytes = size_bytes + self._interval_bytes
 
     def _outwait_readers(self, size_bytes: int) -> None:
+        """Run a checkpoint that waits briefly for readers. If the WAL is at its limit, interrupt them first."""
         is_at_limit = size_bytes > BYTES_MAX or shutil.disk_usage(self._path).free < 2 * size_bytes
         if is_at_limit:
             self._interrupt_reads()
@@ -142,12 +158,14 @@ class Wal:
             )
 
     def _copy(self, mode: str) -> bool:
-        """Return whether no reader was in the way."""
-        [(is_busy, frames, copied_frames)] = self._writer.own.execute(f"PRAGMA main.wal_checkpoint({mode})").fetchall()
+        """Run SQLite's checkpoint in this mode, and return whether no reader was in the way."""
+        [(is_busy, frames, copied_frames)] = self._writer.internal_cursor.execute(
+            f"PRAGMA main.wal_checkpoint({mode})"
+        ).fetchall()
         return not is_busy and bool(frames == copied_frames)
 
     def _commit(self) -> None:
-        """Unlike an UPDATE that changes nothing, this always writes a page."""
+        """Commit without a change of the data. Unlike an UPDATE that changes nothing, this always writes a page."""
         self._writer.pragma(f"user_version = {self._writer.pragma('user_version')}")
 
     def _size_bytes(self) -> int:

@@ -5,7 +5,8 @@
 | in the caller | `_connection`, `_values` | the calls; their arguments and results |
 | | `_row_types` | converts rows for `row=` |
 | | `_requests` | checks statements, and converts their parameters |
-| | `_migrations`, `_migrator`, `_migration_backoff` | reads a build's migrations; runs the pending ones; delays retries |
+| | `_migrations`, `_migrator` | reads a build's migrations; runs the pending ones |
+| | `_migration_backoff` | delays the retry of a slow migration that has failed |
 | | `_migration_timeout` | decides how long `migrate` waits |
 | on each node | `_machine`, `_execution` | the state machine; runs statements within the limits |
 | | `_migration_tracker` | the latest, running and failed migration, for the status |

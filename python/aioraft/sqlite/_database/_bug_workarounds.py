@@ -31,7 +31,10 @@ _TRIGRAM_WITHOUT_VALUE: Final = re.compile(r" *(porter +)*trigram( +\w+ +\w+)* +
 
 
 def with_safe_snippets(sql: str, tokens: Sequence[re.Match[str]], words: Sequence[str]) -> str:
-    """`words` are the tokens in upper case."""
+    """Return `sql` with each marker of `snippet()` wrapped, so that NULL becomes an empty string.
+
+    The markers are its second to fourth arguments. `words` are the tokens in upper case.
+    """
     # A quoted name may refer to a subquery's column by the text of its expression.
     if any(word[0] != "'" and "SNIPPET" in word and "(" in word for word in words):
         return sql
@@ -45,13 +48,14 @@ def with_safe_snippets(sql: str, tokens: Sequence[re.Match[str]], words: Sequenc
 
 
 def original_column_name(name: str) -> str:
-    """A column without AS is named after the text of its expression."""
+    """Remove the wrappers from a column's name. A column without AS is named after the text of its expression."""
     for inserted in (_MARKER_PREFIX, *_MARKER_SUFFIXES.values()):
         name = name.replace(inserted, "")
     return name
 
 
 def _nullable_markers(words: Sequence[str]) -> Iterator[tuple[int, int]]:
+    """Yield the token range of each marker in a call of `snippet()`, unless it is a literal string or number."""
     for position in range(1, len(words) - 1):
         if words[position + 1] != "(" or unquoted(words[position]) != "snippet":
             continue
@@ -92,7 +96,7 @@ def _arguments(words: Sequence[str], start: int) -> list[tuple[int, int]]:
 
 
 def with_safe_tokenizer(sql: str, tokens: Sequence[re.Match[str]], words: Sequence[str]) -> str:
-    """`sql` creates a virtual table."""
+    """Return a CREATE VIRTUAL TABLE with an invalid value for an option of the trigram tokenizer that has none."""
     names = [unquoted(word) for word in words]
     if ("using", "fts5") not in itertools.pairwise(names):
         return sql

@@ -1,4 +1,7 @@
-"""`Connection`."""
+"""`Connection`, the application's interface to a `Database`.
+
+It sends each write as a proposal and each read as a query, once the pending migrations have run.
+"""
 
 from __future__ import annotations
 
@@ -52,9 +55,11 @@ class Connection:
 
     def __init__(self, node: Calls[Any], migrations: Plan) -> None:
         """Private: use `connect`."""
-        self._node, self._migrations = node, migrations
+        self._node = node
+        self._migrations = migrations
         self._migrated_log: Log | None = None
-        """A worker that is started again has another log, perhaps of an empty directory."""
+        """The log in which the migrations are known to have run. A worker that is started again has another log,
+        perhaps of an empty directory."""
 
     async def migrate(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Run the pending migrations now. After a `MigrationError`, this retries without waiting for the backoff.
@@ -77,8 +82,9 @@ class Connection:
     async def _wait_for_migrations(
         self, timeout: Timeout, default_s: float | None, *, while_progressing: bool = False
     ) -> float | None:
-        """Return the seconds that are left."""
-        log, deadline = self._node._log, Deadline(resolve_timeout(timeout, default_s))
+        """Wait until the pending migrations have run, and return the seconds that are left of `timeout`."""
+        log = self._node._log
+        deadline = Deadline(resolve_timeout(timeout, default_s))
         migrator = Migrator.of(self._node, self._migrations)
         if while_progressing and deadline.timeout is not None:
             await migrator.wait_while_progressing(deadline.timeout)
@@ -158,7 +164,8 @@ class Connection:
     async def _write(
         self, request: RequestBuilder, key: str | None, holding: Holding | None, timeout: Timeout
     ) -> list[Result[Row]]:
-        node, command = self._node, request.encode()
+        node = self._node
+        command = request.encode()
         if self._migrated_log is not node._log:
             with before_sending("the write"):
                 timeout = await self._wait_for_migrations(timeout, node._config.propose_timeout)
@@ -253,11 +260,12 @@ class Connection:
         return [Result(_rows(table, row), table.rowcount, table.lastrowid) for table in tables]
 
     async def _read(self, request: RequestBuilder, stale: bool, timeout: Timeout) -> list[Table]:
-        node, question = self._node, request.encode()
+        node = self._node
+        query = request.encode()
         if self._migrated_log is not node._log:
             timeout = await self._wait_for_migrations(timeout, node._config.read_timeout)
         try:
-            answer = await node.query(question, stale=stale, timeout=timeout)
+            answer = await node.query(query, stale=stale, timeout=timeout)
         except Exception as error:
             _raise_sql_error(error, request)
             raise
@@ -279,10 +287,12 @@ class Connection:
 
 @methods_with_failure_backoff
 class _Watch(AsyncIterator[list[Any]]):
-    """A class, because a cancelled wait or an error would end a generator."""
+    """The iterator that `watch` returns. It is a class, because a cancelled wait or an error would end a generator."""
 
     def __init__(self, connection: Connection, request: RequestBuilder, row: object) -> None:
-        self._connection, self._request, self._row = connection, request, row
+        self._connection = connection
+        self._request = request
+        self._row = row
         self._answers = connection._node.watch(request.encode())
 
     async def __anext__(self) -> list[Any]:
@@ -307,12 +317,15 @@ def _warn_of_worker_timeout() -> None:
 
 
 def _rows(table: Table, kind: object) -> list[Any]:
+    """Return the rows as dicts if `kind` is None, and otherwise as instances of it."""
     rows = [dict(zip(table.columns, values)) for values in table.rows]  # noqa: B905 - the keyword is slow
     return rows if kind is None else convert_rows(rows, kind)
 
 
 def _raise_sql_error(raised: BaseException | None, request: RequestBuilder) -> None:
-    if (failure := sql_error_in(raised)) is None:
+    """If `raised` is a node's SQL error, raise it as a `sqlite3.Error`, with notes on the failed statement and row."""
+    failure = sql_error_in(raised)
+    if failure is None:
         return
     error = failure.for_caller()
     if failure.position is not None and len(request.steps) > 1 and not isinstance(error, RowCountError):

@@ -26,11 +26,14 @@ _ADAPTER_KEYS: Final = frozenset((kind, sqlite3.PrepareProtocol) for kind in VAL
 
 
 class AdapterRegistered(ConfigError):
-    """A fault of one process, which stops its node."""
+    """The process has an adapter for one of SQLite's own types. This is a local fault, which stops the node."""
 
 
 def reject_adapters() -> None:
-    """`sqlite3` applies an adapter to all connections of the process, and one can be registered at any time."""
+    """Raise `AdapterRegistered` if an adapter would change the parameters of a write.
+
+    `sqlite3` applies an adapter to all connections of the process, and one can be registered at any time.
+    """
     if not _ADAPTER_KEYS.isdisjoint(sqlite3.adapters):
         raise AdapterRegistered(
             "sqlite3.register_adapter was called for None, int, float, str or bytes, so this node would store other "
@@ -40,8 +43,9 @@ def reject_adapters() -> None:
 
 @contextlib.contextmanager
 def tuning_only(writer: Writer) -> Generator[None]:
-    """Surround the `configure` of a subclass. Raises `ConfigError`."""
-    adapt, callback_count = writer.adapt or str, writer.callback_count
+    """Surround a subclass's `configure`. Raises `ConfigError` for a callback, or any SQL but the `_TUNING_PRAGMAS`."""
+    adapt = writer.adapt or str
+    callback_count = writer.callback_count
 
     def check(sql: str) -> str:
         if first_word(sql) and parse_pragma(sql)[0] not in _TUNING_PRAGMAS:

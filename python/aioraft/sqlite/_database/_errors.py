@@ -19,7 +19,8 @@ _ADVICE: Final = {
     "in query()": "in fetch()",
     ". A command that raises is undone anyway": "",
 }
-"""The writer's messages are results of `SQLiteStateMachine.apply`, so they cannot change."""
+"""The replacements of `reworded`. The writer's messages are results of `SQLiteStateMachine.apply`, so they cannot be
+changed at their source."""
 
 
 class RowCountError(sqlite3.IntegrityError):
@@ -33,7 +34,8 @@ class RowCountError(sqlite3.IntegrityError):
         """The statement's `expect`."""
         self.actual = actual
         """The number of rows that it has changed or returned."""
-        self.sqlite_errorcode, self.sqlite_errorname = sqlite3.SQLITE_CONSTRAINT, "SQLITE_CONSTRAINT"
+        self.sqlite_errorcode = sqlite3.SQLITE_CONSTRAINT
+        self.sqlite_errorname = "SQLITE_CONSTRAINT"
 
     def __str__(self) -> str:
         return f"the statement at position {self.position} has a row count of {self.actual}, not {self.expected}"
@@ -62,8 +64,11 @@ class SQLError(Exception):
     """The name of the class in `sqlite3`."""
     text: str
     code: tuple[int, str] | None = None
+    """SQLite's error code, and its name."""
     position: int | None = None
+    """Which statement of the request failed, from 0."""
     row_counts: tuple[int, int] | None = None
+    """For a `RowCountError`, the expected and the actual count."""
     began_s: float = 0.0
     duration_s: float = 0.0
     """For a migration, the wall time of its entry, and how long it has blocked this node."""
@@ -74,13 +79,17 @@ class SQLError(Exception):
         return f"{self.kind}: {self.text}"
 
     def _aioraft_log_summary(self) -> str:
-        """The core logs this instead of the exception. Even "no such column" can quote a parameter, that of MATCH."""
+        """Return what the node logs in place of this exception: a text without the application's values.
+
+        Even "no such column" can quote a parameter, that of MATCH.
+        """
         if self.text.startswith(("no such function: ", "no such module: ", "no such table: ")):
             return f"{self.kind}: {self.text!r}"
         return self.kind
 
     @staticmethod
     def of(error: sqlite3.Error, position: int | None = None, row_position: int | None = None) -> SQLError:
+        """Convert an error of `sqlite3` to the exception that a node raises, and can send to the caller."""
         carrier = ConstraintViolation if isinstance(error, sqlite3.IntegrityError) else SQLError
         code = (error.sqlite_errorcode, error.sqlite_errorname) if hasattr(error, "sqlite_errorcode") else None
         row_counts = (error.expected, error.actual) if isinstance(error, RowCountError) else None
@@ -91,6 +100,7 @@ class SQLError(Exception):
         return failure
 
     def for_caller(self) -> sqlite3.Error:
+        """Convert this back to an error of `sqlite3`, which the application's call raises."""
         if self.row_counts is not None:
             return RowCountError(self.position or 0, *self.row_counts)
         kind = getattr(sqlite3, self.kind, None)
@@ -125,7 +135,7 @@ def reworded(refusal: str) -> str:
 
 
 def sql_error_in(raised: BaseException | None) -> SQLError | None:
-    """Return the SQL error that `apply` or `query` has raised, on this node or on a client's host."""
+    """Return the SQL error that `apply` or `query` has raised, on this node or on a client's host; otherwise None."""
     if isinstance(raised, RemoteError):
         # An exhausted AUTOINCREMENT counter is reported by the base class, outside of `apply`.
         if raised.type.startswith("sqlite3."):

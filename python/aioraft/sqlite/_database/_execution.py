@@ -1,4 +1,7 @@
-"""Runs the steps of a request on a node. The rules here are part of the format (rule E25)."""
+"""Runs the steps of a request on a node, and encodes their rows. A *step* is one statement with its parameters.
+
+The checks here decide the outcome of a write, so they must be the same in every release (rule E25).
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import functools
 import sqlite3
 import struct
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -24,7 +27,9 @@ from ._statement_analysis import INSERTS, ROW_CHANGES, SCHEMA_CHANGES, Analysis,
 from ._trigger_targets import TriggerTargets
 
 _ARRAY_32: Final = 0xDD
+"""MessagePack's marker for an array with a 32-bit length."""
 _NO_ROWS: Final = msgspec.Raw(b"\x90")
+"""An empty array in MessagePack."""
 
 _STATEMENT_ERRORS: Final = (sqlite3.Error, OverflowError, UnicodeError)
 """What a statement or its values can cause. Even SQLite's own message may quote text that is not UTF-8."""
@@ -102,10 +107,10 @@ def _read_step(reader: Reader, cursor: sqlite3.Cursor, budget: _ResultBudget, st
 class Writes:
     """Runs the writes of a database. It keeps nothing from one entry that could change the outcome of another."""
 
-    __slots__ = ("_budget", "_cursor", "_db", "_last_rowid", "_row_position", "_trigger_targets")
+    __slots__ = ("_budget", "_cursor", "_last_rowid", "_row_position", "_trigger_targets", "_writer")
 
     def __init__(self, writer: Writer) -> None:
-        self._db = writer
+        self._writer = writer
         self._cursor = writer.lasting_cursor()
         """Runs all statements. Unless a request fails, each is read to its end."""
         self._trigger_targets = TriggerTargets(writer)
@@ -117,7 +122,7 @@ class Writes:
 
     @property
     def writer(self) -> Writer:
-        return self._db
+        return self._writer
 
     def run(self, steps: Sequence[Step], times_s: list[float]) -> list[Table]:
         """Run the steps of a write, inside `apply`. Raises `SQLError`.
@@ -146,16 +151,17 @@ class Writes:
     def _abandon_cursor(self) -> None:
         """Replace the cursor, whose statement a failed request may have left half read."""
         # Ending a statement can write, so this must happen when the length limit no longer holds.
-        self._db.close_after_entry(self._cursor)
-        self._cursor = self._db.lasting_cursor()
+        self._writer.close_after_entry(self._cursor)
+        self._cursor = self._writer.lasting_cursor()
 
     def _with_refusal(self, error: Exception) -> Exception:
         """Restore the reason that SQLite hides if a function such as `random()` is rejected at a later row."""
-        if type(error) is sqlite3.OperationalError and self._db.refusal is not None:
-            return sqlite3.NotSupportedError(self._db.refusal)
+        if type(error) is sqlite3.OperationalError and self._writer.refusal is not None:
+            return sqlite3.NotSupportedError(self._writer.refusal)
         return error
 
     def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
+        """Run one statement of a write. If it changes rows, find its `lastrowid`, and reject the highest rowid."""
         if not statement.is_ordinary_change:
             self._check(statement)
             if statement.verb in SCHEMA_CHANGES:
@@ -164,40 +170,46 @@ class Writes:
                 return self._alter(statement, all_bindings)
             if statement.verb not in ROW_CHANGES or not statement.written_tables:
                 return self._execute(statement, all_bindings)
-        writer = self._db
+        writer = self._writer
         target = statement.written_tables[0]
-        previous = self._last_rowid
+        previous_rowid = self._last_rowid
         if statement.may_truncate:
             writer.require_thread()
         changes_before = writer.changed_rows
-        was_taken = statement.is_upsert and self._has_row(target, previous)
+        was_rowid_taken = statement.is_upsert and self._has_row(target, previous_rowid)
         if statement.index_command is not None and may_run_unlimited(writer, target, statement.index_command):
             table = self._execute_unlimited(statement, all_bindings)
         else:
             table = self._execute(statement, all_bindings)
         # SQLite keeps the last rowid if nothing is inserted. But a new row in another table may have that one too.
         if statement.verb in INSERTS and (
-            self._last_rowid != previous or (table.rowcount and not was_taken and self._has_row(target, previous))
+            self._last_rowid != previous_rowid
+            or (table.rowcount and not was_rowid_taken and self._has_row(target, previous_rowid))
         ):
             table.lastrowid = self._last_rowid
         if self._has_row(target, ROWID_MAX):
             raise changed_table_error(target)
-        if writer.changed_rows - changes_before != table.rowcount:
+        if writer.changed_rows - changes_before != table.rowcount:  # a trigger, for example, has changed other rows
             for name in self._trigger_targets.current():
                 if self._has_row(name, ROWID_MAX):
                     raise changed_table_error(name)
         return table
 
     def _check(self, statement: Analysis) -> None:
+        """Raise `sqlite3.NotSupportedError` for an unsupported kind of statement, or a change to a shadow table."""
         statement.require_write()
         for name in statement.written_tables:
             # A node caches parts of such a table until it restarts, so later outcomes would differ.
-            if name.endswith(SHADOW_SUFFIXES) and name in shadow_tables(self._db.cursor()):
+            if name.endswith(SHADOW_SUFFIXES) and name in shadow_tables(self._writer.cursor()):
                 raise sqlite3.NotSupportedError(f"{name} is internal to a virtual table: change that table instead")
 
     def _alter(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
-        """SQLite reads "x" as a string until the table has a column x. An index that uses it would then be corrupt."""
-        name, execute = statement.written_tables[0], self._db.execute
+        """Run an ALTER TABLE, and rebuild the table's indexes if a new column name may change their meaning.
+
+        SQLite reads "x" as a string until the table has a column x. An index that uses it would then be corrupt.
+        """
+        name = statement.written_tables[0]
+        execute = self._writer.execute
         definitions = execute("SELECT sql FROM sqlite_master WHERE lower(tbl_name) = ? AND sql NOT NULL", [name])
         other_words = {unquoted(token) for (sql,) in definitions for token in tokens_of(sql)} - self._columns_of(name)
         table = self._execute(statement, all_bindings)
@@ -206,18 +218,25 @@ class Writes:
         return table
 
     def _columns_of(self, table: str) -> set[str]:
-        return {folded(column) for _, column, *_ in self._db.execute(f"PRAGMA table_xinfo({quoted(table)})")}
+        return {folded(column) for _, column, *_ in self._writer.execute(f"PRAGMA table_xinfo({quoted(table)})")}
 
     def _execute(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
-        """`executemany` would discard the rows of RETURNING, or fail for them, depending on the version of Python."""
-        table, rows, cursor = Table([], _NO_ROWS, 0, None), bytearray(), self._cursor
+        """Execute the statement once for each of the bindings, and collect its rows and its row count.
+
+        `executemany` would discard the rows of RETURNING, or fail for them, depending on the version of Python.
+        """
+        table = Table([], _NO_ROWS, 0, None)
+        rows = bytearray()
+        cursor = self._cursor
         self._row_position = 0
         for bindings in all_bindings:
             cursor.execute(statement.executed_sql, bindings)
             self._last_rowid = cursor.lastrowid or 0
             if statement.verb in ROW_CHANGES and cursor.description is None:
-                count = cursor.rowcount  # Python does not count after a WITH clause
-                table.rowcount += count if count >= 0 else cursor.execute("SELECT changes()").fetchall()[0][0]
+                count = cursor.rowcount
+                if count < 0:  # Python does not count after a WITH clause
+                    [(count,)] = cursor.execute("SELECT changes()").fetchall()
+                table.rowcount += count
             elif statement.verb in ROW_CHANGES or statement.is_read:
                 self._budget.fetch(cursor, table, rows)
             else:
@@ -227,15 +246,16 @@ class Writes:
         return _with_rows(table, rows) if rows else table
 
     def _execute_unlimited(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
-        limit = self._db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, NO_LIMIT)
+        """Like `_execute`, but without the length limit, which could corrupt an FTS3 or FTS4 index during a merge."""
+        limit = self._writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, NO_LIMIT)
         try:
             return self._execute(statement, all_bindings)
         finally:
-            self._db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+            self._writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
 
     def _has_row(self, table: str, rowid: int) -> bool:
         try:
-            return self._db.has_rows(rowid_lookup(table), (rowid,))
+            return self._writer.has_rows(rowid_lookup(table), (rowid,))
         except (sqlite3.OperationalError, sqlite3.NotSupportedError):  # it has no rowids; a fault still stops the node
             return False
 
@@ -250,7 +270,8 @@ def _as_sql_error(error: Exception, position: int, row_position: int | None) -> 
 
 
 @functools.lru_cache(maxsize=64)
-def _column_names(description: tuple[Any, ...] | None) -> list[str]:
+def _column_names(description: tuple[tuple[str, *tuple[None, ...]], ...] | None) -> list[str]:
+    """Return the names in a cursor's description. They must be distinct, because the caller makes dicts of the rows."""
     names = [original_column_name(column[0]) for column in description or ()]
     if len(set(names)) < len(names):
         [(duplicate, _)] = collections.Counter(names).most_common(1)
@@ -259,6 +280,7 @@ def _column_names(description: tuple[Any, ...] | None) -> list[str]:
 
 
 def _with_rows(table: Table, rows: bytearray) -> Table:
+    """Store the encoded rows in `table` as one MessagePack array, and return `table`."""
     if rows:
         table.rows = msgspec.Raw(_array_header(table.rowcount) + rows)
     return table

@@ -13,7 +13,7 @@ from ... import _core
 from ..._binding._errors import ConfigError
 from ..._binding._wire._entries import APPLICATION
 from .._machine import FILE_NAME
-from .._transactions import OWN_TABLES
+from .._transactions import INTERNAL_TABLES
 from ._errors import ConstraintViolation
 from ._format import BACKOFF_TABLE, MIGRATION_TABLE
 from ._import import MAGIC, count_rows
@@ -21,7 +21,7 @@ from ._machine import Database
 
 _ENTRIES_PER_TRANSACTION: Final = 16
 
-_NEEDS_OWN_CODE: Final = (
+_NEEDS_APPLICATION_CODE: Final = (
     "it is a point-in-time backup of your own state machine, whose commands only your code can apply: use "
     "aioraft.replay_backup"
 )
@@ -31,14 +31,15 @@ class Export(NamedTuple):
     path: pathlib.Path
     row_counts: dict[str, int]
     replay_errors: list[str]
-    """Those that the cluster may not have had, because they can depend on the release of SQLite."""
+    """The errors of replayed commands that the cluster may not have had: they can depend on the release of SQLite."""
 
 
 def export_backup(backup: str, folder: pathlib.Path) -> Export:
     """Write the database into the empty `folder`. Raises `ConfigError` if the backup has none."""
     chunks, _, _, tail = _core.open_backup(backup, None)
     path = folder / FILE_NAME
-    if chunks is None or not (first := next(chunks, b"")).startswith(MAGIC):
+    first = b"" if chunks is None else next(chunks, b"")
+    if chunks is None or not first.startswith(MAGIC):
         raise ConfigError("its state is not a SQLite database: read replicated objects with `aioraft export`")
     with path.open("wb") as file:
         file.writelines(itertools.chain([first], chunks))
@@ -46,15 +47,16 @@ def export_backup(backup: str, folder: pathlib.Path) -> Export:
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
         db.execute("PRAGMA journal_mode = DELETE").fetchall()
         # The table of migrations stays, because they would otherwise run again after an import.
-        for name in (*OWN_TABLES, BACKOFF_TABLE):
+        for name in (*INTERNAL_TABLES, BACKOFF_TABLE):
             db.execute(f"DROP TABLE IF EXISTS {name}")
         return Export(path, count_rows(db), errors)
 
 
 def _replay(tail: Iterator[_core.Entry], folder: pathlib.Path) -> list[str]:
+    """Apply the entries of a point-in-time backup to the database in `folder`, and return the `replay_errors`."""
     with contextlib.closing(sqlite3.connect(folder / FILE_NAME)) as db:
         if not db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", [MIGRATION_TABLE]).fetchall():
-            raise ConfigError(_NEEDS_OWN_CODE)
+            raise ConfigError(_NEEDS_APPLICATION_CODE)
     machine = Database()
     errors: list[str] = []
     commands = (entry for entry in tail if entry.kind == APPLICATION)

@@ -3,9 +3,9 @@
 A command is `HEADER`, its `Isolation` in one byte, and a `Request` in MessagePack. A query has the same form. The
 answer to either is `HEADER` and a list with one `Table` for each step.
 
-The limits here, and the rules in `_statement_analysis`, `_schema_rules` and `_execution`, decide the outcome of a command, so
-they are part of the format. A change needs a new version byte, which callers send only with `needs=` for a new version
-of `Database`.
+The limits here, and the rules in `_statement_analysis`, `_schema_rules` and `_execution`, decide the outcome of a
+command, so they are part of the format. A change needs a new version byte, which callers send only with `needs=` for a
+new version of `Database`.
 """
 
 from __future__ import annotations
@@ -56,16 +56,22 @@ VALUE_TYPES: Final = frozenset({type(None), int, float, str, bytes})
 """For any other type, `sqlite3` would call the adapter that each node's process has registered."""
 
 Bindings: TypeAlias = list[Any] | dict[str, Any]
+"""The parameters for one execution of a statement."""
 
 
 class Step(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """One statement of a request."""
+
     sql: str
     bindings: list[Bindings]
     """The statement runs once for each."""
     expect: int | None = None
+    """The number of rows that it must change or return, in all executions together."""
 
 
 class Request(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A write or a read. The steps of a write take effect together, or not at all."""
+
     steps: list[Step]
     migration: tuple[str, str] | None = None
     """The name and digest to record. The steps do not run if that name is recorded already."""
@@ -95,7 +101,7 @@ def isolation_of(command: bytes) -> Isolation:
 
 
 def decode_request(data: bytes) -> Request:
-    """Raises `sqlite3.InterfaceError`."""
+    """Decode a command or a query. Raises `sqlite3.InterfaceError` if it is malformed."""
     try:
         if data[:_PREFIX_BYTES] in _ISOLATION_BY_PREFIX:
             request = _decode_request(data[_PREFIX_BYTES:])
@@ -107,9 +113,11 @@ def decode_request(data: bytes) -> Request:
 
 
 def _has_plain_values(request: Request) -> bool:
+    """Whether all parameters have one of the `VALUE_TYPES`."""
     for step in request.steps:
         for bindings in step.bindings:
-            for value in bindings if isinstance(bindings, list) else bindings.values():
+            values = bindings if isinstance(bindings, list) else bindings.values()
+            for value in values:
                 if type(value) not in VALUE_TYPES:
                     return False
     return True
@@ -120,7 +128,7 @@ def encode_answer(tables: Sequence[Table]) -> bytes:
 
 
 def decode_answer(answer: object) -> list[Table]:
-    """Raises ValueError for the answer of another state machine."""
+    """Return the result of each step. Raises ValueError for the answer of another state machine."""
     if not (isinstance(answer, bytes) and answer[:_HEADER_BYTES] == HEADER):
         raise ValueError("the answer is not from a Database")
     return _decode_tables(answer[_HEADER_BYTES:])

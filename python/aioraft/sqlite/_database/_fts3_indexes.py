@@ -21,7 +21,7 @@ from .._virtual_tables import module_of
 from ._format import VALUE_BYTES_MAX
 
 _WARNING_BYTES: Final = VALUE_BYTES_MAX // 2
-"""This concerns the whole index. Finding its most frequent word would take a full scan."""
+"""The size of a whole index that causes a warning. Finding its most frequent word would take a full scan."""
 
 _CHANGES_PER_CHECK: Final = 1000
 """Each block that is written to an index counts as a changed row."""
@@ -38,7 +38,7 @@ def fts3_tables(db: sqlite3.Connection) -> dict[str, str]:
 
 
 def may_run_unlimited(db: sqlite3.Connection, table: str, command: str) -> bool:
-    """Whether a command such as 'optimize' concerns such an index, and computes none of the application's values."""
+    """Whether a command such as 'optimize' concerns an FTS3 or FTS4 index, and computes no application values."""
     definition = fts3_tables(db).get(table)
     if definition is None:
         return False
@@ -48,6 +48,7 @@ def may_run_unlimited(db: sqlite3.Connection, table: str, command: str) -> bool:
 
 
 def size_warnings(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a warning for each index that is large enough for one word to approach the length limit."""
     for table in fts3_tables(db):
         # `end_block` has a block number and the segment's size, which is negative during an incremental merge.
         segment_bytes = "abs(substr(end_block, instr(end_block, ' ')))"
@@ -61,7 +62,7 @@ def size_warnings(db: sqlite3.Connection) -> Iterator[str]:
 
 
 class IndexSizeMonitor:
-    """Logs each warning once in a node's run."""
+    """Checks the `size_warnings` after every thousand changed rows, and logs each once in a node's run."""
 
     def __init__(self, writer: Writer) -> None:
         self._checked_at_rows = -_CHANGES_PER_CHECK

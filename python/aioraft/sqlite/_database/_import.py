@@ -1,4 +1,4 @@
-"""Turns an existing SQLite file into the state of a `Database`."""
+"""Turns an existing SQLite file into the state of a `Database`, after checking that it can be replicated."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .._integrity import ABOUT_VALUE, complaints
 from .._refused_sql import why_refused
 from .._rowid_limit import ROWID_MAX, imported_table_error, rowid_lookup
 from .._sql_tokenizer import folded, quoted
-from .._transactions import OWN_TABLES
+from .._transactions import INTERNAL_TABLES
 from .._virtual_tables import module_of, shadow_tables
 from ._errors import reworded
 from ._format import BACKOFF_TABLE, MIGRATION_TABLE, SCHEMA, SQLITE_LIMITS, TABLES
@@ -45,11 +45,11 @@ def prepare_state(source: pathlib.Path, state: pathlib.Path, warn: Callable[[str
             raise sqlite3.NotSupportedError("its text is in UTF-16: convert it with `sqlite3 OLD .dump | sqlite3 NEW`")
         # Statistics could never be updated, and not every build of SQLite reads the same ones.
         statistics = db.execute("SELECT name FROM sqlite_master WHERE name GLOB 'sqlite_stat[1-4]'").fetchall()
-        for name in [*OWN_TABLES, *(name for (name,) in statistics)]:
+        for name in [*INTERNAL_TABLES, *(name for (name,) in statistics)]:
             db.execute(f"DROP TABLE IF EXISTS {name}")
         _check(db, warn)
         counts = count_rows(db)
-        for statement in OWN_TABLES.values():
+        for statement in INTERNAL_TABLES.values():
             db.execute(statement)
         # Without a position, a node that loses this file before the first write would accept an empty one (rule D5).
         # Entry 1 precedes every log.
@@ -70,6 +70,7 @@ def count_rows(db: sqlite3.Connection) -> dict[str, int]:
 
 
 def _copy(source: pathlib.Path, target: sqlite3.Connection) -> None:
+    """Copy a consistent state of the file `source` into `target`."""
     source = source.resolve()
     before = source.stat()
     with source.open("rb") as file:
@@ -78,21 +79,23 @@ def _copy(source: pathlib.Path, target: sqlite3.Connection) -> None:
         raise sqlite3.DatabaseError("it is not a SQLite database. Run a script with `aioraft sql --write --file`")
 
     # Even a read-only connection would create a WAL and its index, and leave them behind.
-    is_at_rest = header.endswith(_WAL_VERSIONS) and not pathlib.Path(f"{source}-wal").exists()
-    uri = f"{source.as_uri()}?mode=ro&immutable={is_at_rest:d}"
+    is_closed_wal_database = header.endswith(_WAL_VERSIONS) and not pathlib.Path(f"{source}-wal").exists()
+    uri = f"{source.as_uri()}?mode=ro&immutable={is_closed_wal_database:d}"
     with contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as opened:
         opened.execute("BEGIN")
         opened.execute("SELECT count(*) FROM sqlite_master").fetchall()  # pins the state, or fails if it is locked
         opened.backup(target, pages=4096, progress=lambda _status, _left, _total: None)  # lets Ctrl-C through
-    if is_at_rest and source.stat().st_mtime_ns != before.st_mtime_ns:
+    if is_closed_wal_database and source.stat().st_mtime_ns != before.st_mtime_ns:
         raise sqlite3.OperationalError("it has changed during the import: stop the program that writes to it")
 
 
 def _check(db: sqlite3.Connection, warn: Callable[[str], None]) -> None:
+    """Raise unless a `Database` could hold this schema and these rows, and the file is intact."""
     for category, limit in SQLITE_LIMITS.items():
         db.setlimit(category, limit)
     db.execute("PRAGMA foreign_keys = ON")
-    if problems := list(_problems(db)):
+    problems = list(_problems(db))
+    if problems:
         if len(problems) > _PROBLEMS_SHOWN:
             problems[_PROBLEMS_SHOWN:] = [f"and {len(problems) - _PROBLEMS_SHOWN} more"]
         raise sqlite3.NotSupportedError("; ".join(problems))
@@ -104,14 +107,17 @@ def _check(db: sqlite3.Connection, warn: Callable[[str], None]) -> None:
             if not ABOUT_VALUE.match(complaint):
                 raise sqlite3.DatabaseError(f"it fails PRAGMA integrity_check: {complaint}")
             warn(f"PRAGMA integrity_check reports {complaint!r}, which can be a false alarm")
-    if (orphan := db.execute("PRAGMA foreign_key_check").fetchone()) is not None:
+    orphan = db.execute("PRAGMA foreign_key_check").fetchone()
+    if orphan is not None:
+        child, _, parent, *_ = orphan
         raise sqlite3.NotSupportedError(
-            f"a row of {orphan[0]} has no parent in {orphan[2]}, and foreign keys are always enforced: fix the rows "
+            f"a row of {child} has no parent in {parent}, and foreign keys are always enforced: fix the rows "
             "that PRAGMA foreign_key_check lists"
         )
 
 
 def _problems(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each table, index, view or trigger that a `Database` would reject."""
     index_blocks = {f"{table}_segments" for table in fts3_tables(db)}  # SQLite reads these regardless of the limit
     for kind, name, sql in db.execute(_USER_OBJECTS).fetchall():
         try:
@@ -124,10 +130,12 @@ def _problems(db: sqlite3.Connection) -> Iterator[str]:
 
 
 def _check_object(db: sqlite3.Connection, kind: str, name: str, sql: str) -> None:
+    """Raise a `sqlite3.Error` if a `Database` would reject this schema object, or could not use it."""
     if _is_virtual(sql) and module_of(sql) not in MODULES:
         raise sqlite3.NotSupportedError(f"the module {module_of(sql)} is not supported")
     analyze(sql)
-    if (reason := why_refused(sql)) is not None:
+    reason = why_refused(sql)
+    if reason is not None:
         raise sqlite3.NotSupportedError(reworded(reason))
     if _is_virtual(sql):
         search = f"WHERE {quoted(name)} MATCH 'a'" if module_of(sql) in ("fts3", "fts4", "fts5") else ""
@@ -140,7 +148,10 @@ def _check_object(db: sqlite3.Connection, kind: str, name: str, sql: str) -> Non
 
 
 def _compile_changes(db: sqlite3.Connection, table: str, columns: list[str]) -> None:
-    """Find the application's own functions and collations, even in defaults, indexes and triggers."""
+    """Compile each kind of change to a table or view, whose name is quoted, without running it.
+
+    That fails for the application's own functions and collations, even in defaults, indexes and triggers.
+    """
     assignments = ", ".join(f"{column} = {column} < {column}" for column in columns)
     for change in (f"INSERT INTO {table} DEFAULT VALUES", f"UPDATE {table} SET {assignments}", f"DELETE FROM {table}"):  # noqa: S608
         try:
@@ -152,6 +163,7 @@ def _compile_changes(db: sqlite3.Connection, table: str, columns: list[str]) -> 
 
 
 def _check_rows(db: sqlite3.Connection, table: str, columns: list[str]) -> None:
+    """Raise `sqlite3.DataError` for a value above the length limit, and `NotSupportedError` for the highest rowid."""
     sizes = ", ".join(f"max(length(CAST({column} AS BLOB)))" for column in columns)
     db.execute(f"SELECT {sizes} FROM {quoted(table)}").fetchall()  # noqa: S608
     with contextlib.suppress(sqlite3.OperationalError):  # WITHOUT ROWID

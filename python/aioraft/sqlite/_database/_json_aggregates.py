@@ -49,6 +49,7 @@ def guarding_memory(db: sqlite3.Connection, steps: Sequence[Step]) -> Generator[
 
 
 def _may_aggregate_json(db: sqlite3.Connection, steps: Sequence[Step]) -> bool:
+    """Whether one of the statements, or any view, names a JSON aggregate."""
     if any(_AGGREGATE.search(step.sql) for step in steps):
         return True
     try:
@@ -59,6 +60,8 @@ def _may_aggregate_json(db: sqlite3.Connection, steps: Sequence[Step]) -> bool:
 
 
 class _MemoryGuard:
+    """Interrupts a connection if the process's memory grows too much between `watch`, in a thread, and `stop`."""
+
     def __init__(self, db: sqlite3.Connection) -> None:
         self.has_interrupted = False
         self._db = db

@@ -1,4 +1,4 @@
-"""`Database`."""
+"""`Database`, the state machine whose commands and queries are the SQL requests that a `Connection` encodes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from ._slow_log import SLOW_S, SlowLog
 from ._statement_analysis import ALLOW_RECURSION
 
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
-"""Other virtual tables read files, or the state of one node."""
+"""The supported modules of virtual tables. Others read files, or the state of one node."""
 
 _QUICK_COMMAND_BYTES_MAX: Final = 1 << 20
 """Decoding a command cannot be interrupted, and takes up to about 50 ms at this size."""
@@ -44,6 +44,7 @@ _QUICK_COMMAND_BYTES_MAX: Final = 1 << 20
 _WITHOUT_FOREIGN_KEYS: Final = Isolation.WITHOUT_FOREIGN_KEYS.value
 
 _RECORD_MIGRATION: Final = "INSERT INTO aioraft_migration VALUES (?, ?, ?) -- by Database"
+"""The authorizer recognizes this text, and lets it write to the table of migrations."""
 
 _MEMORY_ADVICE: Final = (
     "Look for a json_group_array() or json_group_object() that exceeds 16 MiB. SQLite also reports a lack of memory "
@@ -104,14 +105,15 @@ class Database(
             self.__migrations = MigrationTracker()
         else:
             super()._aioraft_configure(db)
-        db.row_factory, db.text_factory = None, str
+        db.row_factory = None
+        db.text_factory = str
         for category, limit in SQLITE_LIMITS.items():
             db.setlimit(category, limit)
         for argument_count in (1, 2):
             db.create_function("fts3_tokenizer", argument_count, _reject_pointer)
 
     def _aioraft_migration_status(self, applied_index: int) -> MigrationStatus:
-        """Called by the node with each heartbeat, even while a thread runs `apply`."""
+        """Report the migrations. The node calls this with each heartbeat, even while a thread runs `apply`."""
         return self.__migrations.status(lambda: self.db, applied_index)
 
     @final
@@ -146,7 +148,8 @@ class Database(
     @final
     def query(self, question: bytes) -> bytes:
         """Run the statements of a read."""
-        reader: Any = self.db
+        reader = self.db
+        assert isinstance(reader, Reader)  # noqa: S101 - only `apply` gets the writer, and it runs no query
         request = decode_request(question)
         now = runtime.monotonic
         times_s = [now()]
@@ -167,12 +170,14 @@ class Database(
 
 
 def _read_in_thread(reader: Reader, steps: list[Step], times_s: list[float]) -> list[Table]:
+    """Run a read outside the event loop, such as one that was too slow for it."""
     reader.reload_schema()  # its pinned state may be from an earlier epoch than the writer's
     with guarding_memory(reader, steps):
         return run_reads(reader, steps, times_s)
 
 
 def _write(writes: Writes, request: Request, command: bytes, times_s: list[float]) -> list[Table]:
+    """Run the steps of a write. If it runs with foreign keys off, check them at its end. Raises `SQLError`."""
     if command[ISOLATION_OFFSET] != _WITHOUT_FOREIGN_KEYS:
         return writes.run(request.steps, times_s)
     writer = writes.writer
@@ -185,9 +190,11 @@ def _write(writes: Writes, request: Request, command: bytes, times_s: list[float
                     f"{child} has a foreign key to {parent}, which would not exist. To rebuild a table, create the new "
                     "one, copy the rows, drop the old one, and then rename the new one"
                 )
-        if (orphan := writer.execute("PRAGMA foreign_key_check").fetchone()) is not None:
+        orphan = writer.execute("PRAGMA foreign_key_check").fetchone()
+        if orphan is not None:
+            child, _, parent, *_ = orphan
             raise sqlite3.IntegrityError(
-                f"FOREIGN KEY constraint failed: a row of {orphan[0]} would have no parent in {orphan[2]}. Deletions "
+                f"FOREIGN KEY constraint failed: a row of {child} would have no parent in {parent}. Deletions "
                 "do not cascade in a script that drops a table, or turns foreign keys off"
             )
     except sqlite3.Error as error:
@@ -204,21 +211,28 @@ def _migrate(
     name: str,
     digest: str,
 ) -> None:
+    """Run a migration in a thread, and record it. Do nothing if one of this name has run already."""
     writer = writes.writer
     if writer.execute("SELECT 1 FROM aioraft_migration WHERE name = ?", [name]).fetchall():
         return
     tracker.begin(writer, name, entry.index)
     writer.require_thread()
-    began = runtime.monotonic()
+    began_s = runtime.monotonic()
     try:
         _write(writes, request, entry.data, times_s)
     except SQLError as error:
-        error.began_s, error.duration_s = entry.wall_time or 0.0, runtime.monotonic() - began
+        error.began_s = entry.wall_time or 0.0
+        error.duration_s = runtime.monotonic() - began_s
         raise
     writer.execute(_RECORD_MIGRATION, [name, digest, "".join(step.sql for step in request.steps)])
 
 
 def _why_forbidden(writer: Writer, action: int, first: str, second: str | None, database: str | None) -> str | None:
+    """The authorizer's rules for a `Database`.
+
+    Beyond those of `why_forbidden`, they restrict recursion and virtual tables. They allow changes to the table of
+    backoffs, and recording or renaming a migration.
+    """
     if action == sqlite3.SQLITE_RECURSIVE and ALLOW_RECURSION not in writer.current_sql:
         return (
             "an endless recursive write would stall every node. If this one always ends, pass recursive=True; in a "
@@ -236,5 +250,5 @@ def _why_forbidden(writer: Writer, action: int, first: str, second: str | None, 
 
 
 def _reject_pointer(*_: object) -> NoReturn:
-    """SQLite's own `fts3_tokenizer` takes a memory address, and would crash the process."""
+    """Replaces SQLite's `fts3_tokenizer`, which takes a memory address, and would crash the process."""
     raise sqlite3.NotSupportedError

@@ -17,7 +17,9 @@ from ._format import decode_answer
 from ._requests import RequestBuilder
 
 _SLOW_S: Final = 0.25
+"""A migration that fails sooner gets no backoff in the database."""
 _BACKOFF_PER_DURATION: Final = 10
+"""The backoff is this many times as long as the failed attempt."""
 
 _READ: Final = "SELECT error FROM aioraft_migration_backoff WHERE command = ? AND until_s > ?"
 _STORE: Final = """
@@ -34,6 +36,7 @@ async def read_backoff(node: Calls[Any], command_digest: str) -> str | None:
 
 
 async def store_backoff(node: Calls[Any], command_digest: str, failure: SQLError) -> None:
+    """Make all processes delay their next attempt at this migration, if the failed one was slow."""
     if failure.duration_s < _SLOW_S:
         return
     until_s = failure.began_s + (1 + _BACKOFF_PER_DURATION) * failure.duration_s

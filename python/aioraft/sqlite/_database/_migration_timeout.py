@@ -13,7 +13,9 @@ _STATUS_DELAY_S: Final = 5.0
 
 
 class MigrationTimeout:
-    """Call `update` after each wait of `poll_s`. It counts those waits, so a blocked event loop uses up only one.
+    """Decides when `migrate` has waited too long.
+
+    Call `update` after each wait of `poll_s`. It counts those waits, so a blocked event loop uses up only one.
 
     The migration need not be this process's own. Its reads also wait behind that of another process, and behind one
     that a restarted node runs again.
@@ -29,7 +31,10 @@ class MigrationTimeout:
         self._attempt_count = 0
 
     def update(self, status: Status, attempt_count: int, *, is_proposing: bool) -> None:
-        """`attempt_count` is the number of migrations that this process has proposed since the call began."""
+        """Count one wait, and set `has_expired`.
+
+        `attempt_count` is the number of migrations that this process has proposed since the call began.
+        """
         migrations = None if status.machine is None else status.machine.migrations
         is_migrating = is_proposing or attempt_count != self._attempt_count or self._shows_progress(migrations)
         self._migrations = migrations
@@ -48,6 +53,7 @@ class MigrationTimeout:
             self.has_expired = self._idle_s >= max(self._limit_s, _STATUS_DELAY_S)
 
     def _shows_progress(self, migrations: MigrationStatus | None) -> bool:
+        """Whether a migration is running, or the status of the migrations has changed since the last `update`."""
         if migrations is None:
             return False
         has_changed = self._migrations is not None and migrations != self._migrations
@@ -55,6 +61,7 @@ class MigrationTimeout:
 
 
 def _has_backlog(status: Status) -> bool:
+    """Whether the state machine has yet to apply committed entries."""
     # A client's `applied` is the index that its host's state machine has reached.
     applied = status.applied if status.role == "client" else status.python_applied
     return applied < status.commit

@@ -1,4 +1,4 @@
-"""`MigrationTracker`: the `MigrationStatus` of one replica."""
+"""`MigrationTracker`: reports the latest, the running and the failed migration of one replica, for its status."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class MigrationTracker:
 
     def __init__(self) -> None:
         self._attempt: _Attempt | None = None
-        """The last one. It is the only attribute that the writer's thread sets."""
+        """The last migration that has begun. It is the only attribute that the writer's thread sets."""
         self._applied_index: int | None = None
         """The index at which the following were read."""
         self._count = 0
@@ -47,7 +47,7 @@ class MigrationTracker:
         self._attempt = _Attempt(_displayed(name), index, count)
 
     def status(self, get_reader: Callable[[], sqlite3.Connection], applied_index: int) -> MigrationStatus:
-        """Called on the event loop. Never waits for the writer."""
+        """Return the status as of `applied_index`. This is called on the event loop, and never waits for the writer."""
         if applied_index != self._applied_index:
             self._read_history(get_reader, applied_index)
         attempt = self._attempt
@@ -60,6 +60,7 @@ class MigrationTracker:
         return MigrationStatus(latest=self._latest)
 
     def _read_history(self, get_reader: Callable[[], sqlite3.Connection], applied_index: int) -> None:
+        """Read the number of migrations that have run, and the name of the latest one."""
         try:
             cursor = get_reader().cursor()
             cursor.row_factory = None  # the application shares this connection

@@ -1,4 +1,8 @@
-"""`Migrator`: runs the migrations that the cluster lacks, before a build's first call (rule E26)."""
+"""`Migrator`: runs the migrations that the cluster lacks, before a build's first call (rule E26).
+
+Several processes may start at once. They propose each attempt with the same idempotency key, so it runs only once.
+After a failure, there are two backoffs: this process's own, and the cluster's, which `_migration_backoff` stores.
+"""
 
 from __future__ import annotations
 
@@ -38,11 +42,12 @@ from ._requests import RequestBuilder
 _LIST_APPLIED: Final = RequestBuilder(is_write=False).add("SELECT name, digest FROM aioraft_migration", [()]).encode()
 
 _RECHECK_S: Final = 1.0
-"""How long a failure is reported without looking whether another process has run the migration."""
+"""How long a failure is reported without checking whether another process has run the migration."""
 
 _BACKOFF_MAX_S: Final = 60.0
 
 _PROBE_S: Final = 0.5
+"""How long a readiness probe waits for the migrations."""
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
@@ -54,9 +59,11 @@ class Migrator:
         self._node = node
         self._plan = plan
         self._task: asyncio.Task[None] | None = None
-        """It has no deadline. Otherwise a migration that fails after the callers' timeouts would repeat without end."""
+        """The task that runs the migrations. It has no deadline: otherwise a migration that fails after the callers'
+        timeouts would be retried without end."""
         self._running: Migration | None = None
         self._attempts = collections.Counter[str]()
+        """How often this process has proposed each migration, by name. The number is part of the idempotency key."""
         self._known_index: int | None = None
         """An attempt up to this index is outdated, because the cause of its failure may have been removed."""
         self._failure: MigrationError | None = None
@@ -64,10 +71,14 @@ class Migrator:
         self._has_warned = False
         self._is_forced = False
         """Whether the next attempt ignores the cluster's backoff."""
-        self._recheck_at_s = self._retry_at_s = -math.inf
+        self._recheck_at_s = -math.inf
+        """When the result of a finished task expires."""
+        self._retry_at_s = -math.inf
+        """When this process's own backoff ends."""
 
     @classmethod
     def of(cls, node: Calls[Any], plan: Plan) -> Migrator:
+        """Return the migrator for this plan and the node's current log, and create it if necessary."""
         migrator: Migrator = node._log.attachments.setdefault((cls, plan), cls(node, plan))
         return migrator
 
@@ -76,14 +87,21 @@ class Migrator:
         return self._running is not None
 
     def end_backoff(self) -> None:
-        """The cluster's backoff ends only for a retry. A restart loop must not repeat a slow migration."""
+        """Let the next attempt begin at once.
+
+        It ignores the cluster's backoff only if this process has seen a failure. Otherwise a process that restarts in
+        a loop would run a slow migration again and again.
+        """
         self._is_forced = self._failure is not None
         self._recheck_at_s = self._retry_at_s = -math.inf
         if self._running is None:
             self._known_index = None
 
     async def wait(self, seconds: float | None) -> None:
-        """Raises `MigrationError`, `ReadTimeoutError`, and `ConfigError` if the nodes have no `Database`."""
+        """Wait until all migrations have run.
+
+        Raises `MigrationError`, `ReadTimeoutError`, and `ConfigError` if the nodes have no `Database`.
+        """
         task = self._current_task()
         if not task.done():
             await asyncio.wait([task], timeout=seconds)
@@ -102,6 +120,7 @@ class Migrator:
         self._raise_unless_succeeded(task, seconds)
 
     def _current_task(self) -> asyncio.Task[None]:
+        """Return the task that runs the migrations. Start one if there is none, or if its failure has expired."""
         self._node._log.running_driver()
         task = self._task
         if task is None or (task.done() and runtime.monotonic() >= self._recheck_at_s):
@@ -114,14 +133,18 @@ class Migrator:
             what = "the check of the migrations" if self._running is None else f"migration {self._running.name!r}"
             cause = "it continues" if self._node.status().leader else "there is no leader"
             raise ReadTimeoutError(f"{what} did not finish within {seconds:g} s: {cause}")
-        if (error := task.exception()) is not None:
+        error = task.exception()
+        if error is not None:
             own_error = copy.copy(error)  # so that each caller has its own traceback
             if isinstance(own_error, RaftError) and own_error.outcome is Outcome.UNKNOWN:
                 own_error.outcome = Outcome.NOT_COMMITTED  # of the caller's own request
             raise own_error from error.__cause__
 
     async def why_not_ready(self) -> str | None:
-        """A probe counts as a call, so that a deployment stops at its first machine."""
+        """Return why a readiness probe must fail; None once the migrations have run.
+
+        A probe starts them as a call does, so that a deployment with a failing migration stops at its first host.
+        """
         try:
             await self.wait(_PROBE_S)
         except MigrationError as error:
@@ -133,6 +156,7 @@ class Migrator:
         return None
 
     async def _migrate(self) -> None:
+        """Run the pending migrations in order, until all have run or one has failed."""
         self._recheck_at_s = -math.inf
         try:
             # The stale read lets a restarted process serve other stale reads without a quorum.
@@ -145,7 +169,8 @@ class Migrator:
         except MigrationError as error:
             if str(error) != str(self._failure):
                 _log.error("this process cannot use the database: %r", str(error))
-            self._failure, self._recheck_at_s = error, runtime.monotonic() + _RECHECK_S
+            self._failure = error
+            self._recheck_at_s = runtime.monotonic() + _RECHECK_S
             raise
         self._recheck_at_s = math.inf
         self._warn_of_defects()
@@ -162,7 +187,10 @@ class Migrator:
             )
 
     async def _read_applied(self, *, stale: bool) -> dict[str, str]:
-        """Without migrations, this still keeps SQL out of the log of another state machine."""
+        """Return the digests of the migrations that have run, by name.
+
+        This is called even without migrations, because it keeps SQL out of the log of another state machine.
+        """
         try:
             [applied] = decode_answer(await self._node.query(_LIST_APPLIED, stale=stale, timeout=None))
         except Exception as error:
@@ -178,12 +206,15 @@ class Migrator:
         name = migration.name
         if self._failure is not None and self._failure.name == name and runtime.monotonic() < self._retry_at_s:
             raise self._failure.with_traceback(None)
-        if (known_index := self._known_index) is None:
+        known_index = self._known_index
+        if known_index is None:
             known_index = self._known_index = await self._node.read_barrier(timeout=None)
         command_digest = hashlib.sha256(migration.command).hexdigest()
-        if not self._is_forced and (text := await read_backoff(self._node, command_digest)) is not None:
-            message = f"migration {name!r} has failed, and its next attempt waits for a backoff: {text}"
-            raise MigrationError(message, name) from sqlite3.DatabaseError(text)
+        if not self._is_forced:
+            last_error = await read_backoff(self._node, command_digest)
+            if last_error is not None:
+                message = f"migration {name!r} has failed, and its next attempt waits for a backoff: {last_error}"
+                raise MigrationError(message, name) from sqlite3.DatabaseError(last_error)
         key = f"aioraft migration {command_digest} {self._attempts[name]}"
         self._attempts[name] += 1
         self._running = migration
@@ -191,7 +222,7 @@ class Migrator:
             await self._node.propose(migration.command, key=key, timeout=None)
             _log.info("migration %r is applied", name)
         except (AppliedWithoutResultError, OutcomeUnknownError, ProposalTimeoutError):
-            pass  # the next read tells
+            pass  # the next read shows whether it has run
         except NotCommittedError as error:  # as in a read-only client
             raise MigrationError(
                 f"migration {name!r} has not run, and this process cannot run it: {error}", name
@@ -200,12 +231,14 @@ class Migrator:
             failure = sql_error_in(error.__cause__) or SQLError("DatabaseError", str(error))
             await store_backoff(self._node, command_digest, failure)
             if error.index > known_index:
-                self._known_index, self._is_forced = error.index, False
+                self._known_index = error.index
+                self._is_forced = False
                 raise self._back_off(name, failure) from failure.for_caller()
         finally:
             self._running = None
 
     def _back_off(self, name: str, failure: SQLError) -> MigrationError:
+        """Begin this process's backoff, which grows with each failure, and return the error to raise."""
         self._failure_count += 1
         self._retry_at_s = runtime.monotonic() + retry_delay_s(self._failure_count, _RECHECK_S, _BACKOFF_MAX_S)
         where = "" if failure.position is None else f" at statement {failure.position + 1}"

@@ -45,7 +45,7 @@ def redact(sql: str) -> str:
             shown += " "
         if token in _QUOTES:
             # Any earlier quote may be the unmatched one, as in 'the boys' room'.
-            return _cut_off(through_first_string or shown)
+            return _truncated(through_first_string or shown)
 
         replacement: str | None
         if (value := _COMPOUND_VALUE.match(text, match.start())) is not None:
@@ -54,21 +54,21 @@ def redact(sql: str) -> str:
         else:
             replacement = _replacement(token, previous, next_char=text[position : position + 1])
         if replacement is None:
-            return _cut_off(through_first_string or shown)
+            return _truncated(through_first_string or shown)
 
         shown += replacement
         if len(shown) > SHOWN_CHARS_MAX:
-            return _cut_off(shown)
+            return _truncated(shown)
         if token.startswith(_QUOTES) and not through_first_string:
             through_first_string = shown
         previous = token.upper()
         previous_end = position
     if len(text) < len(sql):
-        return _cut_off(shown)
+        return _truncated(shown)
     return shown.rstrip("; ")
 
 
-def _cut_off(shown: str) -> str:
+def _truncated(shown: str) -> str:
     return shown[:SHOWN_CHARS_MAX] + _OMITTED
 
 
@@ -95,7 +95,10 @@ def _replacement(token: str, previous: str, next_char: str) -> str | None:
 
 
 def _is_plain_name(token: str) -> bool:
-    """This rejects control characters, typographic quotes, and the brackets of ARRAY['value']."""
+    """Whether a token is an ordinary keyword or name, which may be shown.
+
+    This rejects control characters, typographic quotes, and the brackets of ARRAY['value'].
+    """
     name = token
     if token.startswith(("[", "`")):
         name = token[1:-1]
@@ -103,6 +106,7 @@ def _is_plain_name(token: str) -> bool:
 
 
 def _is_literal_word(word: str, previous: str) -> bool:
+    """Whether an unquoted word is a value after the word `previous`, and so must be hidden."""
     if previous == "DEFAULT":  # SQLite takes a name for a string here
         return word not in ("VALUES", "ON")
     if word == "NULL":

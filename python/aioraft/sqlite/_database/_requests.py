@@ -27,6 +27,7 @@ _DEFERRING_PRAGMAS: Final = {
     "foreign_keys": ("0", "off", "no", "false"),
     "defer_foreign_keys": ("1", "on", "yes", "true"),
 }
+"""The values with which each pragma suspends the checks of foreign keys."""
 
 _SCHEMA_TABLES: Final = frozenset({"sqlite_master", "sqlite_schema"})
 _CREATE_COUNTERS: Final = normalised("CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)")
@@ -34,7 +35,7 @@ _CREATE_COUNTERS: Final = normalised("CREATE TABLE IF NOT EXISTS sqlite_sequence
 
 
 class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
-    """Its methods raise a `sqlite3.Error` or TypeError for what cannot be sent."""
+    """Collects the steps of one request. Its methods raise a `sqlite3.Error` or TypeError for what cannot be sent."""
 
     is_write: bool
     isolation: Isolation = Isolation.BATCHED
@@ -43,6 +44,7 @@ class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
     def add(
         self, sql: str, all_parameters: Iterable[object], expect: int | None = None, *, recursive: bool = False
     ) -> RequestBuilder:
+        """Add a statement that runs once for each item of `all_parameters`, and return this builder."""
         if not isinstance(sql, str):
             raise TypeError(f"the SQL is {describe_type(sql)}: it must be a str")
         if expect is not None and (type(expect) is not int or not 0 <= expect < 2**63):
@@ -79,6 +81,7 @@ class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
         return self
 
     def encode(self, migration: tuple[str, str] | None = None) -> bytes:
+        """Return the command or query. `migration` is the name and digest under which to record it."""
         try:
             return encode_request(Request(self.steps, migration), self.isolation)
         except UnicodeEncodeError as cause:
@@ -87,6 +90,7 @@ class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
             raise error from None
 
     def _note_row_with_text(self, error: sqlite3.Error, text: str) -> None:
+        """Add a note to `error` that names the first row of parameters that contains `text`."""
         for step in self.steps:
             for position, bindings in enumerate(step.bindings):
                 values = bindings if isinstance(bindings, list) else bindings.values()
@@ -104,9 +108,14 @@ class Script(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Script:
-        """A script is atomic anyway, so it may have the BEGIN, COMMIT and pragmas of a dump or a table's rebuild."""
+        """Split a script into its statements, and check each. Raises `sqlite3.Error`.
+
+        A script is atomic anyway, so the BEGIN, COMMIT and pragmas of a dump or a table's rebuild are left out.
+        """
         kept: list[Analysis] = []
-        suspends_foreign_keys = is_in_transaction = has_writable_schema = False
+        suspends_foreign_keys = False
+        is_in_transaction = False
+        has_writable_schema = False
         for statement in map(analyze, statements_in(text)):
             pragma, value = _pragma_in(statement)
             if statement.verb in ("BEGIN", "COMMIT", "END"):
@@ -144,6 +153,7 @@ def _pragma_in(statement: Analysis) -> tuple[str, str | None]:
 
 
 def _bindings(statement: Analysis, given: Any) -> Bindings:
+    """Check the caller's parameters for one execution, and convert them to SQLite's types."""
     if type(given) is not tuple and type(given) is not list:
         if isinstance(given, Mapping):
             return _named_bindings(statement, cast("Mapping[str, object]", given))
@@ -159,7 +169,7 @@ def _bindings(statement: Analysis, given: Any) -> Bindings:
 
 
 def _named_bindings(statement: Analysis, given: Mapping[str, object]) -> Bindings:
-    """Other keys stay out of the log."""
+    """Return the values of the statement's placeholders. The mapping's other keys stay out of the log."""
     try:
         return {name: _stored_value(given[name]) for name in statement.placeholders}
     except KeyError as missing:

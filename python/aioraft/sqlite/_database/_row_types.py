@@ -11,13 +11,16 @@ import json
 import sys
 import typing
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 import msgspec.inspect
 
 from ..._binding._codec._type_hints import fields_of, is_model, style_of
 from ..._binding._errors import ConfigError, UnreadableValueError, safe_repr
+
+if TYPE_CHECKING:
+    from pydantic import ValidationError
 
 Row: TypeAlias = dict[str, Any]
 
@@ -39,7 +42,10 @@ _CONTAINER_ERRORS: Final = frozenset(
 
 
 def convert_rows(rows: list[Row], kind: Any) -> list[Any]:
-    """SQLite has no booleans, dates or UUIDs, so the conversion is lenient. Raises `UnreadableValueError`."""
+    """Return the rows as instances of `kind`, or unchanged if that is None. Raises `UnreadableValueError`.
+
+    SQLite has no booleans, dates or UUIDs, so the conversion is lenient.
+    """
     if kind is None:
         return rows
     try:
@@ -77,6 +83,7 @@ def _parse_json(row: Row, columns: list[str]) -> Row:
 
 
 def _validate_rows(rows: list[Row], kind: Any, validate: Callable[[Row], object]) -> list[Any]:
+    """Validate each row. If a field rejects text that may be JSON, parse that, and validate the row again."""
     # A validator of the whole model may modify its input, and a second attempt needs the original.
     decorators = kind.__pydantic_decorators__
     needs_copy = decorators.model_validators or decorators.root_validators
@@ -92,12 +99,13 @@ def _validate_rows(rows: list[Row], kind: Any, validate: Callable[[Row], object]
     return models
 
 
-def _rejected_text_columns(row: Row, error: Any) -> list[str]:
+def _rejected_text_columns(row: Row, error: ValidationError) -> list[str]:
+    """Return the columns whose text pydantic has rejected because their field needs an object or an array."""
     columns: list[str] = []
     for problem in error.errors(include_url=False):
         if problem["type"] in _CONTAINER_ERRORS and problem["loc"]:
             column = problem["loc"][0]
-            if isinstance(row.get(column), str) and row[column] == problem["input"]:
+            if isinstance(column, str) and isinstance(row.get(column), str) and row[column] == problem["input"]:
                 columns.append(column)
     return columns
 
@@ -106,6 +114,7 @@ def _rejected_text_columns(row: Row, error: Any) -> list[str]:
 
 
 def _convert_with_json(rows: list[Row], kind: Any) -> list[Any]:
+    """Convert the rows, after parsing as JSON each text that its container field rejects."""
     fields = _container_fields(kind)
     parsed: list[Row] = []
     for row in rows:
@@ -154,6 +163,7 @@ def _convert_to_named_tuples(rows: list[Row], kind: Any) -> list[Any]:
 
 @functools.lru_cache(maxsize=128)
 def _equivalent_struct(kind: Any) -> type[msgspec.Struct]:
+    """Return a struct with the fields, types and defaults of a named tuple."""
     fields: list[Any] = []
     for field in fields_of(kind):
         if field.default is None:

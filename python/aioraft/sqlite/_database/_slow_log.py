@@ -27,14 +27,17 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 
 class _TimedStatement(NamedTuple):
     position: int
-    """That of its first step in the request, from 0."""
+    """The position of its first step in the request, from 0."""
     sql: str
     duration_s: float
     execution_count: int
 
 
 class SlowLog:
-    """Any thread may use it. A database has one for reads and one for writes, so that neither hides the other."""
+    """Logs slow requests at a limited rate. Any thread may use it.
+
+    A database has one for reads and one for writes, so that neither hides the other.
+    """
 
     def __init__(self, kind: Literal["read", "write"]) -> None:
         self._kind = kind
@@ -46,7 +49,7 @@ class SlowLog:
     def report(self, request: Request, times_s: Sequence[float], index: int | None = None) -> None:
         """Log a slow request that has just ended.
 
-        `times_s`: when it began, and when each successful step ended. `index`: that of a write's entry.
+        `times_s`: when it began, and when each successful step ended. `index`: the log index of a write.
         """
         # An exception from a log handler or filter would become the entry's outcome, on this node only (rule E17).
         with contextlib.suppress(Exception):
@@ -79,7 +82,8 @@ class SlowLog:
         if slowest.execution_count > 1:
             summary += f", for {slowest.execution_count} executions"
         # A write that drops a table ends with a check of all foreign keys.
-        if is_finished and (checks_s := now_s - times_s[-1]) > slowest.duration_s:
+        checks_s = now_s - times_s[-1]
+        if is_finished and checks_s > slowest.duration_s:
             summary += f", and {checks_s:.1f} s in the final checks"
         if suppressed_count:
             summary += f" ({suppressed_count} more since the last warning)"
@@ -99,7 +103,7 @@ class SlowLog:
 
 
 def _slowest_statement(steps: Sequence[Step], times_s: Sequence[float]) -> _TimedStatement:
-    """Steps with the same SQL count together, because a batch may be slow only in sum."""
+    """Return the SQL that took longest. Steps with the same SQL count together: a batch may be slow only in sum."""
     if not steps:  # a migration that only turns foreign keys off still has them checked
         return _TimedStatement(0, "", 0.0, 0)
     durations_s = [ended_s - began_s for began_s, ended_s in itertools.pairwise(times_s)]

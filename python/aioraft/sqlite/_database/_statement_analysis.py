@@ -1,4 +1,6 @@
-"""What the text of a statement says about it. Callers use this to fail early, and nodes check it again.
+"""Finds out from its text what a statement does: its kind, its placeholders, and the tables that it writes.
+
+Callers use this to fail early, and nodes check it again. *Words* are the statement's tokens in upper case.
 
 SQLite's authorizer cannot replace it: that is not called for a cached statement, and is also called for the internal
 statements of a virtual table.
@@ -24,7 +26,8 @@ from ._format import STATEMENT_BYTES_MAX
 from ._schema_rules import check_schema_change, configures_fts5
 
 ALLOW_RECURSION: Final = "/* allow recursion */"
-"""The permission is part of the text, so that it does not depend on the statements that a node has cached."""
+"""The comment that allows a recursive query in a write. It is part of the text, so that the permission does not depend
+on the statements that a node has cached."""
 
 QUERIES: Final = frozenset({"SELECT", "VALUES"})
 INSERTS: Final = frozenset({"INSERT", "REPLACE"})
@@ -49,7 +52,7 @@ _CACHED_STATEMENTS_MAX: Final = 512
 
 class Analysis(msgspec.Struct, frozen=True):
     sql: str
-    """Without what follows its semicolon, which not all versions of Python accept."""
+    """The statement without what follows its semicolon, which not all versions of Python accept."""
     executed_sql: str
     """What a node runs in its place: see `_bug_workarounds`."""
     verb: str
@@ -69,17 +72,21 @@ class Analysis(msgspec.Struct, frozen=True):
     isolation: Isolation
 
     def require_read(self) -> None:
+        """Raise a `sqlite3.Error` unless the statement may be part of a read."""
         if not self.is_read:
             self.require_write()
             raise sqlite3.ProgrammingError(f"{self.verb} changes the database, and fetch() only reads: use execute()")
 
     def require_write(self) -> None:
+        """Raise `sqlite3.NotSupportedError` unless the statement may be part of a write. A SELECT may."""
         if self.verb in _UNSUPPORTED:
             raise sqlite3.NotSupportedError(f"{self.verb} is not supported: {_UNSUPPORTED[self.verb]}")
 
 
 class _AnalysisCache(dict[str, Analysis]):
-    """A hit runs no Python code, whereas `lru_cache` would need a wrapper that keeps long statements out.
+    """Analyzes a statement when it is looked up, and keeps the result if the statement is short.
+
+    A hit runs no Python code, whereas `lru_cache` would need a wrapper that keeps long statements out.
 
     Threads share it without a lock: each operation is atomic, and a race at most repeats an analysis.
     """
@@ -94,11 +101,12 @@ class _AnalysisCache(dict[str, Analysis]):
 
 
 analyze: Final = _AnalysisCache().__getitem__
-"""Raises a `sqlite3.Error` unless its argument is one statement."""
+"""Returns the `Analysis` of its argument. Raises a `sqlite3.Error` unless that is one acceptable statement."""
 
 
 def _analyze(sql: str) -> Analysis:
-    if (size_bytes := len(sql.encode(errors="replace"))) > STATEMENT_BYTES_MAX:
+    size_bytes = len(sql.encode(errors="replace"))
+    if size_bytes > STATEMENT_BYTES_MAX:
         raise sqlite3.DataError(f"the statement has {size_bytes} bytes, and the limit is 1 MiB: use parameters")
     statements = list(itertools.islice(statements_in(sql), 2))
     if len(statements) != 1:
@@ -137,6 +145,7 @@ def statements_in(script: str) -> Iterator[str]:
 
 
 def _executed_sql(sql: str, verb: str, words: list[str]) -> str:
+    """Return the statement, rewritten if it could trigger a bug in SQLite."""
     if words[:2] == ["CREATE", "VIRTUAL"]:
         rewrite = with_safe_tokenizer
     elif (verb in QUERIES or verb in ROW_CHANGES) and "snippet" in sql.lower():
@@ -148,6 +157,7 @@ def _executed_sql(sql: str, verb: str, words: list[str]) -> str:
 
 
 def _verb(words: Sequence[str]) -> str:
+    """Return the first word, or the one that begins the main statement after a WITH clause."""
     if words and words[0] == "WITH":
         depth = 0
         for word, following in itertools.pairwise(words):
@@ -166,6 +176,7 @@ def _isolation(sql: str, verb: str, words: list[str]) -> Isolation:
 
 
 def _index_command(words: list[str]) -> str | None:
+    """Return the command of a statement such as `INSERT INTO t (t) VALUES ('optimize')`; None for other statements."""
     match words:
         case ["INSERT", "INTO", table, "(", column, ")", "VALUES", "(", value, ")", *rest] if rest in ([], [";"]):
             is_command = unquoted(table) == unquoted(column) and value.startswith("'")
@@ -176,21 +187,28 @@ def _index_command(words: list[str]) -> str | None:
 
 def _is_read(sql: str, verb: str, words: list[str]) -> bool:
     if verb == "EXPLAIN":  # some pragmas take effect when they are compiled
-        return _verb(words[3:] if words[1:3] == ["QUERY", "PLAN"] else words[1:]) in QUERIES | ROW_CHANGES
-    return parse_pragma(sql)[0] in _READ_PRAGMAS if verb == "PRAGMA" else verb in QUERIES
+        explained = words[3:] if words[1:3] == ["QUERY", "PLAN"] else words[1:]
+        return _verb(explained) in QUERIES | ROW_CHANGES
+    if verb == "PRAGMA":
+        name, _ = parse_pragma(sql)
+        return name in _READ_PRAGMAS
+    return verb in QUERIES
 
 
 def _written_tables(tokens: list[str], words: list[str]) -> Iterator[str]:
-    """This includes the table of a new index or trigger, and the targets in a trigger's body."""
-    has_subject = words[0] == "CREATE" and not {"INDEX", "TRIGGER"}.isdisjoint(words[1:3])
-    for at, word in enumerate(words, start=1):
-        if word == "ON" and has_subject:
-            has_subject = False
-        elif word not in ("INTO", "UPDATE", "TABLE") and not (word == "FROM" and words[at - 2] == "DELETE"):
+    """Yield the names that follow INTO, UPDATE, TABLE and DELETE FROM, without a database, in lower case.
+
+    This includes the table of a new index or trigger, and the targets in a trigger's body.
+    """
+    expects_on_table = words[0] == "CREATE" and not {"INDEX", "TRIGGER"}.isdisjoint(words[1:3])
+    for after, word in enumerate(words, start=1):
+        if word == "ON" and expects_on_table:
+            expects_on_table = False
+        elif word not in ("INTO", "UPDATE", "TABLE") and not (word == "FROM" and words[after - 2] == "DELETE"):
             continue
-        name_at = at
-        if words[at : at + 1] == ["OR"] or words[at : at + 2] == ["IF", "EXISTS"]:
-            name_at += 2
-        if words[name_at + 1 : name_at + 2] == ["."]:
-            name_at += 2
-        yield from map(unquoted, tokens[name_at : name_at + 1])
+        name_position = after
+        if words[after : after + 1] == ["OR"] or words[after : after + 2] == ["IF", "EXISTS"]:
+            name_position += 2
+        if words[name_position + 1 : name_position + 2] == ["."]:
+            name_position += 2
+        yield from map(unquoted, tokens[name_position : name_position + 1])

@@ -29,7 +29,7 @@ class TriggerTargets:
         return self._names
 
     def invalidate(self) -> None:
-        """Call this for each schema change. The epoch increases only at the commit or the rollback."""
+        """Discard the cached names. Call this for each schema change: the epoch changes only after its transaction."""
         self._schema_epoch = None
 
     def _read(self) -> list[str]:
@@ -41,6 +41,7 @@ class TriggerTargets:
 
 
 def _targets_of(trigger_sql: str) -> Iterator[str]:
+    """Yield the table of each INSERT and UPDATE in the body of a trigger, in lower case."""
     tokens = tokens_of(trigger_sql)
     words = [folded(token) for token in tokens]
     for position, word in enumerate(words):

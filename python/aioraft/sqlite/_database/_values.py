@@ -1,4 +1,4 @@
-"""`Statement` and `Result`."""
+"""`Statement` and `Result`: what the application passes to a `Connection`, and what it gets back."""
 
 from __future__ import annotations
 

@@ -90,7 +90,7 @@ async def test_sqlite_blames_no_entry_for_a_failed_commit(tmp_path, statement):
         def apply(self, entry):
             if entry.data == b"bad":
                 self.db.execute(statement)
-                self.db.run_own = functools.partial(fail_commit, self.db.run_own)
+                self.db.run_internal = functools.partial(fail_commit, self.db.run_internal)
 
     assert not (await poison(FailingCommit, tmp_path))["is_exact"]
 

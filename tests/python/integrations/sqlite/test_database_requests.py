@@ -109,16 +109,16 @@ def test_the_cache_of_analyses_is_bounded():
 
 def test_a_fault_in_the_check_of_the_highest_rowid_is_not_an_outcome(machine):
     writer = machine._aioraft_database()._writer
-    run_own = writer.run_own
+    run_internal = writer.run_internal
 
     def fail_lookup(sql, *parameters):
         if "_rowid_" in sql:
             error = sqlite3.OperationalError("disk I/O error")
             error.sqlite_errorcode = sqlite3.SQLITE_IOERR
             raise error
-        return run_own(sql, *parameters)
+        return run_internal(sql, *parameters)
 
-    writer.run_own = fail_lookup
+    writer.run_internal = fail_lookup
     with pytest.raises(sqlite3.OperationalError, match="disk"):
         machine.apply_batch(entries_of([request(INSERT, [3, "z"])]))
 

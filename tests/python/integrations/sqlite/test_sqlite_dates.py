@@ -8,7 +8,7 @@ import pytest
 
 import aioraft
 from aioraft.sqlite import Database
-from aioraft.sqlite._deterministic_functions import EqualFunctions
+from aioraft.sqlite._deterministic_functions import DeterministicFunctions
 from aioraft.sqlite._iso_dates import ISO_FUNCTIONS
 from databases import DATE, Statements, numbers, run, sql
 from sql_requests import read, write
@@ -29,8 +29,8 @@ def test_a_cached_date_equals_the_computed_one_at_the_ends_of_a_second_and_after
 
 
 def test_current_timestamp_is_not_computed_for_each_row(opened, monkeypatch):
-    calls, now = [], EqualFunctions._now
-    monkeypatch.setattr(EqualFunctions, "_now", lambda self: calls.append(1) or now(self))
+    calls, now = [], DeterministicFunctions._now
+    monkeypatch.setattr(DeterministicFunctions, "_now", lambda self: calls.append(1) or now(self))
     assert run(opened(Statements), f"{numbers(100)} SELECT CURRENT_TIMESTAMP FROM n") == [(DATE,)] * 100
     assert len(calls) == 1
 
@@ -77,6 +77,6 @@ def test_each_row_may_have_another_kind_of_time_value(opened):
 def test_an_iso_date_needs_no_second_query(opened):
     machine = opened(Database)
     queries = []
-    machine._aioraft_database()._writer.functions._unchanged.set_trace_callback(queries.append)
+    machine._aioraft_database()._writer.functions._builtins.set_trace_callback(queries.append)
     assert write(machine, "SELECT date(?)", ["2024-02-29 01:02:03.456789+00:00"]).rows == [["2024-02-29"]]
     assert not queries

@@ -17,9 +17,10 @@ from ._file_names import ScriptFile, defects_in_names, file_order, folder_order,
 from ._plan import Defect
 
 _IGNORED_UNDO_SCRIPT: Final = re.compile(r"(?i:.*\.(down|rollback|undo))|U\d[\d._]*__.*")
-"""Do not extend this: after a downgrade, release 0.4.0 would run the additional files."""
+"""The undo scripts that are skipped. Do not extend this: after a downgrade, release 0.4.0 would run the additional
+files."""
 
-_SCRIPTS_OF_FOLDERS: Final = frozenset({"up.sql", "migration.sql"})
+_FOLDER_SCRIPT_NAMES: Final = frozenset({"up.sql", "migration.sql"})
 """The names that diesel and Prisma use."""
 
 _OTHER_SQL_SUFFIXES: Final = frozenset({"", ".sqlite", ".sqlite3", ".ddl"})
@@ -41,7 +42,8 @@ def read_directory(directory: pathlib.Path) -> tuple[dict[str, str], list[Defect
         defects = []
     else:
         message = f"migrations: {directory.absolute()} has no .sql files"
-        if (skipped := next(_skipped_files(paths, []), None)) is not None:
+        skipped = next(_skipped_files(paths, []), None)
+        if skipped is not None:
             message += f": {skipped.problem}"
         raise ConfigError(message)
     defects += _skipped_files(paths, files)
@@ -58,7 +60,10 @@ def decode_script(data: bytes) -> str:
     """Return the same text for any line endings of a file, because git may convert those. Raises ValueError."""
     text = decode_text(data)
     # In a file with LF, a CR is data.
-    return re.sub("\r+\n|\r", "\n", text) if "\r" in text.partition("\n")[0] else text
+    first_line, _, _ = text.partition("\n")
+    if "\r" not in first_line:
+        return text
+    return re.sub("\r+\n|\r", "\n", text)
 
 
 # The two layouts
@@ -78,14 +83,14 @@ def _is_migration_folder(path: pathlib.Path) -> bool:
     try:
         if not path.is_dir():
             return False
-        return is_numbered(path.name) or any(inner.name.lower() in _SCRIPTS_OF_FOLDERS for inner in path.iterdir())
+        return is_numbered(path.name) or any(inner.name.lower() in _FOLDER_SCRIPT_NAMES for inner in path.iterdir())
     except OSError:  # such as lost+found
         return is_numbered(path.name)
 
 
 def _read_folder(folder: pathlib.Path) -> ScriptFile:
     paths = _list_visible(folder)
-    script = next((path for path in paths if path.name.lower() in _SCRIPTS_OF_FOLDERS), None)
+    script = next((path for path in paths if path.name.lower() in _FOLDER_SCRIPT_NAMES), None)
     if script is None:
         raise _unreadable(folder, "a migration's folder must have the file up.sql or migration.sql")
     for path in paths:
@@ -98,6 +103,7 @@ def _read_folder(folder: pathlib.Path) -> ScriptFile:
 
 
 def _skipped_folders(folders: Sequence[pathlib.Path], files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    """Yield a defect for each folder with SQL in a directory whose migrations are files."""
     for folder in folders:
         if any(map(_is_sql, folder.glob("*"))):
             reason = f"folders are not read beside a file such as {files[0].path.name!r}"
@@ -105,6 +111,7 @@ def _skipped_folders(folders: Sequence[pathlib.Path], files: Sequence[ScriptFile
 
 
 def _skipped_files(paths: Sequence[pathlib.Path], files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    """Yield a defect for each file that is named like a migration, but is not a `.sql` file."""
     versions = {version_of(file.name) for file in files}
     for path in filter(os.path.isfile, paths):
         suffix = path.suffix.lower()
@@ -117,6 +124,7 @@ def _skipped_files(paths: Sequence[pathlib.Path], files: Sequence[ScriptFile]) -
 
 
 def _skipped(path: pathlib.Path, files: Sequence[ScriptFile], reason: str, remedy: str) -> Defect:
+    """Return the defect for a skipped path. A database is past it once it has run the migration that sorts next."""
     position = bisect.bisect(files, file_order(path.name), key=lambda file: file_order(file.name))
     successors = tuple(file.name for file in files[position : position + 1])
     return Defect(path.name, f"{path.name!r} looks like a migration, but is skipped ({reason})", remedy, successors)
@@ -142,6 +150,7 @@ def _read_script(name: str, path: pathlib.Path) -> ScriptFile:
 
 @contextlib.contextmanager
 def _reading(path: pathlib.Path) -> Generator[None]:
+    """Turn an error in reading or decoding `path` into a `ConfigError`."""
     try:
         yield
     except OSError as error:

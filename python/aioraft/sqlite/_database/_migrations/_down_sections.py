@@ -1,4 +1,8 @@
-"""Other tools keep the SQL that reverts a migration in the same file, after a comment. That SQL must never run."""
+"""Separates the up section of a migration's script from its down section, which must never run.
+
+Other tools keep the SQL that reverts a migration, its *down section*, in the same file. The comment that begins a
+section is its *marker*.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,8 @@ def up_section(name: str, script: str) -> str:
     """Return the script without its down sections. Raises `ConfigError` if it is not clear where they are."""
     sections: list[str] = []
     start: int | None = 0
-    has_up_marker = has_down_marker = False
+    has_up_marker = False
+    has_down_marker = False
     for comment in _comments(script):
         directive = _DIRECTIVE.fullmatch(comment.text)
         if directive is None or not comment.begins_line:
@@ -77,7 +82,7 @@ def up_section(name: str, script: str) -> str:
 
 
 def defects_in_script(name: str, sql: str) -> Iterator[Defect]:
-    """`sql` is the result of `up_section`."""
+    """Yield a defect for each informal down marker and each ENVSUB of goose. `sql` is the result of `up_section`."""
     for comment in _comments(sql):
         if _SUBSTITUTION.fullmatch(comment.text):
             problem = f"migration {name!r} uses ENVSUB, but environment variables are not substituted"
@@ -89,7 +94,10 @@ def defects_in_script(name: str, sql: str) -> Iterator[Defect]:
 
 
 def _is_down_marker(comment: _Comment, sql: str, *, is_expected: bool) -> bool:
-    """If the comment could be either a marker or prose, the SQL after it decides."""
+    """Whether the comment is another tool's down marker, with SQL after it.
+
+    If it could also be prose, that SQL must remove data, unless an up marker or heading has made it `is_expected`.
+    """
     directive = _DIRECTIVE.fullmatch(comment.text)
     if directive is not None and directive["direction"].lower() == "down":
         may_be_prose = bool(directive["prose"])
@@ -103,6 +111,7 @@ def _is_down_marker(comment: _Comment, sql: str, *, is_expected: bool) -> bool:
 
 
 def _is_informal_marker(comment: _Comment, sql: str) -> bool:
+    """Whether an informal comment, such as `-- === ROLLBACK ===`, seems to begin a down section."""
     if not _UNDO_WORD.search(comment.text):
         return False
     rest = sql[comment.end :]
@@ -121,13 +130,15 @@ def _has_up_heading(sql: str) -> bool:
 
 
 def _heading_word(comment: _Comment) -> str:
+    """Return the main word of a comment such as `-- == Down ==`, in lower case; empty if it is not a heading."""
     heading = _HEADING.fullmatch(comment.text)
     return "" if heading is None else heading["word"].lower()
 
 
 def _comments(script: str) -> Iterator[_Comment]:
     """Yield the comments outside parentheses. The others describe a column or a value."""
-    depth = previous_end = 0
+    depth = 0
+    previous_end = 0
     prose_end: int | None = None
     last_comment_start = max(script.rfind("--"), script.rfind("/*"))
     for token in TOKEN.finditer(script):

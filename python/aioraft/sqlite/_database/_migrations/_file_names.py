@@ -1,4 +1,4 @@
-"""What the names in a directory of migrations say about their order and purpose."""
+"""Orders a directory's migrations by name, and finds the files whose names show that they would not run as meant."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def has_undo_word(name: str) -> bool:
 
 
 def defects_in_names(files: Sequence[ScriptFile]) -> Iterator[Defect]:
-    """`files` are in `file_order`."""
+    """Yield a defect for each file that should not run, or not at its position. `files` are in `file_order`."""
     yield from _undo_scripts(files)
     yield from _scripts_for_other_databases(files)
     yield from _special_scripts_of_flyway(files)
@@ -88,7 +88,10 @@ def _undo_scripts(files: Sequence[ScriptFile]) -> Iterator[Defect]:
 
 
 def _undoes_its_partner(file: ScriptFile, same_version: Sequence[ScriptFile], files: Sequence[ScriptFile]) -> bool:
-    """Recognize any naming scheme, such as `1.next` and `1.prev`. A later version may undo an earlier one."""
+    """Whether the file's SQL undoes that of the files with which its name pairs it.
+
+    This recognizes any naming scheme, such as `1.next` and `1.prev`. But a later version may undo an earlier one.
+    """
     version = version_of(file.name)
     if not version:  # drop_all
         partners = files
@@ -104,7 +107,10 @@ def _undoes_its_partner(file: ScriptFile, same_version: Sequence[ScriptFile], fi
 
 
 def _is_named_as_undo_script(file: ScriptFile, same_version: Sequence[ScriptFile]) -> bool:
-    """A word such as "down" is not enough: `004_add_cool_down` and `005_revert_tags` are ordinary migrations."""
+    """Whether the file's name marks it as an undo script.
+
+    A word such as "down" is not enough: `004_add_cool_down` and `005_revert_tags` are ordinary migrations.
+    """
     if not has_undo_word(file.name):
         return False
     if not _UNDO_WORDS.isdisjoint(_inner_suffixes(file.name)):  # 001.undo.init
@@ -144,6 +150,7 @@ def _special_scripts_of_flyway(files: Sequence[ScriptFile]) -> Iterator[Defect]:
 
 
 def _misordered_versions(files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    """Yield a defect wherever `file_order` puts a higher version first, as it puts `V1_1__b` before `V1__a`."""
     numbered = [file for file in files if is_numbered(file.name)]
     for earlier, later in itertools.pairwise(numbered):
         is_same_series = earlier.name[0].isdigit() == later.name[0].isdigit()
@@ -170,9 +177,10 @@ def _words(name: str) -> set[str]:
 
 
 def _count_undo_words(name: str) -> int:
-    """In the pair `004_cool_down` and `004_cool_down_down`, the undo script has more."""
+    """Count words such as "down". In the pair `004_cool_down` and `004_cool_down_down`, the undo script has more."""
     return sum(word in _UNDO_WORDS for word in _split_words(name))
 
 
 def _inner_suffixes(name: str) -> list[str]:
+    """Return the parts after each dot, in lower case. The name of a migration does not include `.sql`."""
     return name.lower().split(".")[1:]

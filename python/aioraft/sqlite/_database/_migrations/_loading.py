@@ -1,4 +1,4 @@
-"""`load_migrations`."""
+"""Turns the `migrations` argument of `connect` into a `Plan`, with the command and the digest of each migration."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ MigrationSource: TypeAlias = Mapping[str, str] | str | os.PathLike[str]
 
 
 def load_migrations(source: MigrationSource | None) -> Plan:
-    """Raises `ConfigError` for migrations that no database can have run."""
+    """Read and parse the migrations.
+
+    Raises `ConfigError` for migrations that no database can have run. Other problems become defects of the plan.
+    """
     if source is None:
         return Plan()
     defects: list[Defect] = []

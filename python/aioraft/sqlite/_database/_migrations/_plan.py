@@ -14,6 +14,7 @@ class Migration(NamedTuple):
     digest: str
     """The digest of its SQL, without comments, layout and the case of keywords."""
     command: bytes
+    """The encoded request that runs and records it."""
     is_empty: bool
 
 
@@ -37,7 +38,10 @@ class RejectedMigrationsError(MigrationError, ConfigError):
 
 
 class Plan(NamedTuple):
-    """In its methods, `applied` has the digests of the migrations that the database has run, by name."""
+    """A build's migrations in their order, and their defects.
+
+    In its methods, `applied` has the digests of the migrations that the database has run, by name.
+    """
 
     migrations: tuple[Migration, ...] = ()
     defects: tuple[Defect, ...] = ()
@@ -79,6 +83,7 @@ class Plan(NamedTuple):
         return pending
 
     def _reject_defects(self, applied: Mapping[str, str]) -> None:
+        """Raise `RejectedMigrationsError` unless the database is past all defects."""
         ahead = [defect for defect in self.defects if applied.keys().isdisjoint(defect.passed_with)]
         if not ahead:
             return

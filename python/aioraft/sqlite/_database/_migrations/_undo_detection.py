@@ -1,4 +1,7 @@
-"""Estimates from its text whether SQL undoes other SQL. This decides where names and comments leave doubt."""
+"""Estimates from its text whether SQL undoes other SQL. This decides where names and comments leave doubt.
+
+The patterns here search an *outline*, which is the SQL in a uniform spelling: see `_outline`.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +20,13 @@ _BUILDS: Final = re.compile(r"; (create|insert|replace|update|with|alter table \
 
 
 def removes_data(sql: str) -> bool:
+    """Whether any statement is a DROP or a DELETE, or drops a column."""
     return _REMOVES.search(_outline(sql)) is not None
 
 
 def undoes(sql: str, original: str) -> bool:
     """Whether `sql` only removes things, including a table or column that `original` creates but does not read."""
-    # This is asked for many comments of a script, so it must not read all of a long one each time.
+    # This is called for many comments of a script, so it must not read all of a long one each time.
     first_word = next((token[1].lower() for token in TOKEN.finditer(sql) if token[1]), "")
     if first_word not in ("drop", "delete", "alter", "begin", "pragma"):
         return False
@@ -36,7 +40,7 @@ def undoes(sql: str, original: str) -> bool:
 
 
 def _is_read(table: str, column: str, outline: str) -> bool:
-    """A scratch table or column is read before it is dropped."""
+    """Whether the outline reads the column, or the table if `column` is empty. Dropping such a helper is no undo."""
     if column:
         return outline.count(f" {column} ") > 1
     return f" from {table} " in outline or f" join {table} " in outline
