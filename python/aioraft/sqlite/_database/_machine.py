@@ -96,13 +96,6 @@ class Database(
             reject_adapters()
             with tuning_only(db):
                 super()._aioraft_configure(db)
-            db.why_forbidden = functools.partial(_why_forbidden, db)
-            self.__writer = db
-            self.__writes = Writes(db)
-            self.__index_sizes = IndexSizeMonitor(db)
-            self.__slow_reads = SlowLog("read")
-            self.__slow_writes = SlowLog("write")
-            self.__migrations = MigrationTracker()
         else:
             super()._aioraft_configure(db)
         db.row_factory = None
@@ -111,6 +104,18 @@ class Database(
             db.setlimit(category, limit)
         for argument_count in (1, 2):
             db.create_function("fts3_tokenizer", argument_count, _reject_pointer)
+        if isinstance(db, Writer):  # last, because a cursor keeps the `row_factory` with which it was created
+            self.__use_writer(db)
+
+    def __use_writer(self, writer: Writer) -> None:
+        """Give a configured writer the rules of a `Database`, and create the parts that run or observe its writes."""
+        writer.why_forbidden = functools.partial(_why_forbidden, writer)
+        self.__writer = writer
+        self.__writes = Writes(writer)
+        self.__index_sizes = IndexSizeMonitor(writer)
+        self.__slow_reads = SlowLog("read")
+        self.__slow_writes = SlowLog("write")
+        self.__migrations = MigrationTracker()
 
     def _aioraft_migration_status(self, applied_index: int) -> MigrationStatus:
         """Report the migrations. The node calls this with each heartbeat, even while a thread runs `apply`."""

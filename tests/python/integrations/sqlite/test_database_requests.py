@@ -128,3 +128,16 @@ def test_a_write_to_a_recursive_view_is_not_rejected_for_the_check_of_its_rowids
     write(machine, "CREATE TRIGGER adding INSTEAD OF INSERT ON three BEGIN INSERT INTO t (a) VALUES (new.i); END")
     write(machine, "/* allow recursion */ INSERT INTO three VALUES (7)")
     assert read(machine, "SELECT id FROM t WHERE a = 7") == [[3]]
+
+
+@pytest.mark.parametrize("row_factory", [sqlite3.Row, lambda *_: "another row"])
+def test_the_first_write_after_a_start_ignores_the_row_factory_of_a_subclass(opened, row_factory):
+    """Otherwise the outcome of an entry would depend on when each node has started."""
+
+    class Configured(Database):
+        def configure(self, db):
+            db.row_factory = row_factory
+
+    machine = opened(Configured)
+    write(machine, "CREATE TABLE t (n)")
+    assert write(machine, "INSERT INTO t VALUES (?) RETURNING n", [1]).rows == [[1]]
