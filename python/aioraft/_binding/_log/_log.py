@@ -88,7 +88,7 @@ class Log:
         """What the back ends of all routes share. The binding only stores it."""
 
     @functools.cached_property
-    def attachments(self) -> dict[object, Any]:
+    def attachments(self) -> dict[object, object]:
         """State that other packages keep for one start of a node or client, such as the progress of SQL migrations."""
         return {}
 

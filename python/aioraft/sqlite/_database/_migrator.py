@@ -79,7 +79,10 @@ class Migrator:
     @classmethod
     def of(cls, node: Calls[Any], plan: Plan) -> Migrator:
         """Return the migrator for this plan and the node's current log, and create it if necessary."""
-        migrator: Migrator = node._log.attachments.setdefault((cls, plan), cls(node, plan))
+        attachments = node._log.attachments
+        migrator = attachments.get((cls, plan))
+        if not isinstance(migrator, Migrator):
+            migrator = attachments[cls, plan] = cls(node, plan)
         return migrator
 
     @property
