@@ -3,25 +3,32 @@
 It does not know what a replicated object, a transaction or a stored type is. Those are in `aioraft.objects`, which is
 built on two interfaces of this package: `_replica._applier` and `_log._backend`. Only `_objects_layer` imports it.
 
-Start reading at `_cluster/_node` and `_log/_log`. `Node` passes most of its work to the core: the class
-`DriverHandle` of the extension module `aioraft._core`. A folder imports only those below it, and its `__init__.py`
-lists its modules.
+Start reading at `_cluster/_node` and `_log/_log`. `Node` passes most of its work to the *driver*: the class
+`DriverHandle` of the Rust extension module `aioraft._core`, which runs Raft for one log. A folder imports only those
+below it, and its `__init__.py` lists its modules.
 
-| folder or module | what |
+| folder or module | what it does |
 |---|---|
-| `_cluster` | nodes, clients, groups and workers: how they start, find their members, and close |
-| `_replica`, `_session` | the two routes to a log: this node's copy, and a session on a node that has one |
-| `_coordination` | locks, elections, timers and shards |
-| `_log` | `Log`, through which all of these propose, read, wait and claim |
-| `_background`, `_memory` | loops that run handlers; the memory of the process and of the voters |
-| `_wire` | what passes between Python and the core, and between Python peers |
-| `_compat`, `_codec` | the forms that former releases use; the encoding of results and exceptions for clients |
-| `_runtime`, `_system` | clocks, randomness, threads and the event loop; what differs between systems |
-| `_config`, `_state_machine`, `_errors` | settings; the base class of an application's state; the public exceptions |
-| `_durations` | durations with a unit, in variables, files and options |
-| `_database` | what a node needs of an embedded database to keep its loop responsive |
-| `_shortages` | recognizes a passing lack of threads or file descriptors |
-| `_local_faults` | which exceptions of `apply` stop the node, as faults of its machine |
-| `_usage_warnings` | warnings at the line of the application |
-| `_objects_layer` | loads the objects for a node or client that needs them |
+| `_cluster` | starts and closes nodes, clients, groups and workers, and finds their members |
+| `_replica` | runs this node's replica of a log: the local route to that log |
+| `_session` | reaches a log through a session on another node: the remote route |
+| `_coordination` | provides locks, elections, timers and shards |
+| `_log` | defines `Log`, through which all of these propose, read, wait and claim locks |
+| `_background` | runs the loops that call the application's handlers |
+| `_memory` | measures and limits the memory of the process and of the voters |
+| `_wire` | defines the data that passes between Python and the driver, and between processes |
+| `_compat` | translates the formats of earlier releases |
+| `_codec` | encodes values by their declared types, such as results and exceptions for clients |
+| `_runtime` | provides clocks, randomness, threads and helpers for the event loop |
+| `_config` | defines the settings, and checks IDs, addresses, names and paths |
+| `_state_machine` | defines the base class of an application's state, and checks its subclasses |
+| `_database` | defines what a node needs of an embedded database |
+| `_durations` | parses durations with a unit, in variables, files and options |
+| `_hooks` | tells a state machine's hooks from methods that only share their names |
+| `_local_faults` | decides which exceptions of `apply` are faults of the host, and so stop the node |
+| `_usage_warnings` | issues warnings at the application's line |
+| `_shortages` | recognizes a temporary lack of threads or file descriptors |
+| `_errors` | defines the public exceptions |
+| `_system` | holds the code that differs between operating systems |
+| `_objects_layer` | loads `aioraft.objects` for a node or client that needs it |
 """

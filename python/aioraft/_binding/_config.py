@@ -271,8 +271,11 @@ class Config:
 def _check_seconds_field(
     config: Config, field: str, *, least: float, most: float, optional: bool = False, usual_max: float | None = None
 ) -> None:
-    """Check a duration. Warn if it was probably meant in milliseconds, for example if it is above `usual_max`."""
-    value: Any = getattr(config, field)
+    """Check that a field of `config` is a duration from `least` to `most` seconds, and store it as a number.
+
+    Raises `ConfigError`. Warns if it was probably meant in milliseconds, for example if it is above `usual_max`.
+    """
+    value: Duration | None = getattr(config, field)
     if value is None and optional:
         return
     if value is None or not least <= _to_float(value) <= most:
@@ -285,11 +288,13 @@ def _check_seconds_field(
 
 
 def is_whole(value: object, least: int, most: int = 2**63 - 1) -> TypeGuard[int]:
+    """Whether `value` is an int from `least` to `most`, and no bool."""
     return isinstance(value, int) and not isinstance(value, bool) and least <= value <= most
 
 
 def _check_int_field(config: Config, field: str, *, least: int, most: int, optional: bool = False) -> None:
-    value: Any = getattr(config, field)
+    """Raise `ConfigError` unless a field of `config` is an int from `least` to `most`, or None if it is `optional`."""
+    value: object = getattr(config, field)
     if value is None and optional:
         return
     if not is_whole(value, least, most):
@@ -356,14 +361,17 @@ class TLS:
         self._base_directory()
 
     def __setstate__(self, state: dict[str, Any] | list[Any]) -> None:
-        """Releases up to 0.4.0 pickle a list of the fields' values."""
+        """Load a pickle: a dict of the attributes, or from releases up to 0.4.0, a list of the fields' values."""
         if isinstance(state, list):
             state = dict(zip((field.name for field in dataclasses.fields(self)), state, strict=False))
         for name, value in state.items():
             object.__setattr__(self, name, value)
 
     def _base_directory(self) -> str:
-        """Return the base of the relative paths, and fix it as soon as one of them exists. Until then it is empty."""
+        """Return the directory to which relative paths refer, so that a later `os.chdir` does not affect them.
+
+        It is set to the working directory as soon as one of those files exists there. Until then it is empty.
+        """
         relative = [path for path in (self.ca, self.cert, self.key) if path is not None and not os.path.isabs(path)]
         if not self._directory and any(os.path.exists(path) for path in relative):
             object.__setattr__(self, "_directory", os.getcwd())
@@ -422,7 +430,10 @@ def check_timeout(timeout: Duration | None, *, warns: bool = True) -> float | No
     return None if math.isinf(seconds) else seconds
 
 
-def _to_float(value: Any) -> float:
+def _to_float(value: object) -> float:
+    """Return a number or a `timedelta` as a float of seconds. Return NaN for any other value, which fails every range
+    check.
+    """
     value = as_seconds(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         return math.nan
@@ -483,6 +494,7 @@ def check_reachable(what: str, address: object, *, least_port: int = 1) -> tuple
 
 
 def check_id(what: str, value: object) -> int:
+    """Return `value` if it is a valid node ID; `what` names the argument in the `ConfigError`."""
     if not is_whole(value, 1, _MAX_ID):
         hint = (
             f"; {value!r} is a string: give the number {value}"
@@ -531,6 +543,7 @@ def check_members(node_id: int, members: Mapping[int, str]) -> dict[int, str]:
 
 
 def check_cluster(name: object) -> str:
+    """Return `name` if it is a valid name for a cluster. Raises `ConfigError`."""
     return check_text("cluster", name)
 
 
@@ -542,7 +555,7 @@ def check_text(what: str, text: object) -> str:
 
 
 def check_data_dir(data_dir: str | os.PathLike[str] | None) -> str | None:
-    """Return an absolute path, or None for a log in memory."""
+    """Return a data directory as an absolute path, or None for a log in memory. Raises `ConfigError`."""
     if data_dir is None:
         return None
     path = os.fspath(data_dir) if isinstance(data_dir, (str, os.PathLike)) else None
@@ -604,6 +617,7 @@ def is_loopback(host: str) -> bool:
 
 
 def _is_ip(host: str, *, version: int) -> bool:
+    """Whether `host` is an IP address of this version, 4 or 6."""
     try:
         return ipaddress.ip_address(host).version == version
     except ValueError:
@@ -651,7 +665,8 @@ _HOUR_S: Final = 3600
 _DAY_S: Final = 24 * _HOUR_S
 
 _meant_seconds: Final = set[float]()
-"""Those that look like milliseconds, but were given as a `timedelta`. They are passed on, and checked, as numbers."""
+"""Durations that look like milliseconds, but were given as a `timedelta`. They are passed on as numbers, and must cause
+no warning when they are checked again."""
 
 
 def warn_if_milliseconds(what: str, given: Duration, *, most: float | None = None) -> None:

@@ -1,14 +1,17 @@
-"""`EmbeddedDatabase`: what a node needs of a state machine's database to keep its event loop responsive, and to
-compare its rows with other replicas.
+"""`EmbeddedDatabase`: what a node needs of a state machine's database to keep its event loop responsive, and to compare
+its rows with other replicas.
 
 `aioraft.sqlite` implements this without asyncio. The node decides what runs when, and on which thread.
+
+WAL is the database's write-ahead log, and a *checkpoint* copies it into the database file. An entry's *outcome* is its
+result or its exception. A *range* is a run of rows that replicas hash and compare, and `question` is an encoded query.
 """
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from .._core import Entry
 
@@ -22,13 +25,16 @@ UNFINISHED: Final = _Unfinished.UNFINISHED
 
 
 class PinnedRead(Protocol):
-    """One query on the state as it was when this was created."""
+    """A read transaction for one query in a thread. It sees the state as it was when this was created."""
 
     has_outgrown_wal: bool
     """Whether the database has interrupted it because it kept too many changes from being checkpointed."""
 
     def run(self, question: bytes) -> object:
-        """Return the answer or `UNFINISHED`, and release the state. Call this once, from any thread."""
+        """Run the query, release the state, and return the answer, or `UNFINISHED` if it was interrupted.
+
+        Call this once, from any thread.
+        """
 
     def release(self) -> object:
         """Release the state instead of calling `run`."""
@@ -43,7 +49,9 @@ class SlowWrite(Protocol):
     def run(self, request_commit: Callable[[], None]) -> None:
         """Execute the entry, call `request_commit`, wait for `allow_commit`, and commit. Raises nothing."""
 
-    def allow_commit(self) -> None: ...
+    def allow_commit(self) -> None:
+        """Let `run` commit. The node calls this once it has paused the queries."""
+        ...
 
     def interrupt(self) -> None:
         """End `run` without a change, unless its commit was allowed. The database can then only be closed."""
@@ -62,7 +70,10 @@ class Position(NamedTuple):
 
     @classmethod
     def after_table(cls, table: str) -> Position:
-        """Unlike the name of the next table, this skips no table that only a peer has."""
+        """Return the position right after the last row of `table`.
+
+        Unlike the name of the next table, this skips no table that only a peer has.
+        """
         return cls(f"{table}\0")
 
 
@@ -78,6 +89,7 @@ class RangeDigests(NamedTuple):
     """The range finishes all tables with a lower name; None at the end of the database."""
 
     def finishes(self, table: str) -> bool:
+        """Whether the range extends past the last row of `table`."""
         return self.next_table is None or table < self.next_table
 
     def reaches(self, table: str) -> bool:
@@ -92,55 +104,77 @@ class RowScanner(Protocol):
     """What the user calls each name in `RangeDigests.tables`, as of the last scan."""
 
     def begin(self, start: Position, budget_bytes: int) -> None:
-        """Pin the current state."""
+        """Begin a scan of the current state, from `start` on, for about `budget_bytes` of rows."""
 
     def proceed(self, until_s: float) -> tuple[RangeDigests, Position | None] | None:
-        """Read rows until this monotonic time. At the end, return the digests, and the start of the next range."""
+        """Read rows until the monotonic time `until_s`. Return None if the range is not finished by then.
+
+        Otherwise return its digests, and the start of the next range, which is None at the end of the database.
+        """
 
     def cancel(self) -> None:
-        """Release the state."""
+        """Abandon the scan, and release its read transaction."""
 
 
 class EmbeddedDatabase(Protocol):
+    """The database of a state machine, as the node sees it."""
+
     release: str
+    """The release of the database library, for the status."""
     query_threads: int
     """How many queries may run in threads at a time."""
     can_share_reads: bool
     """Whether `share_read` may be called, because no query could tell the difference."""
 
     @property
-    def scanner(self) -> RowScanner: ...
+    def scanner(self) -> RowScanner:
+        """The scanner that hashes this database's rows, for the comparison with other replicas."""
+        ...
 
-    def apply_step(self, entries: Sequence[Entry]) -> list[Any]:
-        """Apply entries for about 10 ms, without an fsync. Return their outcomes.
+    def apply_step(self, entries: Sequence[Entry]) -> list[object]:
+        """Apply the first of these entries, for about 10 ms, without an fsync. Return an outcome for each that was
+        applied.
 
         If there are none, the first entry needs `begin_slow_write`. Raises `DescriptorShortage` after a rollback.
         """
         ...
 
     def begin_slow_write(self, entry: Entry) -> SlowWrite:
-        """Until `finish_slow_write`, only queries may run beside it."""
+        """Prepare to apply an entry in a thread. Until `finish_slow_write`, only queries may run beside it."""
         ...
 
     def finish_slow_write(self) -> object:
         """Call this after `SlowWrite.run`. Return the entry's outcome, or raise as `apply_step` does."""
 
-    def size_bytes(self) -> int: ...
+    def size_bytes(self) -> int:
+        """Return the size of the database."""
+        ...
 
     def snapshot_trouble(self) -> str | None:
-        """Say how much disk space the last snapshot needed, while that is not free. Never waits for the database."""
+        """Return how much disk space the last snapshot needed, as text, while that is not free; otherwise None.
 
-    def needs_checkpoint(self) -> bool: ...
+        This never waits for the database.
+        """
+
+    def needs_checkpoint(self) -> bool:
+        """Whether the WAL has grown enough that the node should call `checkpoint`."""
+        ...
 
     def is_checkpoint_urgent(self) -> bool:
-        """Whether a scan must make way for the checkpoint that is due."""
+        """Whether the checkpoint that is due cannot wait for a running scan, which must then be abandoned."""
         ...
 
     def checkpoint(self) -> None:
-        """Wait for the disk, while only queries may run. If that fails, the next entry raises the error."""
+        """Copy the WAL into the database file, and wait for the disk. Meanwhile only queries may run.
+
+        If that fails, the next entry raises the error.
+        """
 
     def query_until(self, question: bytes, must_stop: Callable[[], bool]) -> object:
-        """Return the answer or `UNFINISHED`. After a few milliseconds, another thread begins to poll `must_stop`."""
+        """Run a query in the calling thread. Return its answer, or `UNFINISHED` if it was interrupted.
+
+        After a few milliseconds, another thread begins to poll `must_stop`, and interrupts the query once that is true.
+        """
 
     def share_read(self) -> None:
         """Let the following calls of `query_until` share one read transaction.
@@ -148,8 +182,10 @@ class EmbeddedDatabase(Protocol):
         It ends before the state changes, and at `end_shared_read`. Until then, it keeps the WAL from being reset.
         """
 
-    def end_shared_read(self) -> None: ...
+    def end_shared_read(self) -> None:
+        """End the read transaction of `share_read`, if there is one."""
+        ...
 
     def pin(self) -> PinnedRead:
-        """Begin a read of the current state."""
+        """Begin a read transaction on the current state, for a query that will run in a thread."""
         ...

@@ -1,4 +1,4 @@
-"""Durations with a unit, as variables, files and options of the command line have them."""
+"""Parses durations with a unit, as they appear in environment variables, files and options of the command line."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 _SECONDS_BY_UNIT: Final = {"ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86_400}
 
 UNITS: Final = "ms, s, min, h or d"
-"""For messages."""
+"""The accepted units, for error messages."""
 
 
 def parse_duration(text: str) -> datetime.timedelta | None:

@@ -13,7 +13,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  │    │    ├── UnknownFieldError        it would erase what another build has stored in a value
  │    │    ├── UpgradeError             it `needs` a version, and `upgrade` raised: that is the `__cause__`
  │    │    └── ProposalTooLargeError    longer than `Config.max_entry_bytes`                       (also ValueError)
- │    ├── OutcomeUnknownError      the deadline passed while it was under way: it may be applied  (also TimeoutError)
+ │    ├── OutcomeUnknownError      the deadline passed while it was in flight: it may be applied  (also TimeoutError)
  │    ├── AppliedWithoutResultError     applied exactly once, but its result is not known here
  │    ├── KeyReusedError           its idempotency key belongs to another call, which was applied
  │    └── ApplyError               applied; `apply` raised, and that exception is the `__cause__`
@@ -27,7 +27,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  ├── MembershipError               this change of the members failed, and says why; the node continues
  │    └── MembershipTimeoutError        its deadline passed                                      (also TimeoutError)
  ├── RemoteError                   a node raised an exception of a class that clients do not have
- ├── JobError                      a job has no result: it was set aside, cancelled or forgotten
+ ├── JobError                      a job has no result: it was dead-lettered, cancelled or forgotten
  ├── LockLostError                 a lock was lost while the code under it ran, or before a call `holding` it
  ├── LockTimeoutError              a lock was not free before its deadline                        (also TimeoutError)
  ├── Compacted                     the log cannot continue after a reader's position: begin again from the state
@@ -123,13 +123,17 @@ def describe_type(value: object) -> str:
 
 
 def name_nodes(ids: Iterable[int]) -> str:
-    return " and ".join(f"node {it}" for it in ids)
+    """Return a phrase for a message, such as "node 1 and node 3"."""
+    return " and ".join(f"node {node_id}" for node_id in ids)
 
 
 def format_bytes(count: int) -> str:
-    size, unit = float(count), 0
+    """Return a size for a message, such as "512 B" or "1.5 MiB"."""
+    size = float(count)
+    unit = 0
     while size >= 1024 and unit < len(_UNITS) - 1:
-        size, unit = size / 1024, unit + 1
+        size = size / 1024
+        unit = unit + 1
     return f"{count} B" if unit == 0 else f"{size:.1f} {_UNITS[unit]}"
 
 
@@ -198,6 +202,7 @@ class FailedAfterCommit(OSError):
     """Stops a node whose database has committed its entries. The `FatalError` must not offer to skip one."""
 
     def __init__(self, step: str, error: Exception) -> None:
+        """`step` says what has failed after the commit, and `error` is its exception."""
         super().__init__(f"the last entry is applied, but {step} ({safe_repr(error)})")
 
 
@@ -306,6 +311,8 @@ class AppliedWithoutResultError(ProposalError):
 
 
 class _AboutValue(RaftError):
+    """The base of the errors about one stored value, which they identify by `key` and `field`."""
+
     def __init__(self, message: str, key: Any = None, field: str = "") -> None:
         super().__init__(message, key, field)
 
@@ -403,6 +410,9 @@ class UnreadableResultError(ApplyError, UnreadableValueError):
 
     @classmethod
     def _caused_by(cls, cause: Exception, index: int) -> UnreadableResultError:
+        """Return the error for the command at `index`, whose result could not be encoded or decoded because
+        of `cause`.
+        """
         message = f"the command at index {index} has succeeded, so do not retry it, but its result cannot be delivered"
         return cls(f"{message}: {cause}", index)
 

@@ -19,10 +19,13 @@ class DefaultMethod:
 
     def __init__(self, base: type, name: str, is_reserved: Callable[[Any], bool]) -> None:
         """Wraps the method `name` of `base`. `is_reserved` says whether a subclass has opted in to that method."""
-        self._base, self._name, self._is_reserved = base, name, is_reserved
+        self._base = base
+        self._name = name
+        self._is_reserved = is_reserved
         self._function = vars(base)[name]
 
     def __get__(self, instance: object, owner: type) -> Any:
+        """Return the attribute that `resolve` finds for the class `owner`, bound as Python would bind it."""
         found = self.resolve(owner)
         bind = getattr(type(found), "__get__", None)
         return found if bind is None else bind(found, instance, owner)
@@ -44,7 +47,10 @@ def is_overridden(owner: type, name: str) -> bool:
 
 
 def find_hook(instance: object, name: str) -> Callable[[], Any] | None:
-    """Return the override of a `DefaultMethod` without parameters, unless it cannot be called as that one is."""
+    """Return the application's override of the `DefaultMethod` `name`, bound to `instance`.
+
+    Return None if there is none, or if it is async or needs arguments: then it only shares the hook's name.
+    """
     if not is_overridden(type(instance), name):
         return None
     try:
@@ -73,4 +79,5 @@ def takes_arguments(function: Any, count: int) -> bool:
 
 
 def is_async(method: object) -> bool:
+    """Whether `method` is defined with `async def`, as a coroutine function or an asynchronous generator."""
     return inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method)

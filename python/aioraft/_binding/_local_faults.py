@@ -1,4 +1,4 @@
-"""Tells which exceptions of `apply` are faults of this machine, besides those that stop every state machine (rule E17).
+"""Decides which exceptions of `apply` are *faults* of this host, besides those that always stop the node (rule E17).
 
 An exception is normally the result of its command. If only one node gets it, that node has skipped a command which the
 others have applied. So a fault stops the node, which applies the entry again at its next start. The opposite mistake is
@@ -26,8 +26,8 @@ _SQLITE_READONLY_DBMOVED: Final = 1032
 
 _NEARLY_FULL_BYTES: Final = 1 << 30
 _NEARLY_FULL_SHARE: Final = 0.1
-"""A volume is nearly full if it has less room than both of these. It may not be quite full when the error arrives:
-SQLite has rolled the transaction back, and the node has given up its own reserve."""
+"""A volume is nearly full if it has less free space than both of these. It may not be quite full when the error
+arrives: SQLite has rolled the transaction back, and the node has given up its own reserve."""
 
 
 def is_fault(
@@ -38,13 +38,17 @@ def is_fault(
     is_durable: bool,
     data_dir: str | os.PathLike[str] | None,
 ) -> bool:
-    """`faults` and `refusals` are what the state machine has declared.
+    """Return whether an exception of `apply` is a fault of this host, rather than the result of its command.
 
-    A library such as SQLAlchemy wraps the errors of its database, so their causes count too.
+    `faults` and `refusals` are the classes that the state machine has declared with `faults=` and `raises=`. If it
+    `is_durable`, some errors of SQLite count too. A library such as SQLAlchemy wraps the errors of its database, so
+    causes and the members of exception groups are checked as well.
     """
-    to_check, seen = [raised], set[int]()
+    to_check = [raised]
+    seen = set[int]()
     while to_check:
-        if id(error := to_check.pop()) in seen:
+        error = to_check.pop()
+        if id(error) in seen:
             continue
         seen.add(id(error))
         # If both keywords name a class of the error, the more specific one decides.
@@ -52,14 +56,18 @@ def is_fault(
         if declared in faults or (is_durable and _is_fault_of_sqlite(error, data_dir)):
             return True
         if declared is None:  # otherwise the application has refused the command on purpose, whatever the cause
-            to_check += () if error.__cause__ is None else [error.__cause__]
+            if error.__cause__ is not None:
+                to_check.append(error.__cause__)
             if isinstance(error, BaseExceptionGroup):
                 to_check += cast("BaseExceptionGroup[BaseException]", error).exceptions
     return False
 
 
 def _is_fault_of_sqlite(error: BaseException, data_dir: str | os.PathLike[str] | None) -> bool:
-    """All other codes are results, because a command can cause them, such as a plain READONLY by `query_only`."""
+    """Whether this is an SQLite error that the host has caused, such as a locked or damaged file, or a full disk.
+
+    All other codes are results, because a command can cause them, such as a plain READONLY by `query_only`.
+    """
     code = getattr(error, "sqlite_errorcode", None)
     if not isinstance(code, int):
         return False
@@ -80,6 +88,7 @@ def _is_fault_of_sqlite(error: BaseException, data_dir: str | os.PathLike[str] |
 
 
 def _is_nearly_full(data_dir: str | os.PathLike[str]) -> bool:
+    """Whether the volume of the data directory has so little free space that it explains an SQLITE_FULL."""
     try:
         volume = shutil.disk_usage(data_dir)
     except FileNotFoundError:  # the directory is simulated; a real node that has lost it stops anyway (rule D4)

@@ -1,4 +1,4 @@
-"""The one place where the binding loads the objects, and the only names that it uses of them.
+"""The only module of the binding that imports `aioraft.objects`. It lists all names that the binding uses from there.
 
 They are loaded whole, at the first use of one of these names. That is when something that may need them is made: a
 client, a node with `objects=` or without a state machine, or a kind of groups whose class is no state machine. So no
@@ -17,6 +17,7 @@ _PACKAGE: Final = "aioraft.objects"
 
 
 def load() -> None:
+    """Import `aioraft.objects`, and copy the names that the binding needs into this module."""
     # The package imports that module. Asking for the module would take their locks in the other order than a thread
     # that imports the package, and could deadlock with it.
     exports = importlib.import_module(_PACKAGE)._for_binding
@@ -24,6 +25,7 @@ def load() -> None:
 
 
 def is_loaded() -> bool:
+    """Whether anything in this process has imported `aioraft.objects`."""
     return _PACKAGE in sys.modules
 
 
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
+        """Load the objects at the first use of one of their names, and return that name's value."""
         if not name.startswith("_"):  # tools ask every module for names such as `__path__`
             load()
             if name in globals():

@@ -28,22 +28,27 @@ class ThreadShortage(RuntimeError):
 
 
 class DescriptorShortage(BlockingIOError):
-    """Work has failed for lack of file descriptors, and can safely run again. The core checks for the base class."""
+    """Work has failed for lack of file descriptors, and can safely run again. The Rust side checks for the
+    base class.
+    """
 
 
 class ShortageWarning:
     """Logs once that something waits, however often it is retried."""
 
     def __init__(self, subject: str) -> None:
+        """`subject` names the work that waits, such as "a snapshot"."""
         self._subject = subject
         self._is_logged = False
 
     def log(self, shortage: ThreadShortage | DescriptorShortage) -> None:
+        """Log that the subject waits because of `shortage`, unless that was logged since the last `reset`."""
         if not self._is_logged:
             self._is_logged = True
             _log.warning("%s waits, because %s", self._subject, shortage)
 
     def reset(self) -> None:
+        """Let the next shortage be logged again, because the work has succeeded."""
         self._is_logged = False
 
 
@@ -82,9 +87,10 @@ def raise_if_out_of_descriptors(error: Exception) -> None:
 
 
 def repeat_or_raise(error: Exception, work: Callable[[], T]) -> T:
-    """Handle an error of repeatable `work`. Raises `DescriptorShortage` during one, and any unrelated error as it is.
+    """Retry `work`, which has raised `error`, if a lack of file descriptors may have caused that. Return its result.
 
-    If descriptors are free, another thread may just have closed them. So `work` gets a few more attempts.
+    Raises `DescriptorShortage` if descriptors are still lacking, and any unrelated error as it is. If descriptors are
+    free, another thread may just have closed them, so `work` gets a few more attempts.
     """
     for _ in range(_UNEXPLAINED_RETRIES):
         if not may_lack_descriptor(error):
@@ -99,7 +105,7 @@ def repeat_or_raise(error: Exception, work: Callable[[], T]) -> T:
 
 
 def run_repeatable(work: Callable[[], T]) -> T:
-    """Call `work`, and handle its error with `repeat_or_raise`."""
+    """Call `work`, which must be safe to retry, and return its result. Its errors go to `repeat_or_raise`."""
     try:
         return work()
     except Exception as error:
@@ -107,7 +113,10 @@ def run_repeatable(work: Callable[[], T]) -> T:
 
 
 def mentions_shortage(error: Exception) -> bool:
-    """Whether a start has failed because of a shortage. The core reports the system's errors only as text."""
+    """Whether the error of a failed start is due to a lack of threads or file descriptors.
+
+    The Rust side reports the system's errors only as text, so that text is searched too.
+    """
     if isinstance(error, ThreadShortage) or isinstance(error.__cause__, ThreadShortage):
         return True
     if may_lack_descriptor(error) and is_out_of_descriptors():

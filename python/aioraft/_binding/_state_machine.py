@@ -47,7 +47,7 @@ Raises: TypeAlias = type[Exception] | tuple[type[Exception], ...]
 declared_errors: Final[dict[type[Exception], None]] = {}
 """The classes that any `raises=` of this process has named. Nodes send their attributes to clients."""
 refusals: Final[dict[type[Exception], None]] = {}
-"""Those of `declared_errors` that a state machine has named."""
+"""The classes in `declared_errors` that a state machine has named: the exceptions with which it rejects calls."""
 
 _PLAIN_METHODS: Final = (
     "apply",
@@ -332,7 +332,10 @@ MachineOrFactory: TypeAlias = StateMachine[R] | Callable[[], StateMachine[R]]
 
 
 def _is_reserved(name: str, machine_class: type[StateMachine[Any]]) -> bool:
-    """With `folder=True`, a class asks for the methods of a database, which `SQLiteStateMachine` also relies on."""
+    """Whether a class has opted in to aioraft's meaning of the method `name`, so that a later mixin cannot replace it.
+
+    With `folder=True`, a class asks for the methods of a database, which `SQLiteStateMachine` also relies on.
+    """
     return machine_class._aioraft_has_folder and name in ("is_fault", *_FOLDER_METHODS)
 
 
@@ -341,7 +344,10 @@ for _name in _DEFAULT_METHODS:
 
 
 def check_raises(raises: Raises) -> tuple[type[Exception], ...]:
-    """Return the declared classes, and have nodes send their attributes to clients. Raises `ConfigError`."""
+    """Check a `raises=` argument, and return its classes as a tuple. Raises `ConfigError`.
+
+    It also registers them in `declared_errors`, so that nodes send their attributes to clients.
+    """
     kinds = _check_classes("raises", raises)
     for kind in kinds:
         if issubclass(kind, LOCAL_ERRORS):
@@ -354,15 +360,16 @@ def check_raises(raises: Raises) -> tuple[type[Exception], ...]:
 
 
 def check_version(what: str, version: object) -> int:
-    """Return a version of a state machine. Raises `ConfigError`."""
+    """Return `version` if it is a valid version of a state machine; `what` names the argument in the `ConfigError`."""
     if type(version) is not int or not 1 <= version <= _VERSION_MAX:
         raise ConfigError(f"{what} = {safe_repr(version)}: it must be a whole number from 1 to {_VERSION_MAX}")
     return version
 
 
 def call_upgrade(machine: StateMachine[Any], entry: Entry) -> object:
-    """Call `upgrade`, if the state machine has it. That is no method of the base class, where it would hide that of a
-    mixin, and allow only one of its two signatures.
+    """Call the state machine's `upgrade` for this entry, if it has that method, and return what it returns.
+
+    The base class has no such method, because it would hide that of a mixin, and allow only one of its two signatures.
     """
     if (upgrade := getattr(machine, "upgrade", None)) is None:
         return None
@@ -370,10 +377,12 @@ def call_upgrade(machine: StateMachine[Any], entry: Entry) -> object:
 
 
 def _takes_entry(upgrade: Callable[..., object]) -> bool:
+    """Whether an `upgrade` method has the optional parameter `entry`."""
     return "entry" in inspect.signature(upgrade).parameters
 
 
 def _check_upgrade(machine: StateMachine[Any]) -> None:
+    """Raise `ConfigError` if a state machine with versions has an `upgrade` that the node cannot call safely."""
     # Without a version, a method of this name is the application's own business.
     if machine._aioraft_version == 1 or (upgrade := getattr(machine, "upgrade", None)) is None:
         return
@@ -394,6 +403,7 @@ def _check_upgrade(machine: StateMachine[Any]) -> None:
 
 
 def _check_classes(keyword: str, given: Raises) -> tuple[type[Exception], ...]:
+    """Return the value of `raises=` or `faults=` as a tuple. Raises `ConfigError` unless all are exception classes."""
     kinds = given if isinstance(given, tuple) else (given,)
     if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
         raise ConfigError(f"{keyword}={safe_repr(given)}: it must be an exception class, or a tuple of them")
@@ -403,13 +413,16 @@ def _check_classes(keyword: str, given: Raises) -> tuple[type[Exception], ...]:
 def declared_classes(
     machine_class: type, attribute: Literal["_aioraft_raises", "_aioraft_faults"]
 ) -> set[type[Exception]]:
-    """Return the exceptions that a class of state machines and its bases have named with one keyword."""
+    """Return the exception classes that a state machine class and its bases have named with `raises=`, or with
+    `faults=`.
+    """
     return {kind for base in machine_class.__mro__ for kind in vars(base).get(attribute, ())}
 
 
 def fault_check(machine: StateMachine[Any], data_dir: str | None) -> Callable[[BaseException], bool] | None:
-    """Return the function that says whether an exception of `machine.apply` is a fault, apart from `LOCAL_ERRORS`; None
-    if none can be.
+    """Return the function that says whether an exception of `machine.apply` must stop the node, as a fault of its host.
+
+    `LOCAL_ERRORS` always do, and are not covered. Return None if no other exception can.
     """
     if not is_durable(machine) and not declared_classes(type(machine), "_aioraft_faults"):
         return None
@@ -419,21 +432,24 @@ def fault_check(machine: StateMachine[Any], data_dir: str | None) -> Callable[[B
 def _is_declared_or_known_fault(
     machine: StateMachine[Any], data_dir: str | os.PathLike[str] | None, error: BaseException
 ) -> bool:
-    faults, refusals = (
-        declared_classes(type(machine), "_aioraft_faults"),
-        declared_classes(type(machine), "_aioraft_raises"),
-    )
+    """Whether `error` is a fault of this host: declared with `faults=`, or for a durable state, such an error of
+    SQLite.
+    """
+    faults = declared_classes(type(machine), "_aioraft_faults")
+    refusals = declared_classes(type(machine), "_aioraft_raises")
     return _local_faults.is_fault(error, faults, refusals, is_durable=is_durable(machine), data_dir=data_dir)
 
 
 def restore_at_once(machine: StateMachine[Any], data: object) -> None:
-    """Call `restore`, and also the function that it may return for a thread."""
+    """Restore a snapshot in the current thread: call `restore`, and also the function that it may return
+    for a thread.
+    """
     if is_deferred_work(slow_part := machine.restore(data)):
         slow_part()
 
 
 def is_refusal(machine: StateMachine[Any], error: BaseException) -> bool:
-    """Whether the class of `machine`, or one of its bases, has declared `error`."""
+    """Whether the class of `machine`, or one of its bases, has declared the class of `error` with `raises=`."""
     return isinstance(error, tuple(declared_classes(type(machine), "_aioraft_raises")))
 
 
@@ -450,16 +466,19 @@ def claim(machine: StateMachine[Any]) -> None:
 
 
 def is_claimed(machine: StateMachine[Any]) -> bool:
+    """Whether a node has already reserved this instance with `claim`."""
     return _claimed.get(id(machine)) is machine
 
 
 def already_claimed_error(machine: StateMachine[Any]) -> ConfigError:
+    """Return the error for a state machine instance that is given to a second node."""
     return ConfigError(
         f"state_machine = {safe_repr(machine)} belongs to another node already: make a new instance for each node"
     )
 
 
 def check_state_machine(machine: StateMachine[Any]) -> None:
+    """Raise `ConfigError` unless `machine` is a `StateMachine` instance whose methods are plain, and fit together."""
     if isinstance(machine, type) and issubclass(machine, StateMachine):
         raise ConfigError(
             f"state_machine = {machine.__name__}: it must be an instance, such as {machine.__name__}(), not the class"
@@ -503,6 +522,7 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
 
 @functools.cache  # once for each class, and not for each of its groups
 def _warn_of_unused_schedule(class_name: str) -> None:
+    """Log that a class has a `scheduled_command` which the node cannot call, and so ignores."""
     _log.warning(
         "aioraft does not call %s.scheduled_command, because it is async or takes arguments. If it is meant to "
         "schedule commands, define it as `def scheduled_command(self)`; otherwise rename it to silence this warning",
@@ -511,12 +531,16 @@ def _warn_of_unused_schedule(class_name: str) -> None:
 
 
 def _check_flag(keyword: str, value: object) -> bool:
+    """Return the value of a class keyword. Raises `ConfigError` unless it is a bool."""
     if not isinstance(value, bool):
         raise ConfigError(f"{keyword}={safe_repr(value)}: it must be True or False")
     return value
 
 
 def check_factory(factory: Callable[[], StateMachine[Any]]) -> None:
+    """Raise `ConfigError` if `factory` is not callable, or is a replicated object or its class, which are common
+    mistakes.
+    """
     if _is_replicated(type(factory)) or not callable(factory):
         raise ConfigError(
             f"factory = {safe_repr(factory)}: each node needs a separate state machine, so pass a factory, such as "
@@ -528,7 +552,11 @@ def check_factory(factory: Callable[[], StateMachine[Any]]) -> None:
 
 
 def instantiate(given: MachineOrFactory[R]) -> StateMachine[R]:
-    """Return the state machine for `Node(state_machine=given)`. Raises `ConfigError`."""
+    """Return the state machine for `Node(state_machine=given)`: call a class or factory, and return an instance as it
+    is.
+
+    Raises `ConfigError` for an unsuitable factory, or if what it makes is no valid state machine.
+    """
     if isinstance(given, StateMachine) or not callable(given):  # a state machine may be callable itself
         instance: StateMachine[R] = typing.cast(Any, given)
         return instance
@@ -543,36 +571,45 @@ def instantiate(given: MachineOrFactory[R]) -> StateMachine[R]:
 
 
 def _is_replicated(kind: type) -> bool:
-    """Whether `kind` is a subclass of `Replicated`."""
+    """Whether `kind` is a subclass of `aioraft.objects.Replicated`, which this layer must not import."""
     return hasattr(kind, "_is_replicated_class")
 
 
 def has_batch(machine: StateMachine[Any]) -> bool:
+    """Whether the state machine overrides `apply_batch`, so that the node passes it several entries at once."""
     return _overrides(machine, "apply_batch")
 
 
 def has_schedule(machine: StateMachine[Any]) -> bool:
+    """Whether the state machine has a `scheduled_command` that the node can call."""
     return find_hook(machine, "scheduled_command") is not None
 
 
 def has_snapshot(machine: StateMachine[Any]) -> bool:
+    """Whether the state machine overrides `snapshot`, so that its log can be compacted."""
     return _overrides(machine, "snapshot")
 
 
 def has_make_durable(machine: StateMachine[Any]) -> bool:
+    """Whether the state machine overrides `make_durable`, so that log compaction needs no copy of its state."""
     return _overrides(machine, "make_durable")
 
 
 def has_database(machine: StateMachine[Any]) -> bool:
+    """Whether the state machine keeps its state in an `EmbeddedDatabase`, as those of `aioraft.sqlite` do."""
     return _overrides(machine, "_aioraft_database")
 
 
 def has_folder(machine: StateMachine[Any]) -> bool:
-    """A method `open_folder` would not tell: a class that is older than that name may have one for another purpose."""
+    """Whether the state machine's class has `folder=True`, and so gets a directory for its files.
+
+    A method `open_folder` would not show that: a class that is older than that name may have one for another purpose.
+    """
     return machine._aioraft_has_folder
 
 
 def is_durable(machine: StateMachine[Any]) -> bool:
+    """Whether the state machine stores its state and its log position itself: it overrides `durable_applied`."""
     return _overrides(machine, "durable_applied")
 
 
@@ -593,6 +630,7 @@ def read_durable_applied(machine: StateMachine[Any]) -> tuple[int, int] | None:
 
 
 def _is_position(answer: Any) -> bool:
+    """Whether a result of `durable_applied` is a valid `(index, term)`: a tuple of two positive 64-bit numbers."""
     return (
         answer.__class__ is tuple
         and len(answer) == 2
@@ -601,4 +639,5 @@ def _is_position(answer: Any) -> bool:
 
 
 def _overrides(machine: StateMachine[Any], method: str) -> bool:
+    """Whether the class of `machine` has another `method` than `StateMachine` has."""
     return getattr(type(machine), method) is not getattr(StateMachine, method)

@@ -13,18 +13,24 @@ from ._errors import UsageWarning
 WAITING_THREAD: Final[ContextVar[int]] = ContextVar("aioraft: waiting thread", default=0)
 """On the loop of `aioraft.sync`: the thread whose call this is. It waits, so its stack still shows the line."""
 
-_CARRIERS: Final = frozenset({"aioraft", "asyncio", "contextlib", "threading"})
+_LIBRARY_PACKAGES: Final = frozenset({"aioraft", "asyncio", "contextlib", "threading"})
+"""The packages whose frames lie between the application's call and the warning."""
 
 
 def warn_of_usage(message: str, category: type[Warning] = UsageWarning) -> None:
-    """Raises the warning if a filter makes it an error, so call this before anything is sent or changed."""
+    """Issue a warning, attributed to the innermost line of the application that has led to this call.
+
+    Raises the warning if a filter makes it an error, so call this before anything is sent or changed.
+    """
     here = sys._getframe(1)
-    frame = _outside(here) or _outside(sys._current_frames().get(WAITING_THREAD.get())) or here
-    module, registry = frame.f_globals.get("__name__", ""), frame.f_globals.setdefault("__warningregistry__", {})
+    frame = _application_frame(here) or _application_frame(sys._current_frames().get(WAITING_THREAD.get())) or here
+    module = frame.f_globals.get("__name__", "")
+    registry = frame.f_globals.setdefault("__warningregistry__", {})
     warnings.warn_explicit(message, category, frame.f_code.co_filename, frame.f_lineno, module, registry)
 
 
-def _outside(frame: FrameType | None) -> FrameType | None:
-    while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] in _CARRIERS:
+def _application_frame(frame: FrameType | None) -> FrameType | None:
+    """Return the innermost frame, from `frame` outward, that belongs to the application; None if there is none."""
+    while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] in _LIBRARY_PACKAGES:
         frame = frame.f_back
     return frame

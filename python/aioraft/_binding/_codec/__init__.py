@@ -1,12 +1,17 @@
-"""Encodes values by their declared types, as MessagePack. Begin with `_values`.
+"""Encodes values by their declared types, as MessagePack. Start reading at `_values`.
 
 The binding needs this for the results and exceptions that a node sends to a client, and for `result=`.
 
-| module | what |
+| module | what it does |
 |---|---|
-| `_values` | the functions that encode and decode a type |
-| `_type_hints`, `_schemas` | read annotations; describe the types in them |
-| `_lowering`, `_validation` | prepare values that msgspec cannot encode; check arguments |
-| `_model_decoding`, `_composite_decoding`, `_records` | decode what msgspec cannot, and make the instances |
-| `_scalars`, `_utc_offsets` | single types, such as paths; times with an offset from UTC |
+| `_values` | returns the functions that encode and decode a type |
+| `_type_hints` | reads annotations, and the fields of dataclasses, models and other records |
+| `_schemas` | describes the structure of a type |
+| `_lowering` | converts values into ones that msgspec can encode |
+| `_validation` | checks the arguments of a call while it lowers them |
+| `_composite_decoding` | decodes the types that msgspec cannot, part by part |
+| `_model_decoding` | decodes most of those types faster, in one pass of msgspec |
+| `_records` | creates record instances from their decoded fields |
+| `_scalars` | stores classes such as paths and IP addresses as one string, number or `bytes` |
+| `_utc_offsets` | stores datetimes with their offset from UTC |
 """

@@ -1,4 +1,7 @@
-"""Lowers values: turns them into ones that msgspec encodes without a loss, and alike in every process.
+"""*Lowers* values: converts them into ones that msgspec encodes without a loss, and to the same bytes in every process.
+
+A *record* is a class with declared fields, such as a dataclass, and a *model* is one of pydantic. A function that
+lowers values of one type is a *lowerer*.
 
 A model is encoded as a dataclass with the same fields would be.
 """
@@ -30,14 +33,20 @@ def encoder() -> Callable[[object], bytes]:
 
 @functools.cache
 def revealing_encoder() -> Callable[[object], bytes]:
-    """As `encoder`, but it takes secrets too. For data that is only compared, or decoded by a declared type."""
+    """Return an encoder like `encoder`, which also writes pydantic's secrets as plain text.
+
+    Use it only for data that is compared, or is decoded by a declared type.
+    """
     hook = functools.partial(lower_untyped, reveals=True)
     encode: Callable[[object], bytes] = msgspec().msgpack.Encoder(enc_hook=hook).encode
     return encode
 
 
 def lower_untyped(value: Any, *, reveals: bool = False) -> Any:
-    """Lower a value whose type is not declared. msgspec calls this for the classes that it does not know."""
+    """Lower a value whose type is not declared. msgspec calls this for the classes that it does not know.
+
+    Raises TypeError for an unsupported class, and for a secret unless `reveals` is set.
+    """
     kind = value.__class__
     if kind is LoweredKey:
         return value.lowered
@@ -54,21 +63,26 @@ def lower_untyped(value: Any, *, reveals: bool = False) -> Any:
 
 
 def _sorted_if_set(value: Any) -> Any:
+    """Return a set as a list in the order of its encoded items, which is the same in every process; anything else as it
+    is.
+    """
     return sorted(value, key=revealing_encoder()) if value.__class__ in (set, frozenset) else value
 
 
 def _with_extra(fields: dict[str, Any], model: Any) -> dict[str, Any]:
+    """Return a model's `fields` together with its extra keys, which pydantic keeps with `extra="allow"`."""
     extra = model.__pydantic_extra__
     return {**fields, **extra, **fields} if extra else fields  # the fields come first, and no extra key replaces one
 
 
 def unchanged(value: Any) -> Any:
+    """The lowerer for values that need no conversion. Callers recognize it by its identity, and skip it."""
     return value
 
 
 class Lowering:
-    """Makes the functions that lower values. These pass a value of a wrong type on as it is, for the decoder to
-    refuse.
+    """Builds the lowerer for a type. A lowerer passes a value of a wrong type on as it is, for the decoder
+    to reject.
     """
 
     def __init__(self, *, keeps_unset: bool) -> None:
@@ -77,17 +91,27 @@ class Lowering:
         self._records: dict[tuple[Schema, bool], Lower] = {}
 
     def of(self, schema: Schema) -> Lower:
-        if not any(map(self._has_work, schema.walk())):
+        """Return the lowerer for a type, which is `unchanged` if no part of it needs a conversion."""
+        if not any(map(self._needs_lowering, schema.walk())):
             return unchanged
         if schema.style is not None:
-            return self._record(schema, as_builtin=not schema.is_native or schema.has_hidden_fields)
+            return self._record_lowerer(schema, as_builtin=not schema.is_native or schema.has_hidden_fields)
         if schema.scalar is not None:
-            classes, lower = schema.scalar.classes, schema.scalar.lower
+            classes = schema.scalar.classes
+            lower = schema.scalar.lower
             return lambda value: lower(value) if isinstance(value, classes) else value
-        make = {"union": self._union, "list": self._list, "tuple": self._tuple, "dict": self._dict}.get(schema.kind)
-        return make(schema) if make is not None else keep_offset if schema.kind == "datetime" else unchanged
+        make = {
+            "union": self._union_lowerer,
+            "list": self._list_lowerer,
+            "tuple": self._tuple_lowerer,
+            "dict": self._dict_lowerer,
+        }.get(schema.kind)
+        if make is not None:
+            return make(schema)
+        return keep_offset if schema.kind == "datetime" else unchanged
 
-    def _has_work(self, schema: Schema) -> bool:
+    def _needs_lowering(self, schema: Schema) -> bool:
+        """Whether this type itself needs a conversion, apart from any that its parts need."""
         return (
             (schema.is_foreign and bool(schema.scalar or schema.parts or schema.style))
             or (schema.style is not None and not schema.is_native)
@@ -97,38 +121,52 @@ class Lowering:
             or schema.has_hidden_fields
         )
 
-    def _part(self, schema: Schema, key: str) -> Lower:
+    def _part_lowerer(self, schema: Schema, key: str) -> Lower:
+        """Return the lowerer for the field or item type under `key`. The subclass that validates arguments overrides
+        this.
+        """
         return self.of(schema.parts[key])
 
-    def _list(self, schema: Schema) -> Lower:
-        lower, encode = self._part(schema, "0"), encoder()
+    def _list_lowerer(self, schema: Schema) -> Lower:
+        """Return the lowerer for a list, a set, or a tuple of any length."""
+        lower = self._part_lowerer(schema, "0")
+        encode = encoder()
 
         def lower_list(value: Any) -> Any:
+            """Return a collection as a tuple of its lowered items."""
             return tuple([lower(item) for item in value]) if issubclass(value.__class__, _COLLECTIONS) else value
 
         def lower_set(value: Any) -> Any:  # its order depends on the process
+            """Return a set as a tuple of its lowered items, sorted by their encoding."""
             return tuple(sorted(map(lower, value), key=encode)) if issubclass(value.__class__, _COLLECTIONS) else value
 
         return lower_set if schema.is_set else lower_list
 
-    def _tuple(self, schema: Schema) -> Lower:
-        parts = [self._part(schema, key) for key in schema.parts]
-        busy = [(place, lower) for place, lower in enumerate(parts) if lower is not unchanged]
+    def _tuple_lowerer(self, schema: Schema) -> Lower:
+        """Return the lowerer for a tuple of fixed length."""
+        parts = [self._part_lowerer(schema, key) for key in schema.parts]
+        item_lowerers = [(place, lower) for place, lower in enumerate(parts) if lower is not unchanged]
 
         def lower_tuple(value: Any) -> Any:
+            """Lower those items that need it. A value of another type or length is left for the decoder to reject."""
             if not issubclass(value.__class__, (list, tuple)) or len(value) != len(parts):
                 return value
             items = [*value]
-            for place, lower in busy:
+            for place, lower in item_lowerers:
                 items[place] = lower(items[place])
             return tuple(items)
 
         return lower_tuple
 
-    def _dict(self, schema: Schema) -> Lower:
-        lower_key, lower = self._part(schema, "0"), self._part(schema, "1")
+    def _dict_lowerer(self, schema: Schema) -> Lower:
+        """Return the lowerer for a dict."""
+        lower_key = self._part_lowerer(schema, "0")
+        lower = self._part_lowerer(schema, "1")
 
         def lower_dict(value: Any) -> Any:
+            """Lower the values, and the keys if they need it. A lowered key is wrapped, because it may not
+            be hashable.
+            """
             if not issubclass(value.__class__, dict):
                 return value
             if lower_key is unchanged:
@@ -137,31 +175,49 @@ class Lowering:
 
         return lower_dict
 
-    def _record(self, schema: Schema, *, as_builtin: bool) -> Lower:
-        """Unless `as_builtin`, the record keeps its class, and msgspec decides how its fields are written."""
+    def _record_lowerer(self, schema: Schema, *, as_builtin: bool) -> Lower:
+        """Return the lowerer for a record. With `as_builtin`, it gives a dict or tuple.
+
+        Otherwise the record keeps its class, and msgspec decides how its fields are written.
+        """
         if (schema, as_builtin) not in self._records:
-            busy: dict[str, Lower] = {}
+            field_lowerers: dict[str, Lower] = {}
             if schema.style == "model":
-                lower = self._model(schema, busy)
+                lower = self._model_lowerer(schema, field_lowerers)
             else:
-                lower = _as_builtin(schema, busy) if as_builtin else _as_copy(schema, busy)
+                lower = (
+                    _builtin_lowerer(schema, field_lowerers) if as_builtin else _copying_lowerer(schema, field_lowerers)
+                )
             self._records[schema, as_builtin] = lower  # before its fields, which may contain it
-            busy |= {it.name: part for it in schema.fields if (part := self._part(schema, it.key)) is not unchanged}
+            parts = {field.name: self._part_lowerer(schema, field.key) for field in schema.fields}
+            field_lowerers |= {name: part for name, part in parts.items() if part is not unchanged}
         return self._records[schema, as_builtin]
 
-    def _model(self, schema: Schema, busy: dict[str, Lower]) -> Lower:
-        names, classes, keeps_unset = [*schema.parts], classes_of(schema), self._keeps_unset
-        usual, admit = None if schema.has_extra else schema.cls, self._admission(schema)
-        lower_fields, all_names, steps = _as_builtin(schema, busy), set(names), busy.items()
+    def _model_lowerer(self, schema: Schema, field_lowerers: dict[str, Lower]) -> Lower:
+        """Return the lowerer that turns a model into a dict. `field_lowerers` has the lowerers of the fields that need
+        one.
+        """
+        names = [*schema.parts]
+        classes = classes_of(schema)
+        keeps_unset = self._keeps_unset
+        plain_class = None if schema.has_extra else schema.cls
+        precheck = self._record_precheck(schema)
+        lower_fields = _builtin_lowerer(schema, field_lowerers)
+        all_names = set(names)
+        steps = field_lowerers.items()
 
         def lower_model(model: Any) -> Any:
+            """Return the model's lowered fields, and under `UNSET_KEY` those that were never set, if that is kept.
+
+            A plain instance of the declared class takes a fast path through its `__dict__`.
+            """
             # A cached property adds a key.
-            if type(model) is usual and [*(fields := model.__dict__)] == names:
-                if busy:
+            if type(model) is plain_class and [*(fields := model.__dict__)] == names:
+                if field_lowerers:
                     fields = fields.copy()
                     for name, lower in steps:
                         fields[name] = lower(fields[name])
-            elif issubclass((model := admit(model)).__class__, classes):
+            elif issubclass((model := precheck(model)).__class__, classes):
                 fields = _with_extra(lower_fields(model), model)
             else:
                 return model
@@ -171,21 +227,27 @@ class Lowering:
 
         return lower_model
 
-    def _admission(self, record: Schema) -> Callable[[Any], Any]:
-        """Return what a value passes through first, unless it is a plain instance of the record's own class."""
+    def _record_precheck(self, record: Schema) -> Callable[[Any], Any]:
+        """Return the function that checks or converts a value first, unless it is a plain instance of the record's
+        class.
+
+        It does nothing here. The subclass that validates arguments overrides this.
+        """
         return unchanged
 
-    def _union(self, schema: Schema) -> Lower:
+    def _union_lowerer(self, schema: Schema) -> Lower:
+        """Return the lowerer for a union, which chooses the member by the class of the value."""
         others = [member for member in schema.members if member.kind != "None"]
         if len(others) == 1:
             lower = self.of(others[0])
             return lambda value: None if value is None else lower(value)
         members: dict[Any, Lower] = {}
         for member in others:
-            members |= dict.fromkeys(classes_of(member), self._member(schema, member))
-        lower_other = self._no_member(schema)
+            members |= dict.fromkeys(classes_of(member), self._member_lowerer(schema, member))
+        lower_other = self._non_member_lowerer(schema)
 
         def lower_union(value: object) -> Any:
+            """Lower a value as the member that has its class, or else the nearest base of its class."""
             if (lower := members.get(type(value))) is not None:
                 return lower(value)
             for kind in type(value).__mro__:  # the nearest first: one member may be a subclass of another
@@ -195,47 +257,67 @@ class Lowering:
 
         return lower_union
 
-    def _member(self, union: Schema, member: Schema) -> Lower:
+    def _member_lowerer(self, union: Schema, member: Schema) -> Lower:
+        """Return the lowerer for one member of a union. It adds a tag or label if the decoder needs one to identify the
+        member.
+        """
         if union.is_tagged and member.kind == "record":
-            lower_record = self._record(member, as_builtin=True)
+            lower_record = self._record_lowerer(member, as_builtin=True)
             return lambda value: {TAG: member.name, **lower_record(value)}
-        lower, label = self.of(member), union.labels.get(member)
+        lower = self.of(member)
+        label = union.labels.get(member)
         return lower if label is None else lambda value: {TAG: label, VALUE_KEY: lower(value)}
 
-    def _no_member(self, union: Schema) -> Lower:
-        """Return what lowers a value whose class is not in the union."""
+    def _non_member_lowerer(self, union: Schema) -> Lower:
+        """Return the lowerer for a value whose class is not in the union. The subclass that validates arguments
+        overrides this.
+        """
         return unchanged
 
 
-def _as_builtin(schema: Schema, busy: dict[str, Lower]) -> Lower:
-    tag, unset = dict([schema.detail["tag"]] if "tag" in schema.detail else []), msgspec().UNSET
-    classes, keys = classes_of(schema), [(field.name, field.key) for field in schema.fields]
+def _builtin_lowerer(schema: Schema, field_lowerers: dict[str, Lower]) -> Lower:
+    """Return the lowerer that turns a record into a dict, or into a tuple if it is encoded as an array.
+
+    `field_lowerers` has the lowerers of the fields that need one. The caller may fill it afterwards.
+    """
+    tag = dict([schema.detail["tag"]] if "tag" in schema.detail else [])
+    unset = msgspec().UNSET
+    classes = classes_of(schema)
+    keys = [(field.name, field.key) for field in schema.fields]
 
     def lower_record(record: Any) -> Any:
+        """Return the record's tag, if it has one, and its lowered fields, without those that are unset."""
         if not issubclass(record.__class__, classes):
             return record
         lowered = dict(tag)
         for name, key in keys:
             item = record.get(name, unset) if schema.style == "typed dict" else getattr(record, name, unset)
             if item is not unset:
-                lowered[key] = busy[name](item) if name in busy else item
+                lowered[key] = field_lowerers[name](item) if name in field_lowerers else item
         return lowered if schema.kind == "record" else tuple(lowered.values())
 
     return lower_record
 
 
-def _as_copy(schema: Schema, busy: dict[str, Lower]) -> Lower:
+def _copying_lowerer(schema: Schema, field_lowerers: dict[str, Lower]) -> Lower:
+    """Return the lowerer that keeps a record's class, and copies the record if a field changes.
+
+    `field_lowerers` has the lowerers of the fields that need one. The caller may fill it afterwards.
+    """
     if schema.style == "named tuple":
-        return _as_builtin(schema, busy)
-    classes, unset, set_field = classes_of(schema), msgspec().UNSET, setter_of(schema.cls)
+        return _builtin_lowerer(schema, field_lowerers)
+    classes = classes_of(schema)
+    unset = msgspec().UNSET
+    set_field = setter_of(schema.cls)
 
     def lower_record(record: Any) -> Any:
-        if not busy or not issubclass(record.__class__, classes):
+        """Return the record itself if lowering changes no field, or else a shallow copy with the lowered fields."""
+        if not field_lowerers or not issubclass(record.__class__, classes):
             return record
         if schema.style == "typed dict":
-            return {key: busy.get(key, unchanged)(item) for key, item in record.items()}
+            return {key: field_lowerers.get(key, unchanged)(item) for key, item in record.items()}
         lowered = record
-        for name, lower in busy.items():
+        for name, lower in field_lowerers.items():
             item = getattr(record, name, unset)
             # msgspec may leave out a default, which it knows by its identity, or as an empty container.
             if item is not unset and not _is_same(new := lower(item), item):
@@ -247,6 +329,7 @@ def _as_copy(schema: Schema, busy: dict[str, Lower]) -> Lower:
 
 
 def _is_same(lowered: Any, value: Any) -> bool:
+    """Whether lowering has left a value as it was, apart from putting the same items into a new container."""
     if lowered.__class__ is tuple and issubclass(value.__class__, _COLLECTIONS):
         return all(map(_is_same, lowered, value))
     return lowered is value or (value.__class__ is dict and not value and not lowered)
@@ -280,7 +363,7 @@ class _MapKey(dict[Any, Any]):
 
 
 def as_key(key: Any) -> Any:
-    """Make a value of builtin types hashable."""
+    """Return a decoded value of builtin types in a hashable form, so that it can be the key of a dict."""
     if type(key) in (tuple, list):
         return tuple(map(as_key, key))
     return _MapKey(cast("dict[object, object]", key)) if isinstance(key, dict) else key

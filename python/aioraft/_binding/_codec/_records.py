@@ -1,4 +1,4 @@
-"""Makes records from their stored fields.
+"""Creates *records*, instances of classes with declared fields, from their stored fields. A *model* is one of pydantic.
 
 Validators have run when the application made the record, and do not run again. Hooks such as `__post_init__` do, since
 they set the attributes that are not fields. But whatever they do to a stored field is undone, and their exceptions are
@@ -20,16 +20,24 @@ Make: TypeAlias = Callable[[dict[str, Any], Collection[str], dict[str, Any] | No
 """Takes all fields by their names, the names of those that were not set, and the extra keys of a model."""
 
 Codec: TypeAlias = tuple[Callable[[Any], bytes], Callable[[bytes], Any]]
+"""A function that encodes a value, and one that decodes it."""
 
 
 def maker(schema: Schema, mutable: Mapping[str, Codec], any_value: Codec) -> Make:
-    """`mutable` has the fields that a hook could change in place."""
-    make, hook, is_model = bare_maker(schema), hook_of(schema.cls), schema.style == "model"
+    """Return the function that creates a record from its fields, and runs its hook without letting it change them.
+
+    `mutable` has a codec for each field that the hook could change in place, and `any_value` is the codec for a model's
+    extra keys. Such values are encoded before the hook, and restored from that if they have changed.
+    """
+    make = bare_maker(schema)
+    hook = hook_of(schema.cls)
+    is_model = schema.style == "model"
     if hook is None:
         return make
     (write_any, read_any), set_field = any_value, setter_of(schema.cls)
 
     def make_and_hook(values: dict[str, Any], unset: Collection[str], extra: dict[str, Any] | None) -> Any:
+        """Create the record, run its hook, and put back the stored fields that the hook has changed."""
         record = make(values, unset, extra)
         stored: dict[str, Any] = record.__dict__.copy() if is_model else values
         # The hook gets the values themselves, and no copies: an attribute may refer to them.
@@ -57,11 +65,12 @@ def maker(schema: Schema, mutable: Mapping[str, Codec], any_value: Codec) -> Mak
 
 
 def _is_set(value: object) -> bool:
+    """Whether a field has a value that a hook could change in place: neither None nor `msgspec.UNSET`."""
     return value is not None and value is not msgspec().UNSET
 
 
 def attempt(function: Callable[[Any], Any], value: object) -> Any:
-    """Return None if the function raises: no hook rejects a stored value."""
+    """Return `function(value)`, or None if that raises: no hook may reject a stored value."""
     try:
         return function(value)
     except (MemoryError, RecursionError):  # they say nothing about the value
@@ -71,8 +80,9 @@ def attempt(function: Callable[[Any], Any], value: object) -> Any:
 
 
 def bare_maker(schema: Schema) -> Make:
-    """As `maker`, without the hook."""
-    cls, absent = schema.cls, msgspec().UNSET
+    """Return the function that creates a record from its fields, without running its validators or its hook."""
+    cls = schema.cls
+    absent = msgspec().UNSET
     if schema.style == "model":
         return _model_maker(cls)
     if schema.style == "struct":
@@ -84,6 +94,7 @@ def bare_maker(schema: Schema) -> Make:
         return lambda values, _, __: {name: value for name, value in values.items() if value is not absent}
 
     def make(values: dict[str, Any], _: object, __: object) -> Any:
+        """Create a dataclass or attrs instance without calling its `__init__`, even if it is frozen."""
         record = object.__new__(cls)
         for name, value in values.items():
             object.__setattr__(record, name, value)
@@ -94,14 +105,16 @@ def bare_maker(schema: Schema) -> Make:
 
 @functools.cache
 def _struct_maker(cls: Any) -> Make:
+    """Return the function that creates a `msgspec.Struct` from its fields, without running its `__post_init__`."""
     if not hasattr(cls, "__post_init__"):
         return lambda values, _, __: cls(**values)
     # Every way to make a Struct runs its hook. So make one of a subclass whose hook does nothing, and change its class.
-    quiet = cls.__class__(cls.__name__, (cls,), {"__post_init__": id})
+    without_hook = cls.__class__(cls.__name__, (cls,), {"__post_init__": id})
     set_class = vars(object)["__class__"].__set__  # a frozen Struct refuses an assignment
 
     def make(values: dict[str, Any], _: object, __: object) -> Any:
-        record = quiet(**values)
+        """Create an instance of the subclass without a hook, and change its class to the real one."""
+        record = without_hook(**values)
         set_class(record, cls)
         return record
 
@@ -117,12 +130,17 @@ def model_setters() -> list[Callable[[Any, Any], None]]:
 
 
 def _model_maker(cls: Any) -> Make:
-    """Makes a model as unpickling does. `model_construct` would look fields up by their aliases."""
+    """Return the function that creates a model as unpickling does. `model_construct` would look fields up by their
+    aliases.
+    """
     set_fields, set_names, set_extra, set_private = model_setters()
     has_enum_values = cls.model_config.get("use_enum_values")
     has_only_private = cls.__pydantic_post_init__ and hook_of(cls) is None
 
     def make(values: dict[str, Any], unset: Collection[str], extra: dict[str, Any] | None) -> Any:
+        """Set pydantic's slots directly, and give the private attributes their defaults unless a hook does
+        that later.
+        """
         model = object.__new__(cls)
         set_fields(model, _without_enums(values) if has_enum_values else values)
         names = {*values, *extra} if extra else set(values)
@@ -137,6 +155,7 @@ def _model_maker(cls: Any) -> Make:
 
 
 def _without_enums(value: Any) -> Any:
+    """Return a value with each enum member in it replaced by its value, as pydantic's `use_enum_values` does."""
     kind = value.__class__
     if kind is dict:
         return {without_enum(key): _without_enums(item) for key, item in value.items()}

@@ -39,7 +39,10 @@ _TEXTS: Final = frozenset(
 
 
 def scalar_of(cls: type) -> Scalar | None:
-    """Return how a class is stored, if it is one of these. They are known by name: pydantic is not imported."""
+    """Return how a path, IP address, URL, secret or similar class is stored; None for any other class.
+
+    They are recognized by name, so that pydantic need not be imported.
+    """
     for base in cls.__mro__:
         match base.__module__.partition(".")[0], base.__name__:
             case name if name in _TEXTS:
@@ -60,11 +63,17 @@ def scalar_of(cls: type) -> Scalar | None:
 
 
 def literal_of(choices: tuple[Any, ...]) -> Scalar | None:
-    """Return how a `Literal` is stored, if it names members of enums, or booleans that msgspec refuses."""
+    """Return how a `Literal` with these choices is stored, if msgspec cannot handle it; otherwise None.
+
+    That is so if it names members of enums, or booleans in an old version of msgspec.
+    """
     enums = tuple(type(choice) for choice in choices if isinstance(choice, enum.Enum))
 
     def make(stored: object) -> Any:
-        fitting = [it for it in choices if type(value := without_enum(it)) is type(stored) and value == stored]
+        """Return the one choice whose value is `stored`. Raises ValueError if there are none or several."""
+        fitting = [
+            choice for choice in choices if type(value := without_enum(choice)) is type(stored) and value == stored
+        ]
         if len(fitting) != 1:
             raise ValueError(f"Expected exactly one of {', '.join(map(repr, choices))}")
         return fitting[0]
@@ -83,4 +92,5 @@ def _has_boolean_literals() -> bool:
 
 
 def without_enum(value: Any) -> Any:
+    """Return the value of an enum member, and anything else as it is."""
     return value.value if isinstance(value, enum.Enum) else value

@@ -1,4 +1,7 @@
-"""Reads annotations: those of functions and classes, type parameters, and the fields of records."""
+"""Reads annotations: those of functions and classes, type parameters, and the fields of records.
+
+A *record* is a class with declared fields, such as a dataclass, and a *model* is one of pydantic.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,9 @@ from .._errors import ConfigError
 
 @functools.cache
 def msgspec() -> types.ModuleType:
-    """Return the module. It is imported at its first use, which a node without objects or clients never makes."""
+    """Return the module `msgspec`. It is imported at its first use, which a node without objects or clients never
+    makes.
+    """
     import msgspec
 
     return msgspec
@@ -49,7 +54,10 @@ def hints_of(what: Any, name: str) -> dict[str, Any]:
 
 @functools.lru_cache(1024)
 def _own_hints(function: Any) -> dict[str, Any]:
-    """Our own functions never change, and those of a generic class are needed again for each of its type parameters."""
+    """Return the annotations of one of aioraft's own functions, from a cache.
+
+    These never change, and those of a generic class are needed again for each of its type arguments.
+    """
     return typing.get_type_hints(function, include_extras=True)
 
 
@@ -78,7 +86,7 @@ def fill_in(hint: Any, known: dict[Any, Any]) -> Any:
 
 def label_of(hint: Any) -> str:
     """Return the name in a type such as `Annotated[int, "cents"]`, or an empty string."""
-    return next((it for it in getattr(hint, "__metadata__", ()) if isinstance(it, str)), "")
+    return next((marker for marker in getattr(hint, "__metadata__", ()) if isinstance(marker, str)), "")
 
 
 Style: TypeAlias = Literal["attrs", "dataclass", "model", "named tuple", "struct", "typed dict"]
@@ -99,25 +107,27 @@ def style_of(kind: object) -> Style | None:
         return None
     if is_model(kind):
         return "model"
-    return next((style for mark, style in _MARKS.items() if hasattr(kind, mark)), None)
+    return next((style for attribute, style in _STYLE_ATTRIBUTES.items() if hasattr(kind, attribute)), None)
 
 
-_MARKS: Final[dict[str, Style]] = {
+_STYLE_ATTRIBUTES: Final[dict[str, Style]] = {
     "__struct_fields__": "struct",
     "__dataclass_fields__": "dataclass",
     "__attrs_attrs__": "attrs",
     "__required_keys__": "typed dict",
     "_field_defaults": "named tuple",
 }
+"""The class attribute by which each kind of record is recognized."""
 
 
 def hook_of(cls: Any) -> Callable[[Any], object] | None:
-    """Return the application's function that runs once a new record has its fields."""
+    """Return the application's function that runs once a new record has its fields, such as
+    `__post_init__`; or None.
+    """
     style = style_of(cls)
     if style != "model":
-        name = {"attrs": "__attrs_post_init__", "dataclass": "__post_init__", "struct": "__post_init__"}.get(
-            style or ""
-        )
+        hook_names = {"attrs": "__attrs_post_init__", "dataclass": "__post_init__", "struct": "__post_init__"}
+        name = hook_names.get(style or "")
         return None if name is None else getattr(cls, name, None)
     hook = cls.model_post_init
     is_pydantics = inspect.unwrap(hook).__qualname__ in ("BaseModel.model_post_init", "init_private_attributes")
@@ -134,7 +144,9 @@ def field_names(cls: Any) -> list[str]:
     style = style_of(cls)
     if style in ("dataclass", "attrs"):
         return [field.name for field in (dataclasses.fields(cls) if style == "dataclass" else cls.__attrs_attrs__)]
-    return [*(cls.model_fields if style == "model" else cls.__struct_fields__ if style == "struct" else cls._fields)]
+    if style == "model":
+        return [*cls.model_fields]
+    return [*(cls.__struct_fields__ if style == "struct" else cls._fields)]
 
 
 class Field(NamedTuple):
@@ -155,6 +167,8 @@ class Field(NamedTuple):
 
 @dataclasses.dataclass
 class _Constant:
+    """A default factory that returns a new deep copy of one value, so that no two records share a mutable default."""
+
     value: Any
 
     def __call__(self) -> Any:
@@ -167,6 +181,7 @@ def constant(value: object) -> Callable[[], Any]:
 
 
 def _is_constant(factory: Any) -> bool:
+    """Whether a default factory surely returns an equal value at every call, and so on every node."""
     if isinstance(factory, _Constant):
         return True
     if isinstance(factory, types.FunctionType):  # such as `lambda: ["new"]`, which uses no name
@@ -183,7 +198,8 @@ def fields_of(hint: Any) -> list[Field]:
     style = style_of(cls)
     if style == "model":
         return list(_model_fields(cls))
-    hints, known = hints_of(cls, cls.__name__), parameters(hint)
+    hints = hints_of(cls, cls.__name__)
+    known = parameters(hint)
     return [
         Field(name, key, fill_in(hints.get(name, Any), known), default)
         for name, key, default in _declared_fields(cls, style, hints)
@@ -191,13 +207,15 @@ def fields_of(hint: Any) -> list[Field]:
 
 
 def _declared_fields(cls: Any, style: Style | None, hints: dict[str, Any]) -> Iterator[tuple[str, str, Any]]:
-    """Yield the name, the key and the default of each field."""
+    """Yield the name, the key and the default factory of each field of a record that is no model. A required field has
+    None.
+    """
     if style == "struct":
         for field in msgspec().structs.fields(cls):
-            yield field.name, field.encode_name, _default(field, msgspec().NODEFAULT)
+            yield field.name, field.encode_name, _default_factory(field, msgspec().NODEFAULT)
     elif style == "dataclass":
         for field in dataclasses.fields(cls):
-            yield field.name, field.name, _default(field, dataclasses.MISSING)
+            yield field.name, field.name, _default_factory(field, dataclasses.MISSING)
     elif style == "attrs":
         for field in cls.__attrs_attrs__:
             is_required = field.default is sys.modules["attr"].NOTHING
@@ -212,13 +230,18 @@ def _declared_fields(cls: Any, style: Style | None, hints: dict[str, Any]) -> It
             yield name, name, _Constant(cls._field_defaults[name]) if name in cls._field_defaults else None
 
 
-def _default(field: Any, missing: object) -> Any:
+def _default_factory(field: Any, missing: object) -> Any:
+    """Return the default factory of a dataclass's or Struct's field; None if it is required.
+
+    `missing` is the value with which that library marks an absent default.
+    """
     if field.default_factory is not missing:
         return field.default_factory
     return None if field.default is missing else _Constant(field.default)
 
 
 def _model_fields(cls: Any) -> Iterator[Field]:
+    """Yield the fields of a pydantic model. Raises `ConfigError` if an annotation names an undefined class."""
     if not cls.__pydantic_complete__:  # it names a class that was defined after it
         try:
             cls.model_rebuild()
@@ -227,5 +250,7 @@ def _model_fields(cls: Any) -> Iterator[Field]:
     for name, field in cls.model_fields.items():
         default: Any = None if field.is_required() else field.default_factory or _Constant(field.default)
         hint = fill_in(field.annotation, {})
-        labels = [it for it in field.metadata if isinstance(it, str)]  # pydantic moves them out of `Annotated`
+        labels = [
+            marker for marker in field.metadata if isinstance(marker, str)
+        ]  # pydantic moves them out of `Annotated`
         yield Field(name, name, cast("Any", Annotated)[hint, labels[0]] if labels else hint, default)

@@ -17,8 +17,10 @@ HEADER: Final = b"\xda\x00"
 """Comes before the length of the text. msgspec writes a shorter header, so no `str` is taken for a time."""
 
 ZONED: Final = re.compile(HEADER + rb"[\x19\x20](\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{6})?[+-]\d\d:\d\d)")
+"""Matches an encoded datetime with an offset, and captures its text."""
 
 _REAL: Final = (unfrozen(datetime, "datetime"),)
+"""The real `datetime` class. It is in a tuple, because freezegun replaces global variables that hold it."""
 
 
 class Zoned(datetime.datetime):
@@ -27,14 +29,21 @@ class Zoned(datetime.datetime):
     __slots__ = ()
 
     def lowered(self) -> Any:
+        """Return what msgspec is to encode for this datetime, so that it keeps its offset."""
         return keep_offset(datetime.datetime.combine(self, self.timetz()))
 
 
 def keep_offset(value: Any) -> Any:
-    """Lower a datetime. RFC 3339 has whole minutes only, so one with another offset stays a timestamp."""
-    if type(value) not in _REAL and type(value := thawed(value)) not in _REAL:
-        return value
-    if not (offset := value.utcoffset()) or offset.seconds % 60:
+    """Return a datetime with an offset from UTC as encoded text, for msgspec to insert; any other value as it is.
+
+    RFC 3339 has whole minutes only, so a datetime with another offset stays a timestamp.
+    """
+    if type(value) not in _REAL:
+        value = thawed(value)
+        if type(value) not in _REAL:
+            return value
+    offset = value.utcoffset()
+    if not offset or offset.seconds % 60:
         return value
     module = msgspec()
     text = module.to_builtins(value).encode()
@@ -42,7 +51,10 @@ def keep_offset(value: Any) -> Any:
 
 
 def in_utc(data: bytes) -> bytes:
-    """Return an encoded value with timestamps for its times. Only compare the result: `bytes` in it may be damaged."""
+    """Return encoded data with a timestamp in place of each datetime that has an offset.
+
+    Only compare the result, and never decode it: a `bytes` value in it that looks like such a datetime is damaged.
+    """
     return ZONED.sub(_timestamp, data) if HEADER in data else data
 
 
@@ -50,6 +62,7 @@ def encode_in_utc(value: object) -> bytes:
     """Encode builtin types, with a timestamp for each `Zoned`."""
 
     def lower(time: Zoned) -> Any:
+        """Serve as msgspec's `enc_hook`: return a `Zoned` as an encoded timestamp."""
         return msgspec().Raw(in_utc(bytes(time.lowered())))
 
     data: bytes = msgspec().msgpack.encode(value, enc_hook=lower)
@@ -57,6 +70,7 @@ def encode_in_utc(value: object) -> bytes:
 
 
 def _timestamp(found: re.Match[bytes]) -> bytes:
+    """Return the MessagePack timestamp for a match of `ZONED`, or the matched bytes if they are no valid datetime."""
     try:
         data: bytes = msgspec().msgpack.encode(_REAL[0].fromisoformat(found[1].decode()))
     except ValueError:
@@ -65,5 +79,8 @@ def _timestamp(found: re.Match[bytes]) -> bytes:
 
 
 def row_number(key: str | int) -> int:
-    """Return a hash of a key, which is nearly always different for two rows. `Rows` computes the same one."""
+    """Return a hash of a table's key, which is nearly always different for two rows.
+
+    Replicas use it to identify the row in which they differ. `Rows` computes the same one.
+    """
     return crc32(str(key).encode("utf-8", "surrogatepass"))

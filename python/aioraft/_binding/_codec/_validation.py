@@ -1,5 +1,11 @@
-"""Lowers the arguments of a call, on the caller. It refuses an instance that would be read as something else, and
-validates builtin types as the declared type. An instance is not validated again.
+"""Validates the arguments of a call in the caller's process, while it *lowers* them into values that msgspec can
+encode.
+
+It rejects an instance that would be read back as something else, and validates builtin types as the declared type. An
+instance is not validated again.
+
+A *record* is a class with declared fields, such as a dataclass, and a *model* is one of pydantic. A record that is
+encoded as an array is a *row*. A function that lowers values of one type is a *lowerer*.
 """
 
 from __future__ import annotations
@@ -29,9 +35,12 @@ _RESERVED_KEYS: Final = frozenset({TAG, UNSET_KEY})
 
 
 def looks_up(key: str = "", *, expected: str = "", stored: str = "") -> Callable[[F], F]:
-    """Name the arguments of a method that have a `Role`, below its `@command` or `@query`."""
+    """Return a decorator that names the parameters of a method that have each `Role`. Put it below `@command` or
+    `@query`.
+    """
 
     def mark(function: F) -> F:
+        """Store the roles on the function, for `roles_of`."""
         function.__dict__["_roles"] = {key: "key", expected: "expected", stored: "stored"}
         return function
 
@@ -39,20 +48,25 @@ def looks_up(key: str = "", *, expected: str = "", stored: str = "") -> Callable
 
 
 def roles_of(function: Callable[..., Any]) -> dict[str, Role]:
+    """Return the roles that `looks_up` has given to a function's parameters, by their names."""
     return getattr(function, "_roles", {})
 
 
 class Validation(Lowering):
-    """Its functions raise ValueError with the place of the fault, or whatever the application's validators raise."""
+    """Builds lowerers that also validate. They raise ValueError with the path of the invalid part, or whatever the
+    application's validators raise.
+    """
 
     def __init__(self, root: Schema, roles: Sequence[Role | None], *, keeps_unset: bool) -> None:
         """`roles` are those of the parts of `root`, if that is a tuple of arguments."""
         super().__init__(keeps_unset=keeps_unset)
-        self._roles = {part: role for it, role in zip(root.parts.values(), roles, strict=False) for part in it.walk()}
+        arguments = zip(root.parts.values(), roles, strict=False)
+        self._roles = {part: role for argument, role in arguments for part in argument.walk()}
         self._covered = {part for record in root.walk() if record.style is not None for part in record.walk()}
         """The types that are validated as a part of another one."""
 
     def of(self, schema: Schema) -> Lower:
+        """Return the lowerer for a type. It first checks an enum's class, or runs the type's pydantic validator."""
         if schema.kind == "enum":
             return functools.partial(_check_enum, schema)
         if not self._has_validator(schema):
@@ -62,10 +76,16 @@ class Validation(Lowering):
         except importlib.import_module("pydantic").PydanticUserError:  # it contains a class that pydantic does not know
             return super().of(schema)
         self._covered |= {*schema.walk()} - {schema}
-        lower, is_key = super().of(schema), self._roles.get(schema) == "key"
-        instances = tuple(cls for it in schema.members if it.scalar or it.style for cls in classes_of(it))
+        lower = super().of(schema)
+        is_key = self._roles.get(schema) == "key"
+        instances = tuple(
+            cls for member in schema.members if member.scalar or member.style for cls in classes_of(member)
+        )
 
         def validate_and_lower(value: Any) -> Any:
+            """Validate a value, unless it is an instance already, and lower it. A key that fails validation is taken as
+            it is.
+            """
             try:
                 value = value if isinstance(value, instances) else validate(value)
             except ValueError:
@@ -76,18 +96,29 @@ class Validation(Lowering):
         return validate_and_lower
 
     def _has_validator(self, schema: Schema) -> bool:
-        # Text for a URL was not read.
+        """Whether pydantic must validate this type here: not if an enclosing type covers it, or its `Role`
+        exempts it.
+        """
+        # A scalar such as a URL is validated anyway: text that is given for it cannot be a value that was read.
         is_as_read = self._roles.get(schema) in ("expected", "stored") and schema.scalar is None
         return schema.validated_as is not None and schema not in self._covered and not is_as_read
 
-    def _has_work(self, schema: Schema) -> bool:
-        return bool(schema.style) or schema.kind == "enum" or self._has_validator(schema) or super()._has_work(schema)
+    def _needs_lowering(self, schema: Schema) -> bool:
+        """Whether this type needs a conversion or a check. Records and enums always need a check."""
+        return (
+            bool(schema.style)
+            or schema.kind == "enum"
+            or self._has_validator(schema)
+            or super()._needs_lowering(schema)
+        )
 
-    def _part(self, schema: Schema, key: str) -> Lower:
-        lower = super()._part(schema, key)
+    def _part_lowerer(self, schema: Schema, key: str) -> Lower:
+        """Return the lowerer for the field or item type under `key`, whose errors name that field or position."""
+        lower = super()._part_lowerer(schema, key)
         step = f".{key}" if schema.style else f"[{key}]"
 
         def lower_part(value: Any) -> Any:
+            """Lower the part, and add its step to the path in any ValueError."""
             try:
                 return lower(value)
             except ValueError as error:
@@ -95,42 +126,58 @@ class Validation(Lowering):
 
         return lower if lower is unchanged or schema.kind in ("list", "dict") else lower_part
 
-    def _record(self, schema: Schema, *, as_builtin: bool) -> Lower:
-        lower, cls, admit = super()._record(schema, as_builtin=as_builtin), schema.cls, self._admission(schema)
-        if schema.style == "model":  # it asks `_admission` itself
+    def _record_lowerer(self, schema: Schema, *, as_builtin: bool) -> Lower:
+        """Return the lowerer for a record, which first checks or converts a value that is not exactly of the record's
+        class.
+        """
+        lower = super()._record_lowerer(schema, as_builtin=as_builtin)
+        cls = schema.cls
+        precheck = self._record_precheck(schema)
+        if schema.style == "model":  # its lowerer calls `_record_precheck` itself
             return lower
-        if schema.style == "typed dict":  # `admit` refuses every other record
-            return lambda value: lower(value if style_of(value.__class__) is None else admit(value))
-        return lambda value: lower(value if type(value) is cls else admit(value))
+        if schema.style == "typed dict":  # `precheck` refuses every other record
+            return lambda value: lower(value if style_of(value.__class__) is None else precheck(value))
+        return lambda value: lower(value if type(value) is cls else precheck(value))
 
-    def _admission(self, record: Schema) -> Callable[[Any], Any]:
+    def _record_precheck(self, record: Schema) -> Callable[[Any], Any]:
+        """Return the function that creates the record from builtin types, or checks that an instance fits it."""
         # Made when it is first needed, so after the functions for the record's fields.
-        creator = functools.cache(lambda: self._creator(record))
+        creator = functools.cache(lambda: self._record_creator(record))
 
-        def admit(value: Any) -> Any:
+        def precheck(value: Any) -> Any:
+            """Return the value as a checked instance of the record."""
             instance = creator()(value) if style_of(value.__class__) is None else value
             _check_instance(record, instance)
             return instance
 
-        return admit
+        return precheck
 
-    def _creator(self, schema: Schema) -> Callable[[Any], Any]:
+    def _record_creator(self, schema: Schema) -> Callable[[Any], Any]:
         """Return the function that makes a record from builtin types, with its validators, hook and factories."""
         if hasattr(schema.cls, "__pydantic_validator__"):
-            validate, is_root = _validator(schema.hint), getattr(schema.cls, "__pydantic_root_model__", False)
+            validate = _validator(schema.hint)
+            is_root = getattr(schema.cls, "__pydantic_root_model__", False)
 
             def create_by_pydantic(value: Any) -> Any:
+                """Let pydantic validate the value, after removing a union's `TAG` and unwrapping the dict of a root
+                model.
+                """
                 if value.__class__ is dict and value.get(TAG) == schema.name:
                     value = {key: item for key, item in value.items() if key != TAG}
                 is_wrapped = is_root and value.__class__ is dict and [*value] == ["root"]
                 return validate(value["root"] if is_wrapped else value)
 
             return create_by_pydantic
-        parts = {key: (self._part(schema, key), Reading().of(part)) for key, part in schema.parts.items()}
-        make, hook = bare_maker(schema), hook_of(schema.cls)
+        parts = {key: (self._part_lowerer(schema, key), Reading().of(part)) for key, part in schema.parts.items()}
+        make = bare_maker(schema)
+        hook = hook_of(schema.cls)
 
         def create(value: Any) -> Any:
-            given, values = _given_fields(schema, value), dict[str, Any]()
+            """Convert each given field by encoding and decoding it, fill in defaults, and run the validators and the
+            hook.
+            """
+            given = _given_fields(schema, value)
+            values = dict[str, Any]()
             for field in schema.fields:
                 if field.key in given:
                     lower, read = parts[field.key]
@@ -148,27 +195,42 @@ class Validation(Lowering):
 
         return create
 
-    def _member(self, union: Schema, member: Schema) -> Lower:
-        lower = super()._member(union, member)
+    def _member_lowerer(self, union: Schema, member: Schema) -> Lower:
+        """Return the lowerer for one member of a union. For a dict, it rejects one that looks like a
+        labelled member.
+        """
+        lower = super()._member_lowerer(union, member)
         if not union.labels or classes_of(member) != (dict,):
             return lower
 
         def lower_dict(value: Any) -> Any:
+            """Lower a dict, unless the decoder would take it for another member's label and value."""
             if is_labelled(value):
                 raise ValueError(f"a dict of `{TAG}` and `{VALUE_KEY}` would be read as another member of `{union}`")
             return lower(value)
 
         return lower_dict
 
-    def _no_member(self, union: Schema) -> Lower:
-        records = {member: self._member(union, member) for member in union.members if member.style is not None}
+    def _non_member_lowerer(self, union: Schema) -> Lower:
+        """Return the lowerer for a value whose class is not in the union, such as a dict that stands for one of its
+        records.
+        """
+        records = {member: self._member_lowerer(union, member) for member in union.members if member.style is not None}
         takes_all = any(member.kind == "Any" for member in union.members)
 
         def lower_builtin(value: Any) -> Any:
+            """Lower a dict or list as the one record of the union that it fits. Reject a record of another class.
+
+            Any other value is left for the decoder to check.
+            """
             cls = value.__class__
             if style_of(cls) is not None and records and not takes_all:
                 raise ValueError(f"Expected `{union}`, got `{cls.__name__}`")
-            kind = "record" if issubclass(cls, dict) else "row" if issubclass(cls, (list, tuple)) else None
+            kind: str | None = None
+            if issubclass(cls, dict):
+                kind = "record"
+            elif issubclass(cls, (list, tuple)):
+                kind = "row"
             candidates = [record for record in records if record.kind == kind]
             if not candidates or takes_all:
                 return value
@@ -191,20 +253,26 @@ class Validation(Lowering):
 
 
 def _may_be(record: Schema, value: Any) -> bool:
+    """Whether a dict could stand for this record, by its tag or else by its keys. Any list could stand for a row."""
     if record.kind == "row":
         return True
     if TAG in value:
         return bool(value[TAG] == record.name)
     if "tag" in record.detail:
-        return bool(value.get(record.detail["tag"][0]) == record.detail["tag"][1])
+        tag_key, tag = record.detail["tag"]
+        return bool(value.get(tag_key) == tag)
     aliases = [field.validation_alias for field in getattr(record.cls, "model_fields", {}).values()]
     return all(key in record.parts or key in aliases for key in value)
 
 
 def _given_fields(schema: Schema, value: Any) -> dict[str, Any]:
-    """Return the fields in the dict or list that stands for a record, by their keys."""
+    """Return the fields in the dict or list that stands for a record, by their keys.
+
+    Raises ValueError if it has the wrong type, length or tag, or unknown fields that the record forbids.
+    """
     tag = dict([schema.detail["tag"]] if "tag" in schema.detail else [])
-    keys, is_map = [*tag, *schema.parts], schema.kind == "record"
+    keys = [*tag, *schema.parts]
+    is_map = schema.kind == "record"
     if not issubclass(value.__class__, dict if is_map else (list, tuple)):
         raise ValueError(f"Expected `{'object' if is_map else 'array'}`, got `{value.__class__.__name__}`")
     if not is_map and len(value) > len(keys):
@@ -219,16 +287,21 @@ def _given_fields(schema: Schema, value: Any) -> dict[str, Any]:
 
 
 def _check_enum(schema: Schema, value: Any) -> Any:
+    """Return `value`, unless it is a member of another enum than the declared one: then raise ValueError."""
     if type(value) is not schema.cls and isinstance(value, enum.Enum):
         raise ValueError(f"Expected `{schema}`, got `{type(value).__name__}`")
     return value
 
 
 def _check_instance(schema: Schema, value: Any) -> None:
+    """Raise ValueError unless `value` is an instance of the record's class that can be stored without
+    losing a field.
+    """
     cls = value.__class__
     if not issubclass(cls, classes_of(schema)):
         raise ValueError(f"Expected `{schema}`, got `{cls.__name__}`")
-    declared, extra = field_names(schema.cls), getattr(value, "__pydantic_extra__", None) or ()
+    declared = field_names(schema.cls)
+    extra = getattr(value, "__pydantic_extra__", None) or ()
     for name in (*field_names(cls), *(() if schema.has_extra else extra)):
         if name not in declared:
             raise ValueError(f"{cls.__name__}.{name} would be lost in `{schema}`: declare `{schema} | {cls.__name__}`")
@@ -245,6 +318,9 @@ def _validator(hint: Any) -> Callable[[Any], Any]:
     options = {"by_name": True} if "by_name" in inspect.signature(run).parameters else {}
 
     def validate(value: object) -> Any:
+        """Return the validated value. Raise pydantic's first error as a ValueError, outside the handler, so it has no
+        context.
+        """
         try:
             return run(value, **options)
         except pydantic.ValidationError as error:

@@ -4,6 +4,9 @@
 `writer` also limits how deeply values are nested. msgspec recurses until the stack is full, and `apply` has less stack
 left than the code that proposes a command. So that code could encode a value that `apply` cannot. Such a value would
 stop every node, and would stop it again whenever it restarts and replays its log.
+
+A *record* is a class with declared fields, such as a dataclass. To *lower* a value is to convert it into one that
+msgspec can encode. A *level* is one step of nesting.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from ._composite_decoding import Reading, native_decoder
 from ._lowering import Lower, LoweredKey, Lowering, encoder, lower_untyped, unchanged
 from ._model_decoding import mirrored_decoder
 from ._schemas import Schema, schema_of
-from ._type_hints import hints_of, is_model, msgspec
+from ._type_hints import Field, hints_of, is_model, msgspec
 from ._validation import Role, Validation
 
 __all__ = [
@@ -56,7 +59,7 @@ def decoder(hint: Any) -> Callable[[bytes], Any]:
 
 
 decoder_of: Callable[[Any], Callable[[bytes], Any]] = functools.cache(decoder)
-"""As `decoder`, for the fixed types of aioraft's own messages and entries."""
+"""A cached `decoder`, for the fixed types of aioraft's own messages and entries."""
 
 _mirrored_decoder: Final = functools.lru_cache(1024)(mirrored_decoder)
 """Shared, because every table of every group asks for one."""
@@ -69,12 +72,15 @@ def builtin(data: bytes) -> Any:
 
 @functools.cache
 def _any_decoder() -> Callable[[bytes], Any]:
+    """Return the decoder that gives builtin types. It is made at its first use, which imports msgspec."""
     return Reading().builtin
 
 
 def checked_decoder(hint: Any) -> Callable[[bytes], Any]:
-    """As `decoder`, but the function also refuses a value that lacks a field whose default would differ between nodes.
-    Other missing fields are encoded with their defaults afterwards. It is slower.
+    """Return a slower `decoder`, which also rejects a value that lacks a field whose default would differ between
+    nodes.
+
+    Other missing fields are set to their defaults, so that they are encoded afterwards.
     """
     return Reading(sets_defaults=True).of(schema_of(hint))
 
@@ -96,9 +102,9 @@ def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
     except ConfigError:
         for record in root.walk():
             _check_no_init_var(record)
-        fields = [(it, field) for it in root.walk() for field in it.fields]
+        fields = [(record, field) for record in root.walk() for field in record.fields]
         # The smallest type that fails is the cause.
-        for record, field in sorted(fields, key=lambda it: len([*it[0].parts[it[1].key].walk()])):
+        for record, field in sorted(fields, key=_size_of_field_type):
             _check_supported(field.hint, f"{record}.{field.name}")
         raise
     if not sets and _has_bare_set(root):
@@ -107,8 +113,17 @@ def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
         )
 
 
+def _size_of_field_type(record_and_field: tuple[Schema, Field]) -> int:
+    """Return how many types the type of a record's field contains, including itself."""
+    record, field = record_and_field
+    return len([*record.parts[field.key].walk()])
+
+
 def _check_no_init_var(schema: Schema) -> None:
-    for name, hint in hints_of(schema.cls, schema.name).items() if schema.style == "dataclass" else ():
+    """Raise `ConfigError` if this is a dataclass with an `InitVar`, for which msgspec's own error would be unclear."""
+    if schema.style != "dataclass":
+        return
+    for name, hint in hints_of(schema.cls, schema.name).items():
         if dataclasses.InitVar in (hint, hint.__class__):
             raise ConfigError(
                 f"{schema}.{name} is an InitVar, which is not stored: make it a field, or an argument of a classmethod"
@@ -116,15 +131,19 @@ def _check_no_init_var(schema: Schema) -> None:
 
 
 def _has_bare_set(schema: Schema) -> bool:
+    """Whether a type contains a set that is not inside a record."""
     return schema.style is None and (schema.is_set or any(map(_has_bare_set, schema.parts.values())))
 
 
 _supported: Final = weakref.WeakSet[Schema]()
-"""The methods of an object repeat a few types, and checking each anew takes a third of its creation."""
+"""The types that have passed `_check_supported`. The methods of an object repeat a few types, and checking each again
+would take a third of its creation."""
 
 
 def _check_supported(hint: Any, what: str) -> None:
-    inspect, root = msgspec().inspect, schema_of(hint)
+    """Raise `ConfigError`, about `what`, if the type has a part that can be neither encoded by msgspec nor lowered."""
+    inspect = msgspec().inspect
+    root = schema_of(hint)
     if root in _supported:
         return
     try:
@@ -150,14 +169,18 @@ def has_floats(hint: Any) -> bool:
 
 def _native_parts(hint: Any) -> Iterator[Any]:
     """Yield msgspec's description of each part of a type that it handles."""
-    inspect, root = msgspec().inspect, schema_of(hint)
+    inspect = msgspec().inspect
+    root = schema_of(hint)
     for native in [hint] if root.is_native else [schema.hint for schema in root.walk() if schema.is_native]:
         yield from _type_parts(inspect.type_info(native), inspect)
 
 
 def _type_parts(root: Any, inspect: Any) -> Iterator[Any]:
-    """Yield a type and all types that it contains, each once. Types may contain each other."""
-    stack, seen = [root], set[int]()
+    """Yield msgspec's description of a type, and of all types that it contains, each once. `inspect` is
+    `msgspec.inspect`.
+    """
+    stack = [root]
+    seen = set[int]()
     while stack:
         part = stack.pop()
         if isinstance(part, tuple):
@@ -199,28 +222,37 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = Fals
 
 @functools.cache
 def untyped_writer() -> Callable[[object], bytes]:
+    """Return the shared `writer` for values without a declared type."""
     return writer(Any)
 
 
 def trusting_writer(hint: Any) -> Callable[[object], bytes]:
-    """As `writer`, for values whose levels a caller has counted."""
-    lower, encode = Lowering(keeps_unset=False).of(schema_of(hint)), encoder()
+    """Return a `writer` without the check of the nesting depth, for values whose depth the caller has checked."""
+    lower = Lowering(keeps_unset=False).of(schema_of(hint))
+    encode = encoder()
     return encode if lower is unchanged else lambda value: encode(lower(value))
 
 
 def argument_writer(
     hint: Any, roles: Sequence[Role | None] = (), *, keeps_unset: bool = True
 ) -> Callable[[object], bytes]:
-    """As `writer`, for what the application passes to a call: see `_validation`."""
+    """Return a `writer` for what the application passes to a call. It also validates the values, and allows fewer
+    levels.
+
+    If `hint` is a tuple of arguments, `roles` marks those that only look up a stored value, and are validated less.
+    """
     schema = schema_of(hint)
     return _writer(hint, Validation(schema, roles, keeps_unset=keeps_unset).of(schema), ARGUMENT_LEVELS_MAX)
 
 
 def _has_fixed_depth(root: Schema) -> bool:
-    """Whether a type has no class that msgspec encodes itself, and neither contains itself nor takes any value."""
+    """Whether all values of a type are nested only a few levels deep, so that their depth needs no check.
+
+    That is so if it has no class that msgspec encodes itself, and neither contains itself nor takes any value.
+    """
     level = {root}
     for _ in range(ARGUMENT_LEVELS_MAX // 2):
-        if any(it.kind in ("Any", "other") or it.has_extra or (it.style and it.is_native) for it in level):
+        if any(part.kind in ("Any", "other") or part.has_extra or (part.style and part.is_native) for part in level):
             return False
         level = {part for schema in level for part in schema.parts.values()}
         if not level:
@@ -229,12 +261,16 @@ def _has_fixed_depth(root: Schema) -> bool:
 
 
 def _writer(hint: Any, lower: Lower, levels_max: int) -> Callable[[object], bytes]:
+    """Return the function that lowers a value with `lower` and encodes it, with a check of its depth if the type needs
+    one.
+    """
     encode = encoder()
     if _has_fixed_depth(schema_of(hint)):
         return encode if lower is unchanged else lambda value: encode(lower(value))
     probe = _nested_lists(2 * levels_max)  # twice as deep as the limit: tests whether enough stack is left
 
     def write(value: object) -> bytes:
+        """Encode a lowered value. Raises TypeError if it is nested too deeply."""
         try:
             data = encode(value)
             # Each level begins with a byte outside `_NON_CONTAINER_BYTES`. So few such bytes mean few levels.
@@ -250,6 +286,7 @@ def _writer(hint: Any, lower: Lower, levels_max: int) -> Callable[[object], byte
         return write
 
     def lower_and_write(value: object) -> bytes:
+        """Lower and encode a value. If lowering overflows the stack because the value is too deep, raise TypeError."""
         try:
             lowered = lower(value)
         except RecursionError:
@@ -282,15 +319,17 @@ def _is_deeper(value: object, levels_max: int) -> bool:
             elif isinstance(container, (list, tuple, set, frozenset)):
                 children += container
             else:
-                children += _fields(container)
+                children += _nested_values(container)
         level = [part for part in children if type(part) not in PLAIN]
         if not level:
             return False
     return True
 
 
-def _fields(value: Any) -> Iterable[Any]:
-    """Return the values in an object that the codec encodes."""
+def _nested_values(value: Any) -> Iterable[Any]:
+    """Return the values inside an object that is no builtin container, such as a record's fields, to
+    measure its depth.
+    """
     if isinstance(value, raw()):
         return [decoder(Any)(value)]
     if isinstance(value, LoweredKey):
@@ -300,4 +339,7 @@ def _fields(value: Any) -> Iterable[Any]:
     if is_model(value.__class__):
         return cast("dict[str, Any]", lower_untyped(value)).values()
     names: Iterable[str] = getattr(value, "__struct_fields__", ()) or getattr(value, "__dataclass_fields__", ())
-    return [getattr(value, name, None) for name in names or (one.name for one in getattr(value, "__attrs_attrs__", ()))]
+    return [
+        getattr(value, name, None)
+        for name in names or (attribute.name for attribute in getattr(value, "__attrs_attrs__", ()))
+    ]

@@ -1,7 +1,7 @@
-"""Forms that former releases use. They are translated here, so that other modules know today's forms only.
+"""Translates to and from the formats of earlier releases, so that other modules need to know only the current ones.
 
-| module | what |
+| module | what it does |
 |---|---|
-| `errors` | errors, as released nodes send them and released clients read them |
-| `checks` | keeps the check of a replay readable after a rollback |
+| `errors` | translates errors as released nodes send them, and as released clients read them |
+| `checks` | keeps the stored check of a replay readable after a rollback to an earlier release |
 """

@@ -1,6 +1,7 @@
-"""Keeps the check of a replay readable for former releases. Otherwise a replay would fail after a rollback.
+"""Keeps the stored check of a replay readable for earlier releases. Otherwise a replay would fail after a rollback.
 
-A part of the state is *revised* if they reach another state there after the same commands. They must not compare it.
+A *check* has two digests for each part of the state: first one of its declared type, then one of its content. A part is
+*revised* if earlier releases reach another state there after the same commands. They must not compare it.
 """
 
 from __future__ import annotations
@@ -11,11 +12,14 @@ from typing import Final, TypeAlias
 _Parts: TypeAlias = Mapping[str, Sequence[int]]
 
 REVISED: Final = 2**40
-"""Added to the number of a revised part's type."""
+"""Added to the digest of a revised part's type, to mark that part."""
 
 
 def parts_for_check(parts: _Parts) -> dict[str, _Parts]:
-    """Put the revised parts under a key that former releases ignore, since they would take them for changed types."""
+    """Return the keys of a check that hold these digests.
+
+    The revised parts go under a key that earlier releases ignore, since they would take them for changed types.
+    """
     return {
         "parts": {part: digest for part, digest in parts.items() if digest[0] < REVISED},
         "revised": {part: digest for part, digest in parts.items() if digest[0] >= REVISED},
@@ -23,6 +27,9 @@ def parts_for_check(parts: _Parts) -> dict[str, _Parts]:
 
 
 def parts_in_check(check: Mapping[str, _Parts], ours: _Parts) -> _Parts:
-    """Undo `parts_for_check`. Leave out the parts that were revised since."""
+    """Return the digests in a stored check, undoing `parts_for_check`.
+
+    Leave out the parts that are revised in `ours`, the current digests, but were not when the check was stored.
+    """
     parts = {**check.get("parts", {}), **check.get("revised", {})}
-    return {part: it for part, it in parts.items() if part not in ours or ours[part][0] != it[0] + REVISED}
+    return {part: digest for part, digest in parts.items() if part not in ours or ours[part][0] != digest[0] + REVISED}

@@ -1,7 +1,8 @@
-"""Errors as released nodes send them, and as released clients read them.
+"""Translates errors as released nodes send them, and as released clients read them.
 
-Some refusals have no code in those releases, so their sentences are part of the protocol. No other module decides by
-the text of an error.
+Some errors have no code in those releases, so their sentences are part of the protocol, and must not change. The
+`says_*` functions recognize them. Other modules match the text of errors too, among them `_web/_error_responses.py` and
+`_cli/_connect.py`.
 """
 
 from __future__ import annotations
@@ -27,23 +28,29 @@ _MODULES: Final = {
 
 
 def module_on_wire(kind: type) -> str:
-    """Return the module under which messages and receipts name an exception: the one that released clients know."""
+    """Return the module name under which an exception class is sent and stored: the one that released clients know."""
     module = former_name(kind.__module__)
     return _MODULES.get(module, module)
 
 
 def to_client(error: MemoryLimitError) -> NotCommittedError:
-    """Return the error that a node sends instead. Clients of older releases lack its class, and know its base."""
+    """Return the error that a node sends in place of a `MemoryLimitError`.
+
+    Clients of older releases lack that class, and know its base. The second argument lets newer ones restore it.
+    """
     return NotCommittedError(str(error), MemoryLimitError.__name__)
 
 
 def from_node(error: NotCommittedError) -> NotCommittedError:
-    """Undo `to_client`; return any other error as it is."""
+    """In a client: undo `to_client`, and return any other error as it is."""
     return MemoryLimitError(str(error)) if error.args[1:] == (MemoryLimitError.__name__,) else error
 
 
 def says_never_fits(error: MemoryLimitError) -> bool:
-    """With a further argument, released clients would no longer recognise the class. Reads count too."""
+    """Whether deleting data would not help: the command would not fit into an empty store, or a read is too large.
+
+    Only the text can say so: with a further argument, released clients would no longer recognize the class.
+    """
     return NEVER_FITS in str(error) or IN_PAGES in str(error)
 
 
@@ -53,10 +60,16 @@ def says_result_unsendable(error: Exception) -> bool:
 
 
 def says_id_retired(refusal: RaftError) -> bool:
-    """Whether a release without the kind "retired" means that."""
+    """Whether a node has rejected a request because the ID belongs to a removed member.
+
+    Older releases lack the `AdminError` kind "retired", and say so only in the text.
+    """
     return "this id is retired" in str(refusal)
 
 
 def says_replica_stopped(obstacle: str | None) -> bool:
-    """`GROUP_STOPPED_REASON` in src/core/node/clients/group_routing.rs."""
+    """Whether the reason why a client cannot reach a group is that the host's replica of it has stopped.
+
+    The text is `GROUP_STOPPED_REASON` in src/core/node/clients/group_routing.rs.
+    """
     return "has stopped" in (obstacle or "")

@@ -1,20 +1,26 @@
-"""The local route: a node's copy of a log.
+"""A node's replica of one log: applies its entries to the state, and serves reads from that state.
 
-| module | what |
+The *driver* is the Rust side of a replica (`DriverHandle`). It runs Raft, and calls into these modules.
+
+| module | what it does |
 |---|---|
-| `_replica`, `_replica_context` | `Replica` wires a state to a core; what it knows of its node |
-| `_applier` | the interface of what applies the entries |
-| `_compared_machine` | the applier of an application's state machine |
-| `_database_machine`, `_database_queries` | keep the loop responsive if it has a database: for writes, for reads |
-| `_writer_thread` | runs that database's checkpoints and slow writes |
-| `_result_copies` | encodes its results in time, if it runs beside objects |
-| `_upgrades` | calls its `upgrade`, and says whether the members allow an upgrade |
-| `_scheduled_commands` | proposes its scheduled commands |
-| `_machine_record`, `_missing_machine_guard` | whether a directory has a state machine; stops a node that lacks its peers' |
+| `_replica` | connects a state to a driver, and serves the calls of this process and of clients |
+| `_replica_context` | tells a running replica about its node and the other members |
+| `_applier` | defines the interface of the object that applies the entries |
+| `_compared_machine` | applies entries to the application's state machine, and checks it for divergence |
+| `_database_applier` | does the same for a state machine with a database, without blocking the event loop |
+| `_database_queries` | runs the queries of that database, the slow ones in threads |
+| `_writer_thread` | runs a checkpoint or a slow write of that database in a thread |
+| `_result_copies` | encodes a state machine's results before later entries can change them |
+| `_upgrades` | calls the state machine's `upgrade`, and checks whether the members allow an upgrade |
+| `_scheduled_commands` | proposes the state machine's scheduled commands when they are due |
+| `_machine_record` | stores whether a data directory belongs to a state machine |
+| `_missing_machine_guard` | stops a node that lacks the state machine that its peers have |
 | `_machine_health` | collects what the status shows about the state machines of a node |
-| `_watched_queries`, `_watch_refresh` | keeps its watched answers current; paces that, also for objects |
-| `_client_waits` | stands in for the clients that wait for news |
+| `_watched_queries` | runs watched queries again when the state changes, and wakes their watchers |
+| `_watch_refresh` | limits the share of the event loop that watched queries take |
+| `_watch_result_cache` | keeps the last answer of a watched query, if it is small or recent |
+| `_client_waits` | serves the long polls of clients |
 | `_snapshots` | takes and restores snapshots |
-| `_checks` | compares copies, and checks a replay |
-| `_stale_read_guard` | hides a state machine whose copy has ended |
+| `_checks` | detects divergence between replicas, and after a replay |
 """

@@ -1,4 +1,8 @@
-"""`Applier`: what applies the entries of a replica. The replica knows nothing else about its state."""
+"""`Applier`: the interface of the object that applies a replica's committed entries to its state.
+
+A `Replica` knows its state only through this interface. The *driver* is the Rust side of the replica, which runs Raft
+and passes the entries on. The default methods suit a plain state machine; replicated objects override them.
+"""
 
 from __future__ import annotations
 
@@ -23,15 +27,19 @@ from ._replica_context import ReplicaContext
 
 
 class Applier(abc.ABC):
-    """`ComparedMachine` is that of a state machine. The objects layer registers its own with `make_applier`."""
+    """Applies the entries of one replica, and answers requests about the resulting state.
+
+    `ComparedMachine` implements this for a state machine. The objects layer registers its own with `make_applier`.
+    """
 
     own: StateMachine[Any] | None
     """The application's state machine, if it has one."""
     copies: StateComparison
+    """Compares this replica's state with the other replicas, to detect divergence."""
     has_digests: bool
-    """Whether copies can be compared without a command, by their states alone."""
+    """Whether the state has digests, so that replicas can be compared without the result of a command."""
     backend: Backend | None = None
-    """That of the replica's route."""
+    """Serves the calls of replicated objects on this replica; None if it has only a state machine."""
     restored: asyncio.Event | None = None
     """Exists while a thread restores the state, and is set when that has ended."""
 
@@ -39,27 +47,33 @@ class Applier(abc.ABC):
 
     @abc.abstractmethod
     def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> object:
-        """Return the object whose `apply`, `snapshot` and `restore` the core calls (`bridge/state_machine`)."""
+        """Return the object whose `apply`, `snapshot` and `restore` the driver calls (`bridge/state_machine`).
+
+        `route` is the replica. `replay` checks the replay after a restart, and `raised` records the entries for which
+        `apply` raises; each is None if the replica has no such check.
+        """
 
     def attach(self, context: ReplicaContext) -> None:  # noqa: B027 - a state machine needs nothing of its node
-        """The core runs."""
+        """Receive the context of the replica, once its driver runs."""
 
     def after_upgrade(self) -> None:  # noqa: B027
-        """The state machine's `upgrade` has returned."""
+        """Called after the state machine's `upgrade` has returned, for work that must follow a write."""
 
     def wait_for_descriptors(self, shortage: DescriptorShortage) -> None:  # noqa: B027
-        """An entry was rolled back. Have the core apply it again once descriptors are free."""
+        """Called after an entry was rolled back for lack of file descriptors. Have the driver apply it again once some
+        are free.
+        """
 
     @abc.abstractmethod
     def hide_state(self) -> None:
-        """The copy has ended. Make direct reads of its state raise an error."""
+        """Make direct reads of the state raise an error, because the replica has ended and its state is now stale."""
 
     # The state
 
     @property
     def is_midway(self) -> bool:
-        """Whether an entry is applied only in part, so that the state must not be shown (rule C8), or a
-        snapshot is (rule C9).
+        """Whether an entry (rule C8) or a snapshot (rule C9) is applied only in part, so that no read may see the
+        state.
         """
         return self.restored is not None
 
@@ -67,24 +81,31 @@ class Applier(abc.ABC):
     def digests_for_check(self) -> tuple[Digests, bool]:
         """Return digests of the parts of the state, and whether these are all parts."""
 
-    # The verdict on this build (rule E8). A state machine has passed all its checks once its node has started.
+    # The check that this build can read the stored state (rule E8).
+    # A state machine has passed all its checks once its node has started.
 
     async def check_build(self) -> None:  # noqa: B027
         """Raise `FatalError` if this build cannot read the state. Called once the state is restored."""
 
     @property
     def awaits_verdict(self) -> bool:
-        """Whether other members must not count on this node yet (rule H3)."""
+        """Whether this build has yet to be checked against the stored state. Until then, other members must not count
+        this node toward fault tolerance (rule H3).
+        """
         return False
 
     @property
     def may_refuse_build(self) -> bool:
-        """Whether the node must not be ready yet."""
+        """Whether the check of this build against the stored state may still fail, so that the node must not report
+        that it is ready.
+        """
         return False
 
     @property
     def has_unaccepted_build(self) -> bool:
-        """Whether this copy of a group has refused the node's build, or is about to judge it (rule E21)."""
+        """Whether this replica of a group has rejected the node's build as incompatible with its state, or is about to
+        check that (rule E21).
+        """
         return False
 
     def types_digest(self) -> int:
@@ -94,23 +115,32 @@ class Applier(abc.ABC):
     # Clients and operators. The commands and queries of the state machine need none of these.
 
     def answer(self, question: bytes, *, has_workers: bool) -> object:
-        """Return the answer to a client's question. See `NodeParts.has_workers`."""
+        """Return the answer to a client's encoded query about replicated objects. Without objects, raise `ConfigError`.
+
+        `has_workers` says whether clients on this host may share the node's memory limit.
+        """
         raise ConfigError(NO_OBJECTS)
 
     def admits(self, commands: list[bytes]) -> bool:
-        """Return whether all these unchecked commands of a client may be proposed."""
+        """Return whether all these commands for replicated objects may be proposed, which a client has sent without
+        checking them first. Without objects, none may.
+        """
         return False
 
     async def wait_for_news(self, question: bytes) -> bytes:
-        """Return the encoded answer to a client's wait, once there is one."""
+        """Serve a client's long poll on replicated objects: wait until it has an answer, and return that encoded.
+        Without objects, raise `ConfigError`.
+        """
         raise ConfigError(NO_OBJECTS)
 
     async def describe(self, collector: Collector, place: InGroup) -> None:  # noqa: B027
-        """Add what operators see of the state to the node's contents."""
+        """Add the state's objects to the inventory that the node shows to operators. `place` names this replica's
+        group.
+        """
 
 
 class Collector(Protocol):
-    """Collects the `Contents` of a node."""
+    """Collects the inventory of a node (`Contents`) from its replicas, for the dashboard and the command line."""
 
     found: Contents
 
@@ -118,7 +148,10 @@ class Collector(Protocol):
         """Call this before each row, so that other tasks can run."""
 
     def add_builds(self, place: InGroup, digests_of: Callable[[int], dict[str, str] | None]) -> None:
-        """List the builds of the members. The function gets the id of one, and returns None if it is unknown."""
+        """Add the builds of the members of the group `place` to the inventory.
+
+        `digests_of` takes a member ID, and returns a digest of each object in that member's build, or None if unknown.
+        """
 
 
 @functools.singledispatch

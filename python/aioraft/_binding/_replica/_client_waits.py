@@ -1,6 +1,7 @@
-"""`ClientWaits`: serves the *waits* of a copy's clients, which are queries that get an answer only when there is news.
+"""`ClientWaits`: serves the *waits* of a replica's clients: long polls, which are answered only when something has
+changed.
 
-A task stands in for each, and waits exactly as a caller on this node would.
+A task stands in for each wait, and waits exactly as a caller on this node would.
 """
 
 from __future__ import annotations
@@ -16,42 +17,50 @@ from .._wire._outcomes import Encoded, of_error, of_result
 
 
 class ClientWaits:
-    """The waits at one copy, by their tokens."""
+    """The pending waits at one replica, by the tokens with which the driver (the Rust side) identifies them."""
 
-    __slots__ = ("_core", "_early", "_tasks", "_wait_for_news")
+    __slots__ = ("_driver", "_early_requests", "_tasks", "_wait_for_news")
 
     def __init__(self, wait_for_news: Callable[[bytes, QueryCaller], Awaitable[tuple[bytes, int | None]]]) -> None:
-        """`wait_for_news` returns the encoded answer to a wait, with its index unless that is the applied one."""
+        """`wait_for_news` waits for the answer to a request, and returns it encoded. It also returns the log index of
+        the answer, or None for the current applied index.
+        """
         self._wait_for_news = wait_for_news
-        self._core: DriverHandle | None = None
-        self._early: dict[int, tuple[QueryCaller, bytes | None]] = {}
-        """What has arrived before the node has started."""
+        self._driver: DriverHandle | None = None
+        self._early_requests: dict[int, tuple[QueryCaller, bytes | None]] = {}
+        """The requests that have arrived before `attach`, by token."""
         self._tasks: dict[int, asyncio.Task[None]] = {}
 
     def attach(self, driver: DriverHandle) -> None:
-        self._core = driver
-        while self._early:
-            self.handle(*self._early.popitem()[1])
+        """Receive the driver once the node has started, and handle the requests that have arrived before."""
+        self._driver = driver
+        while self._early_requests:
+            _, (caller, question) = self._early_requests.popitem()
+            self.handle(caller, question)
 
     def handle(self, caller: QueryCaller, question: bytes | None) -> None:
-        """Begin a wait. Without a `question`, end it: the client has cancelled it, or is gone."""
+        """Begin a wait for the encoded request `question`. With None, end it: the client has cancelled it,
+        or is gone.
+        """
         token = caller.token
-        if self._core is None:
-            self._early[token] = caller, question
+        if self._driver is None:
+            self._early_requests[token] = caller, question
         elif question is not None:
-            serving = start_task(self._serve(self._core, caller, question))
+            serving = start_task(self._serve(self._driver, caller, question))
             if not serving.done():  # an eager task may have ended already
                 self._tasks[token] = serving
         elif task := self._tasks.pop(token, None):
             task.cancel()
 
     async def _serve(self, driver: DriverHandle, caller: QueryCaller, question: bytes) -> None:
-        token, index = caller.token, None
+        """Wait for the answer to one request, and send it to the client, or send the error that the wait has raised."""
+        token = caller.token
+        index = None
         try:
-            news, index = await self._wait_for_news(question, caller)
-            answer = of_result(Encoded(None, news))
+            encoded_answer, index = await self._wait_for_news(question, caller)
+            answer = of_result(Encoded(None, encoded_answer))
         except (NodeClosedError, FatalError):
-            return  # the client repeats the wait at its next node
+            return  # the client retries the wait at its next node
         except Exception as error:
             answer = of_error(to_client(error) if isinstance(error, MemoryLimitError) else error)
         finally:

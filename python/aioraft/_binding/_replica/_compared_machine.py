@@ -1,8 +1,14 @@
-"""`ComparedMachine`: the `Applier` of the application's state machine, which is also what the core calls."""
+"""`ComparedMachine`: applies entries to the application's state machine, and checks its state for divergence.
+
+The driver (the Rust side of a replica) calls this wrapper in place of the state machine. It looks up several attributes
+by name (src/python/bridge/state_machine), also private ones.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import functools
 import inspect
 import itertools
 import logging
@@ -12,7 +18,7 @@ from typing import Any, cast
 
 from ..._core import Entry, TrackedEntries
 from .. import _objects_layer
-from .._errors import BuildRefusal
+from .._errors import BuildRefusal, FatalError
 from .._hooks import is_deferred_work
 from .._log._route import Route
 from .._state_machine import StateMachine, _overrides, has_snapshot, is_durable, is_refusal
@@ -25,7 +31,6 @@ from ._checks._replay_check import ReplayCheck
 from ._checks._state_comparison import StateComparison
 from ._machine_record import MANUAL_PAGE
 from ._snapshots import OBJECTS_MAGIC, restore_in_thread
-from ._stale_read_guard import hide_machine
 
 _entry_kind = operator.attrgetter("kind")
 
@@ -41,7 +46,9 @@ class ObjectsMissing(BuildRefusal):
 
 
 def remedy_for_objects(*, can_have_objects: bool) -> str:
-    """Say what to do about replicated objects in the log of a node that has only a state machine."""
+    """Return the advice for the error of a node that has only a state machine, but finds replicated objects
+    in its log.
+    """
     if can_have_objects:
         return (
             "start it with the same objects= as the process that stored them. For ready-made ones, objects={} will do"
@@ -63,13 +70,13 @@ class _TrackedBatch(list[Entry]):
     def __iter__(self) -> Iterator[Entry]:
         return TrackedEntries(super().__iter__(), is_exact=False)
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        """An application's pickles must not refer to this class."""
+    def __reduce__(self) -> tuple[type[list[Entry]], tuple[list[Entry]]]:
+        """Pickle as a plain list, because an application's pickles must not refer to this class."""
         return list, (self[:],)
 
 
 class ComparedMachine(Applier):
-    """Wraps the application's state machine for the Rust core, and compares its state with that of the other nodes.
+    """Wraps the application's state machine for the driver, and compares its state with that of the other nodes.
 
     The state machine sees only the entries of `Node.propose`. The state is compared after the first of them in each
     period of 20 seconds.
@@ -77,26 +84,42 @@ class ComparedMachine(Applier):
 
     def __init__(self, machine: StateMachine[Any]) -> None:
         self.copies = StateComparison(f"{type(machine).__name__}.apply", encode_report)
+        """Exchanges digests of the state with the other replicas."""
         self.replay: ReplayCheck | None = None
         self._raised: ApplyFailures | None = None
         self.route: Route | None = None
         self.own = self._machine = machine
         self.has_digests = _overrides(machine, "state_digest")
         self.own_apply = machine.apply
-        """The core calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""
-        self.query, self.snapshot = machine.query, machine.snapshot
-        self.make_durable, self.durable_applied = machine.make_durable, machine.durable_applied
+        """The driver calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""
+        self.query = machine.query
+        self.snapshot = machine.snapshot
+        self.make_durable = machine.make_durable
+        self.durable_applied = machine.durable_applied
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> ComparedMachine:
-        self.route, self.replay, self._raised = route, replay, raised
+        """Store the replica and its checks, where the driver finds them, and return this wrapper for the driver to
+        call.
+        """
+        self.route = route
+        self.replay = replay
+        self._raised = raised
         return self
 
     def hide_state(self) -> None:
-        hide_machine(self._machine)
+        """Make every read of the state machine's attributes raise `FatalError`, because its replica has ended.
 
-    def apply(self, entry: Entry) -> Any:
+        It must never show a stale value, and the only cheap way is to change its class. The program holds the state
+        machine, so no proxy can take its place, and a check in its own class would slow down every command.
+        """
+        kind: type = type(self._machine)
+        with contextlib.suppress(TypeError):  # its class allows no subclass
+            object.__setattr__(self._machine, "__class__", _unreadable_subclass(kind))
+
+    def apply(self, entry: Entry) -> object:
+        """Apply one entry, and return its result. Record an exception, and compare the state if that is due."""
         if entry.kind != APPLICATION:
-            self._receive(entry)
+            self._handle_other_entry(entry)
             return None
         try:
             result = self.own_apply(entry)
@@ -115,14 +138,15 @@ class ComparedMachine(Applier):
         results: list[Any] = []
         begin = 0
         for position, entry in enumerate(entries):
-            is_note = entry.kind != APPLICATION
-            if not is_note and entry.timestamp_ns < self.copies.due_ns:
+            is_internal = entry.kind != APPLICATION
+            if not is_internal and entry.timestamp_ns < self.copies.due_ns:
                 continue
-            end = position if is_note else position + 1
-            results += self._apply_batch(entries[begin:end]) if begin < end else ()
+            end = position if is_internal else position + 1
+            if begin < end:
+                results += self._apply_batch(entries[begin:end])
             begin = position + 1
-            if is_note:
-                self._receive(entry)
+            if is_internal:
+                self._handle_other_entry(entry)
                 results.append(None)
             else:
                 self._compare(entry, results[-1])
@@ -131,25 +155,36 @@ class ComparedMachine(Applier):
         return [*results, *self._apply_batch(entries[begin:])] if begin < len(entries) else results
 
     def _apply_batch(self, entries: Sequence[Entry]) -> Any:
+        """Pass commands to the state machine's `apply_batch`, record the exceptions among its results, and return those
+        results.
+        """
         results: Any = self._machine.apply_batch(_TrackedBatch(entries))
         if type(results) is not list:
             if inspect.isawaitable(results) or not isinstance(results, Iterable):
-                return cast("object", results)  # the core says what is wrong with it
+                return cast("object", results)  # the driver says what is wrong with it
             results = list(cast("Iterable[object]", results))
-        self._note_raised(entries, cast("list[object]", results))
+        self._record_failures(entries, cast("list[object]", results))
         return cast("object", results)
 
-    def _note_raised(self, entries: Sequence[Entry], results: list[object]) -> None:
+    def _record_failures(self, entries: Sequence[Entry], results: list[object]) -> None:
+        """Record which entries have an exception as their result, so that the nodes can compare that too."""
         for entry, result in zip(entries, results, strict=False):
             if isinstance(result, Exception):
                 self.copies.note_raised(entry, result)
 
     def _is_refusal(self, _: Entry, error: BaseException) -> bool:
-        """Called by the core, which does not log a declared exception."""
+        """Return whether the state machine has declared `error` with `raises=`. The driver does not log such an
+        exception.
+        """
         return is_refusal(self._machine, error)
 
     def _restore_in_steps(self, data: Any) -> Iterator[asyncio.Future[object]]:
-        """See `_snapshots.restore`."""
+        """Restore a snapshot, given as bytes or as an iterator of chunks. Yield the futures for which the driver must
+        wait.
+
+        If the state machine's `restore` returns a function, that runs in a thread, and `restored` makes reads wait for
+        it.
+        """
         self.copies.restart()
         if type(data) is not bytes:
             first: list[bytes] = list(itertools.islice(data, 1))
@@ -177,18 +212,31 @@ class ComparedMachine(Applier):
 
     @property
     def _can_have_objects(self) -> bool:
+        """Whether this state machine could share its log with replicated objects: it has snapshots, and is not durable
+        by itself.
+        """
         return has_snapshot(self._machine) and not is_durable(self._machine)
 
     def digests_for_check(self) -> tuple[Digests, bool]:
+        """Return the digest of `state_digest()` for the check of a replay, and whether there is one to
+        cover the state.
+        """
         state = self._machine.state_digest()
         digest = None if state is None else value_digest(state)
         name = f"{type(self._machine).__name__}.state_digest()"
-        return ({}, False) if digest is None else ({name: (0, digest)}, True)
+        if digest is None:
+            return {}, False
+        return {name: (0, digest)}, True
 
-    def _compare(self, entry: Entry, result: Any) -> None:
+    def _compare(self, entry: Entry, result: object) -> None:
+        """Report the digests of the state and of `result` after this entry to the other replicas."""
         self.copies.compare(entry, lambda: digests_of(self._machine, result))
 
-    def _receive(self, entry: Entry) -> None:
+    def _handle_other_entry(self, entry: Entry) -> None:
+        """Handle an entry that is no command for the state machine. Pass a node's digest report on to the comparison.
+
+        Raises `ObjectsMissing` for a command of a replicated object, which this node cannot apply and must not skip.
+        """
         # A script that started before the service may have declared objects without using them (rule D7).
         if entry.kind == OBJECT and not entry.data.startswith(REGISTER_OBJECTS):
             raise ObjectsMissing(
@@ -200,8 +248,30 @@ class ComparedMachine(Applier):
             self.copies.receive(entry, *report, lambda: digests_of(self._machine, None))
 
 
-def digests_of(machine: StateMachine[Any], result: Any) -> Digests:
+def digests_of(machine: StateMachine[Any], result: object) -> Digests:
+    """Return what replicas compare after an entry: digests of its result and of `state_digest()`, where possible.
+
+    The 0 before each digest stands for the declared type, which only replicated objects have.
+    """
     found = {"what apply returned": value_digest(result)}
     if (state := machine.state_digest()) is not None:  # two nodes without a digest are not known to be equal
         found[STATE_DIGEST_PART] = value_digest(state)
     return {part: (0, digest) for part, digest in found.items() if digest is not None}
+
+
+@functools.cache
+def _unreadable_subclass(kind: type) -> type:
+    """Return a subclass of a state machine's class whose instances raise `FatalError` when an attribute is read."""
+
+    def raise_on_read(machine: object, name: str) -> object:
+        """Serve as `__getattribute__`. Only the attributes that Python and aioraft need stay readable."""
+        if name.startswith(("__", "_aioraft_")):
+            return object.__getattribute__(machine, name)
+        raise FatalError(
+            f"{kind.__name__}.{name}: this replica of the group's state has moved or was replaced: call the group's "
+            "query(), or get its state attribute again",
+            False,
+        )
+
+    members = {"__slots__": (), "__getattribute__": raise_on_read, "__repr__": object.__repr__}
+    return type(kind.__name__, (kind,), members)

@@ -2,6 +2,9 @@
 
 A thread costs ten times as much as a point read. So every query begins on the event loop. If it takes more than a few
 milliseconds there, it is interrupted, and runs again in a thread.
+
+`question` is always the encoded query. A *turn* is one iteration of the event loop. WAL is the database's write-ahead
+log.
 """
 
 from __future__ import annotations
@@ -27,13 +30,14 @@ from .._shortages import (
     run_repeatable,
 )
 from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error, of_result
-from ._database_machine import DatabaseMachine
+from ._database_applier import DatabaseApplier
 from ._watch_refresh import Progress
 
 WAITING_MAX: Final = 256
-"""How many calls may wait for a thread. Watches do not count: each question has one run at most."""
+"""How many calls may wait for a thread. Watches do not count: each watched query has one run at most."""
 
 _CALLER_POLL_S: Final = 0.05
+"""How often a slow query of a client checks whether that client still waits."""
 
 _OVERRUNS_PER_TURN: Final = 2
 """After this many slow queries, no other begins in the same turn of the loop."""
@@ -46,44 +50,62 @@ _LOOP_RETRIES: Final = 3
 """While no thread is free, a query gets up to this many more attempts on the loop, until one has used that CPU time."""
 
 _SLOW_CPU_S: Final = 0.02
-_SLOW_QUESTIONS_MAX: Final = 1024
-"""A question that took this much CPU time goes directly to a thread next time. Its time may be spent in Python code,
+_SLOW_QUERIES_MAX: Final = 1024
+"""A query that took this much CPU time goes directly to a thread next time. Its time may be spent in Python code,
 which cannot be interrupted on the loop."""
 
 
-class Host(Progress, Protocol):
+class QueriedReplica(Progress, Protocol):
     """What the queries need of their `Replica`, whose module imports this one."""
 
     name: str
 
-    def running_driver(self) -> DriverHandle: ...
-    def started_driver(self) -> DriverHandle: ...
-    def check_answer(self, size_bytes: int) -> None: ...
+    def running_driver(self) -> DriverHandle:
+        """Return the replica's Rust side. Raises if it has stopped or is closing."""
+        ...
+
+    def started_driver(self) -> DriverHandle:
+        """Return the replica's Rust side, even if it has stopped."""
+        ...
+
+    def check_answer(self, size_bytes: int) -> None:
+        """Raise `MemoryLimitError` if there is no memory to send a client an answer of this size."""
+        ...
 
 
 class LateAnswer(NamedTuple):
+    """The answer to a query that could not finish at once on the event loop."""
+
     value: object
     applied_index: int
-    """The index of the state from which it comes. The replica may have applied further entries since."""
+    """The applied index of the state that the query has read. The replica may have applied further entries since."""
 
 
 class DatabaseQueries:
-    def __init__(self, host: Host, applier: DatabaseMachine, database: EmbeddedDatabase) -> None:
+    """Runs the queries of one replica's database: `begin` tries one on the loop, and `finish` completes it
+    in a thread.
+    """
+
+    def __init__(self, replica: QueriedReplica, applier: DatabaseApplier, database: EmbeddedDatabase) -> None:
         self.has_threads = database.query_threads > 0
-        self._host, self._applier, self._database = host, applier, database
+        self._replica = replica
+        self._applier = applier
+        self._database = database
         self._free_threads = asyncio.Semaphore(database.query_threads)
         self._running: set[asyncio.Future[object]] = set()
         self._unfinished_calls = 0
         self._client_tasks: set[asyncio.Task[None]] = set()
-        self._slow_questions: dict[int, None] = {}
-        """Their hashes, oldest first."""
+        self._slow_queries: dict[int, None] = {}
+        """The hashes of the queries that were slow in their last run, oldest first."""
         self._queries_in_turn = 0
         self._overruns_in_turn = 0
         self._next_turn = asyncio.Lock()
         self._shortage_warning = ShortageWarning("a slow query")
 
     def close(self) -> None:
-        """The node has ended. Its callers do not wait for threads, which may be running Python code."""
+        """Wake the callers of all running queries, because the node has ended. They must not wait for the threads,
+        which may be running Python code that cannot be interrupted.
+        """
         for run in self._running:
             if not run.done():
                 with contextlib.suppress(RuntimeError):  # the loop is closed
@@ -92,7 +114,8 @@ class DatabaseQueries:
     # On the event loop
 
     def begin(self, question: bytes, has_given_up: Callable[[], bool] = lambda: False) -> object:
-        """Return the answer. With threads, return `UNFINISHED` for a slow query: pass that to `finish`.
+        """Run a query on the event loop, and return its answer. With threads, return `UNFINISHED` if it is slow: then
+        call `finish`.
 
         Without threads, raise `ReadTimeoutError` once the caller `has_given_up`.
         """
@@ -103,7 +126,10 @@ class DatabaseQueries:
         return answer
 
     def _try_on_loop(self, question: bytes) -> object:
-        if hash(question) in self._slow_questions:
+        """Run a query on the event loop for a few milliseconds. Return its answer, or `UNFINISHED` if it needs a
+        thread.
+        """
+        if hash(question) in self._slow_queries:
             return UNFINISHED
         if not runtime.has_threads and runtime.random.getrandbits(1):  # a simulated query takes no time
             return UNFINISHED
@@ -112,7 +138,7 @@ class DatabaseQueries:
                 self._queries_in_turn += 1
                 if self._queries_in_turn <= _SHARED_READ_FROM:
                     self._prepare_shared_read()
-            answer = self._database.query_until(question, _always)
+            answer = self._database.query_until(question, _always_stop)
         except Exception as error:
             if not may_lack_descriptor(error):
                 raise
@@ -123,6 +149,9 @@ class DatabaseQueries:
         return answer
 
     def _prepare_shared_read(self) -> None:
+        """Let the queries of a busy turn share one read transaction: the first schedules its end, and a later one
+        begins it.
+        """
         if self._queries_in_turn == 1:
             asyncio.get_running_loop().call_soon(self._end_shared_read)
         # A read that is open at the end of a checkpoint keeps the WAL from being reset.
@@ -130,13 +159,16 @@ class DatabaseQueries:
             self._database.share_read()
 
     def _end_shared_read(self) -> None:
+        """End the read transaction that the last turn's queries have shared, if any, and reset their count."""
         self._queries_in_turn = 0
         self._database.end_shared_read()
 
     # In a thread
 
     async def finish(self, question: bytes, seconds: float | None) -> object:
-        """Return the answer to a call's query. Raises `ReadTimeoutError` after `seconds`, or if too many wait."""
+        """Complete a slow query in a thread, and return its answer. Raises `ReadTimeoutError` after `seconds`, or if
+        too many queries wait for a thread.
+        """
         limit = asyncio.timeout(seconds)
         try:
             async with limit:
@@ -147,35 +179,48 @@ class DatabaseQueries:
             raise self._deadline_error() from None
 
     async def finish_watched(self, question: bytes) -> LateAnswer:
+        """Complete a slow watched query in a thread. It has no timeout, and does not count toward `WAITING_MAX`."""
         return await self._run(question, is_call=False)
 
     async def _run(self, question: bytes, *, is_call: bool) -> LateAnswer:
-        if self._free_threads.locked() and (answer := await self._retry_on_loop(question)).value is not UNFINISHED:
-            return answer
+        """Complete a query in a thread; if none is free, first try it on the loop again.
+
+        `is_call` is False for a watched query, which is never rejected because too many wait.
+        """
+        if self._free_threads.locked():
+            answer = await self._retry_on_loop(question)
+            if answer.value is not UNFINISHED:
+                return answer
         if is_call and self._unfinished_calls >= self._database.query_threads + WAITING_MAX:
             raise ReadTimeoutError(
-                f"{WAITING_MAX} slow queries are already waiting for a thread on {self._host.name}: try again later, "
-                "or increase query_threads"
+                f"{WAITING_MAX} slow queries are already waiting for a thread on {self._replica.name}: try again "
+                "later, or increase query_threads"
             )
         self._unfinished_calls += is_call
         try:
-            return await self._outwait_shortage(question)
+            return await self._run_despite_shortages(question)
         finally:
             self._unfinished_calls -= is_call
 
     async def _retry_on_loop(self, question: bytes) -> LateAnswer:
-        """A point read must not queue behind reports because it followed one, or because the process was preempted."""
+        """Try a query on the loop a few more times, in later turns. The value is `UNFINISHED` if it really is slow.
+
+        A point read must not queue behind reports because it followed one, or because the process was preempted.
+        """
         async with self._next_turn:
             attempts_left = _LOOP_RETRIES
             while True:
                 await asyncio.sleep(0)
-                await self._host.entry_ended()
-                index, began = self._host.running_driver().applied, runtime.work_time()
-                value, attempts_left = self._try_on_loop(question), attempts_left - 1
+                await self._replica.entry_ended()
+                index = self._replica.running_driver().applied
+                began = runtime.work_time()
+                value = self._try_on_loop(question)
+                attempts_left = attempts_left - 1
                 if value is not UNFINISHED or not attempts_left or runtime.work_time() - began > _QUICK_CPU_S:
                     return LateAnswer(value, index)
 
-    async def _outwait_shortage(self, question: bytes) -> LateAnswer:
+    async def _run_despite_shortages(self, question: bytes) -> LateAnswer:
+        """Run a query in a thread, and retry for as long as the process is out of threads or file descriptors."""
         while True:
             try:
                 answer = await self._run_until_finished(question)
@@ -187,33 +232,41 @@ class DatabaseQueries:
             await asyncio.sleep(RETRY_S)
 
     async def _run_until_finished(self, question: bytes) -> LateAnswer:
-        """A restore, the WAL's limit or a fork can interrupt all reads. They begin again on the newer state."""
-        may_be_blameless = True
+        """Run a query in a thread, and again on the newer state whenever the database interrupts it.
+
+        A restore, the WAL's limit or a fork can interrupt all reads. Another read may have filled the WAL, so only the
+        second interruption for that reason raises `ReadTimeoutError`.
+        """
+        is_first_overflow = True
         while True:
-            read, index, run = await self._start(question)
+            read, index, run = await self._start_in_thread(question)
             try:
                 await until_done(run)
             finally:
                 read.interrupt()
             if (value := run.result()) is not UNFINISHED:
                 return LateAnswer(value, index)
-            if read.has_outgrown_wal and not may_be_blameless:
+            if read.has_outgrown_wal and not is_first_overflow:
                 raise ReadTimeoutError(
-                    f"{self._host.name} interrupted the query twice, because its WAL reached its limit meanwhile: "
+                    f"{self._replica.name} interrupted the query twice, because its WAL reached its limit meanwhile: "
                     "split the query, or run it while there are fewer writes"
                 )
-            may_be_blameless &= not read.has_outgrown_wal
+            is_first_overflow &= not read.has_outgrown_wal
 
-    async def _start(self, question: bytes) -> tuple[PinnedRead, int, asyncio.Future[object]]:
+    async def _start_in_thread(self, question: bytes) -> tuple[PinnedRead, int, asyncio.Future[object]]:
+        """Wait for a free thread, pin the current state, and start the query on it.
+
+        Return the pinned read, the applied index of its state, and the future of the thread.
+        """
         await self._free_threads.acquire()
         with contextlib.ExitStack() as on_error:
             on_error.callback(self._free_threads.release)
-            await self._host.entry_ended()
+            await self._replica.entry_ended()
             # A read that begins during a checkpoint keeps the WAL from being reset.
             if self._applier.checkpoint is not None:
                 await until_done(self._applier.checkpoint)
-                await self._host.entry_ended()
-            index = self._host.running_driver().applied
+                await self._replica.entry_ended()
+            index = self._replica.running_driver().applied
             read = run_repeatable(self._database.pin)
             on_error.callback(read.release)
             cpu_s: list[float] = []
@@ -223,36 +276,44 @@ class DatabaseQueries:
         run.add_done_callback(functools.partial(self._on_thread_ended, hash(question), cpu_s))
         return read, index, run
 
-    def _on_thread_ended(self, question_hash: int, cpu_s: list[float], run: asyncio.Future[object]) -> None:
+    def _on_thread_ended(self, query_hash: int, cpu_s: list[float], run: asyncio.Future[object]) -> None:
+        """Free the thread's slot, and remember whether its query was slow, so that the next run can skip the loop."""
         self._running.remove(run)
         self._free_threads.release()
-        self._slow_questions.pop(question_hash, None)
+        self._slow_queries.pop(query_hash, None)
         if sum(cpu_s) >= _SLOW_CPU_S:
-            self._slow_questions[question_hash] = None
-            if len(self._slow_questions) > _SLOW_QUESTIONS_MAX:
-                del self._slow_questions[next(iter(self._slow_questions))]
+            self._slow_queries[query_hash] = None
+            if len(self._slow_queries) > _SLOW_QUERIES_MAX:
+                del self._slow_queries[next(iter(self._slow_queries))]
 
     def _deadline_error(self) -> ReadTimeoutError:
+        """Return the error for a query that was interrupted because its caller's deadline has passed."""
         return ReadTimeoutError(
-            f"the query did not finish on {self._host.name} by its deadline, and was interrupted: make it faster, or "
-            "give it a longer timeout"
+            f"the query did not finish on {self._replica.name} by its deadline, and was interrupted: make it faster, "
+            "or give it a longer timeout"
         )
 
     # For clients
 
     def begin_for_client(self, question: bytes, caller: QueryCaller) -> object:
-        """Return the answer, or `UNFINISHED` if the client gets its outcome separately."""
+        """Run a client's query, and return its answer. Return `UNFINISHED` if the outcome is sent to the client
+        separately: after a timeout, or when a thread has completed the query.
+        """
         try:
             answer = self.begin(question, caller.has_given_up)
         except ReadTimeoutError as error:
-            self._host.started_driver().time_out_query(caller.token, str(error))
+            self._replica.started_driver().time_out_query(caller.token, str(error))
             return UNFINISHED
         if answer is UNFINISHED:
-            self._client_tasks.add(task := start_task(self._finish_for_client(question, caller)))
+            task = start_task(self._finish_for_client(question, caller))
+            self._client_tasks.add(task)
             task.add_done_callback(self._client_tasks.remove)
         return answer
 
     async def _finish_for_client(self, question: bytes, caller: QueryCaller) -> None:
+        """Complete a client's slow query in a thread, and send the client its answer or error. Stop if the client gives
+        up.
+        """
         query = start_task(self.finish(question, None))
         try:
             while not query.done():
@@ -260,24 +321,26 @@ class DatabaseQueries:
                     raise self._deadline_error()
                 await asyncio.wait([query], timeout=_CALLER_POLL_S)
             if len(answer := of_result(query.result())) > SHORT_ANSWER_BYTES:
-                self._host.check_answer(len(answer))
+                self._replica.check_answer(len(answer))
         except (NodeClosedError, FatalError):
-            return  # the client repeats the query at its next node
+            return  # the client retries the query at its next node
         except ReadTimeoutError as error:
-            self._host.started_driver().time_out_query(caller.token, str(error))
+            self._replica.started_driver().time_out_query(caller.token, str(error))
             return
         except Exception as error:
             answer = of_error(error)
         finally:
             query.cancel()
-        self._host.started_driver().answer_wait(caller.token, answer)
+        self._replica.started_driver().answer_wait(caller.token, answer)
 
 
-def _always() -> bool:
+def _always_stop() -> bool:
+    """Serve as the `must_stop` of a query on the loop, which is then interrupted at the database's first check."""
     return True
 
 
 def _run_timed(read: PinnedRead, question: bytes, cpu_s: list[float]) -> object:
+    """Run a query in the current thread, and append the CPU time that it took to `cpu_s`, even if it raises."""
     began = runtime.work_time()
     try:
         return read.run(question)

@@ -1,4 +1,4 @@
-"""`MachineHealth`: collects the `MachineStatus` of a node from the state machines of all its logs."""
+"""`MachineHealth`: collects what a node's status shows about the application's state machines, in all its logs."""
 
 from __future__ import annotations
 
@@ -28,12 +28,17 @@ _IDLE_REPORTS_PER_SCAN: Final = 30
 
 
 class MachineHealth:
-    """The node calls `report` with each of its heartbeats, so this needs no timer, and never visits idle groups."""
+    """Tracks undeclared exceptions, failing schedules, disk usage and migrations, and reports them as a
+    `MachineStatus`.
+
+    The node calls `report` with each of its heartbeats, so this needs no timer, and never visits idle groups.
+    """
 
     def __init__(self, folder: pathlib.Path | None) -> None:
+        """`folder` is the directory of the state machine's files, if it has one."""
         self.readiness: Readiness | None = None
         self._sqlite_releases: dict[int, str] = {}
-        """Only this node's. The core adds those of its peers."""
+        """This node's SQLite release, by its ID. The driver (the Rust side) adds those of the peers."""
         self._database: EmbeddedDatabase | None = None
         self._node_id = 0
         self._has_machine = False
@@ -47,7 +52,10 @@ class MachineHealth:
         self._reported: MachineStatus | None = None
 
     def add_machine(self, machine: StateMachine[Any], group: str | None) -> Callable[[BaseException, int, int], None]:
-        """Return the `Replica.on_exception` for a state machine of the application."""
+        """Register a state machine of `group`, or of the main log with None.
+
+        Return the function that its replica calls with each exception of `apply`, the entry's index and its wall time.
+        """
         self._has_machine = True
         if (migration_status := getattr(type(machine), "_aioraft_migration_status", None)) is not None:
             self._migration_status = functools.partial(migration_status, machine)
@@ -56,6 +64,9 @@ class MachineHealth:
         )
 
     def add_database(self, database: EmbeddedDatabase, node_id: int) -> None:
+        """Register the state machine's database, so that the status shows its SQLite release and its
+        snapshot problems.
+        """
         self._database = database
         self._node_id = node_id
         self._sqlite_releases = {node_id: database.release}
@@ -63,7 +74,10 @@ class MachineHealth:
     def _count_exception(
         self, declared: tuple[type, ...], group: str | None, error: BaseException, index: int, wall_ns: int
     ) -> None:
-        """Only the class of `error` is shown, because its text may quote the command."""
+        """Count an exception of `apply`, unless it is of a `declared` class, and remember it if it is the latest.
+
+        Only the class of `error` is shown, because its text may quote the command.
+        """
         if isinstance(error, declared):
             return
         self._exceptions += 1
@@ -73,13 +87,16 @@ class MachineHealth:
             self._last_exception_ns = wall_ns
 
     def set_schedule_trouble(self, schedule: object, trouble: str | None) -> None:
+        """Record why the scheduled commands of one replica fail, or with None that they work. `schedule` is
+        only a key.
+        """
         if trouble is None:
             self._schedule_troubles.pop(schedule, None)
         else:
             self._schedule_troubles[schedule] = trouble
 
     def report(self, driver: DriverHandle) -> None:
-        """Pass the status to the node's core, if it has changed."""
+        """Pass the status to the node's driver, if it has changed."""
         if not self._has_machine:
             return
         status = MachineStatus(
@@ -98,20 +115,25 @@ class MachineHealth:
             driver.set_machine_status(status)
 
     def _has_recent_exception(self) -> bool:
+        """Whether the entry of the last undeclared exception is less than five minutes old."""
         return self._last_exception is not None and runtime.wall_ns() - self._last_exception_ns < _RECENT_NS
 
     def _describe_snapshots(self) -> str | None:
+        """Return a sentence on why the database cannot produce snapshots, or None if it can."""
         if self._database is None or (reason := self._database.snapshot_trouble()) is None:
             return None
         return f"node {self._node_id} cannot send snapshots or backups, because {reason}"
 
     def _describe_schedules(self) -> str | None:
+        """Return the problem of the first failing schedule, with the number of further ones; None if none fails."""
         first = next(iter(self._schedule_troubles.values()), None)
         others = len(self._schedule_troubles) - 1
         return f"{first} (and {others} more)" if others > 0 else first
 
 
 class _FolderSize:
+    """Measures the total size of a directory's files incrementally, a few files at each status report."""
+
     def __init__(self, folder: pathlib.Path) -> None:
         self._folder = folder
         self._total_bytes = 0
@@ -126,12 +148,14 @@ class _FolderSize:
             self._idle_reports += 1
             if applied_index == self._scanned_index and self._idle_reports < _IDLE_REPORTS_PER_SCAN:
                 return self._total_bytes
-            self._scan, self._scanned_index = _file_sizes(self._folder), applied_index
+            self._scan = _file_sizes(self._folder)
+            self._scanned_index = applied_index
             self._scanned_bytes = self._idle_reports = 0
         sizes = list(itertools.islice(self._scan, _FILES_PER_REPORT))
         self._scanned_bytes += sum(sizes)
         if len(sizes) < _FILES_PER_REPORT:
-            self._scan, self._total_bytes = None, self._scanned_bytes
+            self._scan = None
+            self._total_bytes = self._scanned_bytes
         return max(self._total_bytes, self._scanned_bytes)
 
 

@@ -1,4 +1,5 @@
-"""`MachineRecord`: whether a data directory belongs to a state machine (rule D7).
+"""`MachineRecord`: stores whether a data directory belongs to a state machine, so that a node without one cannot start
+there and discard its commands (rule D7).
 
 It is one word in the file `STATE_MACHINE`. Releases before 0.5.0 neither write nor read that file.
 """
@@ -24,7 +25,7 @@ class MachineMissing(BuildRefusal):
 
 
 class MachineRecord(enum.Enum):
-    """The values are a stored format."""
+    """What is known about the state machine of a data directory. The values are a stored format."""
 
     UNDECIDED = "undecided"
     """Only nodes without a state machine have run here. They may have been scripts that started before the service."""
@@ -37,7 +38,8 @@ class MachineRecord(enum.Enum):
 
     @classmethod
     def read(cls, data_dir: str) -> MachineRecord | None:
-        """Return None if there is no readable record. Unknown content counts as `REQUIRED`, which loses no data.
+        """Return the record of a data directory, or None if it has no readable one. Unknown content counts as
+        `REQUIRED`, which loses no data.
 
         Raises OSError if no file descriptor is free: a caller would replace a record that it takes for missing.
         """

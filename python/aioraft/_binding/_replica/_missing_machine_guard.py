@@ -1,9 +1,13 @@
-"""`MissingMachineGuard` keeps a running node without a state machine from discarding another member's commands (rule D7).
+"""`MissingMachineGuard` keeps a running node without a state machine from discarding another member's commands (rule
+D7).
 
 In a cluster without any state machine, a command of `Node.propose` is rejected, and the nodes continue. But a script
 that starts before its service, in an empty directory, cannot tell such a cluster from one whose other members apply
 that command. So the node decides by its peers. They state what they have in the handshake, which precedes all entries
 that they send.
+
+A *digest report* is the entry in which a node sends the others the digests of its state. Releases before 0.5.0 state
+nothing in the handshake, but their reports show whether they have a state machine.
 """
 
 from __future__ import annotations
@@ -23,13 +27,18 @@ from ._checks._digests import RAISED_PART
 from ._machine_record import MANUAL_PAGE, MachineMissing, MachineRecord
 
 _REPORT_REQUEST: Final = encode_report(0, json.dumps(DigestReport(0, {})).encode())
-"""Nodes without objects understand only this form. It names no sender, which would count as such a node."""
+"""The entry that asks all nodes for a digest report, in the only form that nodes without objects understand. It names
+no sender, because the others would take that sender for a node without objects."""
 
 _REQUEST_TIMEOUT_S: Final = 5.0
 
 
 class MachinePresence(enum.IntEnum):
-    """What a node states in its handshake. The same as `MachinePresence` in src/core/messages/handshake.rs."""
+    """Whether a node has a state machine, as it states in its handshake: none, one alone, or one with replicated
+    objects.
+
+    The same as `MachinePresence` in src/core/messages/handshake.rs.
+    """
 
     UNSTATED = 0
     ABSENT = 1
@@ -38,6 +47,8 @@ class MachinePresence(enum.IntEnum):
 
 
 class MissingMachineGuard:
+    """On a node without a state machine: stops that node if a peer has one and a command for it arrives."""
+
     def __init__(self, node_id: int, data_dir: str | None, *, may_be_script: bool) -> None:
         """`may_be_script`: the node runs under `from_env`, so another program may share its directory."""
         self._node_id = node_id
@@ -51,21 +62,31 @@ class MissingMachineGuard:
         """Whether each node's last digest report came from a state machine. Needed for releases before 0.5.0."""
 
     def connect(self, driver: DriverHandle) -> None:
-        """Call this before the core starts."""
-        self._core = driver
+        """Receive the driver (the Rust side of the replica), which knows the peers' handshakes. Call this before it
+        starts.
+        """
+        self._driver = driver
 
     def check_command(self, entry: Entry) -> None:
-        """Call this before rejecting a command. Raises `MachineMissing` if another member can apply it."""
+        """Check that this node may reject a command for a state machine. Raises `MachineMissing` if a peer can apply
+        it.
+
+        At the first such command, try to confirm that the cluster has no state machine, or else ask the peers.
+        """
         self._stop_if_peer_has_machine(entry.index)
         if self._is_confirmed or self._first_rejected is not None:
             return
         self._first_rejected = entry.index
-        doubtful = self._try_to_confirm()
-        if doubtful:
+        uncertain_peers = self._try_to_confirm()
+        if uncertain_peers:
             asyncio.get_running_loop().call_soon(self._request_reports)
 
     def receive_note(self, node: int, report: bytes | None) -> None:
-        """Handle a node's digest report, or without one, the announcement of its new run. Raises `MachineMissing`."""
+        """Learn from a node's digest report whether it has a state machine. With None, that node has restarted: forget
+        it.
+
+        Raises `MachineMissing` if it has one, and this node has already rejected a command.
+        """
         if self._is_confirmed or node == self._node_id:
             return
         if report is None:
@@ -79,27 +100,30 @@ class MissingMachineGuard:
         """Raise `RaftError` if a snapshot would discard a command that an unreachable voter may have applied."""
         if self._is_confirmed or self._first_rejected is None:
             return
-        doubtful = self._try_to_confirm()
-        if doubtful and self._may_be_script:
+        uncertain_peers = self._try_to_confirm()
+        if uncertain_peers and self._may_be_script:
             asyncio.get_running_loop().call_soon(self._request_reports)
             raise RaftError(
                 f"entry {plain_index(self._first_rejected)} is a command for a state machine, which this node lacks, "
-                f"and node {doubtful[0]} may have: the entry is kept until that node connects or is removed"
+                f"and node {uncertain_peers[0]} may have: the entry is kept until that node connects or is removed"
             )
 
     def peers_without_objects(self) -> list[int]:
-        """Return the nodes that would stop at a command of a replicated object."""
-        return [peer for peer, stated in self._core.stated_machines() if stated == MachinePresence.ALONE]
+        """Return the peers that have only a state machine, and so would stop at a command of a replicated object."""
+        return [peer for peer, stated in self._driver.stated_machines() if stated == MachinePresence.ALONE]
 
     def _known_peers(self) -> dict[int, bool]:
         """Return whether each node has a state machine, as far as this run knows."""
         known = {} if self._is_confirmed else dict(self._reported)
-        for peer, stated in self._core.stated_machines():
+        for peer, stated in self._driver.stated_machines():
             if stated != MachinePresence.UNSTATED:
                 known[peer] = stated != MachinePresence.ABSENT
         return known
 
     def _stop_if_peer_has_machine(self, index: int) -> None:
+        """Raise `MachineMissing` for the command at `index`, which stops this node, if any peer is known to have a
+        state machine.
+        """
         for peer, has_machine in self._known_peers().items():
             if has_machine:
                 self._store(MachineRecord.REQUIRED)  # the next run may replay the command before that peer connects
@@ -111,23 +135,26 @@ class MissingMachineGuard:
     def _try_to_confirm(self) -> list[int]:
         """Record that the cluster has no state machine, or else return the nodes that may have one."""
         known = self._known_peers()
-        doubtful = {peer for peer, _ in self._core.stated_machines() if known.get(peer, True)}
-        for peer in self._core.status()["peers"]:
+        uncertain_peers = {peer for peer, _ in self._driver.stated_machines() if known.get(peer, True)}
+        for peer in self._driver.status()["peers"]:
             # A voter that is not connected may have restarted with a state machine.
             if peer["votes"] and not peer["connected"]:
-                doubtful.add(peer["id"])
-        if not doubtful:
+                uncertain_peers.add(peer["id"])
+        if not uncertain_peers:
             self._is_confirmed = True
             self._store(MachineRecord.NONE)
-        return sorted(doubtful)
+        return sorted(uncertain_peers)
 
     def _request_reports(self) -> None:
-        """Ask the peers of earlier releases. If this fails, the next snapshot asks again."""
+        """Request digest reports if a peer has stated nothing in its handshake. If this fails, the next snapshot asks
+        again.
+        """
         with contextlib.suppress(RaftError):
-            if any(stated == MachinePresence.UNSTATED for _, stated in self._core.stated_machines()):
-                ignore_failure(self._core.propose(_REPORT_REQUEST, _REQUEST_TIMEOUT_S, NOTE))
+            if any(stated == MachinePresence.UNSTATED for _, stated in self._driver.stated_machines()):
+                ignore_failure(self._driver.propose(_REPORT_REQUEST, _REQUEST_TIMEOUT_S, NOTE))
 
     def _store(self, record: MachineRecord) -> None:
+        """Write `record` into the data directory, if there is one, for this node's next run."""
         if self._data_dir is not None:
             with contextlib.suppress(OSError):  # without the record, the next run decides by its peers again
                 record.write(self._data_dir)

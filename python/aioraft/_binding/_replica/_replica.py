@@ -1,4 +1,9 @@
-"""`Replica`: a node's copy of a log, be it the first group or another one."""
+"""`Replica`: a node's replica of one log, either the main log or that of a group.
+
+It connects three things: the state, the `Applier` that applies entries to it, and the *driver*, the Rust side that runs
+Raft. As a `Route`, it serves the calls of this process; it also answers the queries of clients. A *plain* index is one
+without the epoch in its upper bits, and `question` is always an encoded query.
+"""
 
 from __future__ import annotations
 
@@ -44,56 +49,62 @@ from ._checks._snapshot_check import SnapshotCheck
 from ._checks._state_comparison import StateComparison
 from ._client_waits import ClientWaits
 from ._compared_machine import ComparedMachine
-from ._database_machine import DatabaseMachine
+from ._database_applier import DatabaseApplier
 from ._database_queries import DatabaseQueries
 from ._machine_health import MachineHealth
 from ._missing_machine_guard import MissingMachineGuard
 from ._replica_context import ReplicaContext
-from ._scheduled_commands import Schedule
+from ._scheduled_commands import CommandScheduler
 from ._upgrades import Upgrades
 from ._watched_queries import WatchedQueries
 
 
 class NodeParts(NamedTuple):
-    """What all copies on a node share."""
+    """What all replicas on a node share."""
 
     id: int
     data_dir: str | None
     checks: CheckSchedule | None
-    """None without a data directory."""
+    """Schedules the digests that a replay is checked against; None without a data directory."""
     answer: Callable[[NodeQuery], object]
+    """Answers a client's query about the node itself."""
     has_workers: bool
-    """Whether clients on its machine may share its memory. One takes twice an answer's size to receive it."""
+    """Whether clients on the node's host may share its memory. A client takes twice an answer's size to receive it."""
     is_in_test: bool
     """Whether to make the checks that cost too much for production."""
     context: contextvars.Context
-    """That of the node's start. The copy of a group is made within some caller's, of which its tasks are no part."""
+    """The context in which the node started, for a replica's background tasks. A group's replica is created inside some
+    call, whose context those tasks must not inherit."""
     health: MachineHealth
 
 
 class Placement(NamedTuple):
-    """What sets the copy of a further group apart."""
+    """Identifies the group of a replica, and links it to its node. The replica of the main log has none."""
 
     first: Replica
+    """This node's replica of the main log."""
     id: int
     kind: str
     path: str
-    """Its kind and name, with a slash."""
+    """The group's kind and name, as "kind/name"."""
     is_common: bool
+    """Whether every node has a replica of this group."""
     leftovers: Callable[[], Leftovers]
+    """Returns the lock claims that this node's earlier replicas of the group have left."""
 
 
 class Replica(Route):
-    """The local route. It wires an `Applier` to a core, with the comparison of its state and the check of its replay.
+    """The local route to a log. It connects an `Applier` to a driver, and sets up the checks for divergence.
 
-    Call `open`, and `attach` once the core runs.
+    Call `open`, and `attach` once the driver runs.
     """
 
     node: NodeParts
     copies: StateComparison
+    """Compares this replica's state with the other replicas."""
     context: ReplicaContext
     upgrades: Upgrades
-    """Also used by the core."""
+    """Runs the state machine's version upgrades. The driver looks this attribute up by name."""
     database_queries: DatabaseQueries | None = None
     """Set if the state machine has an embedded database."""
     machine_guard: MissingMachineGuard | None = None
@@ -107,31 +118,37 @@ class Replica(Route):
         group: Placement | None = None,
         log: Log | None = None,
     ) -> None:
-        """With `log`, it is to replace the route of that one."""
-        beside = group.first if group is not None else None if log is None else log.route
+        """`name` is for errors. With `log`, the new replica is to replace that log's route; otherwise it gets a new
+        log.
+        """
+        beside: Route | None = None
+        if group is not None:
+            beside = group.first
+        elif log is not None:
+            beside = log.route
         super().__init__(name, config, beside, 0 if group is None else group.id)
         self.machine = machine
         self.replay: ReplayCheck | None = None
         """Set if the state is checked after a restart. It must not be shown before."""
         self.is_fault: Callable[[BaseException], bool] | None = None
-        """If set, the core asks it about each exception of `apply`, and stops the node for a fault of the machine."""
-        self.keep_outcome: Callable[[Any, bool], bytes | None] | None = None
-        """If set, the core calls it for each command with a key, and keeps what it returns."""
+        """If set, the driver calls it with each exception of `apply`, and stops the node for a fault of this host."""
+        self.keep_outcome: Callable[[object, bool], bytes | None] | None = None
+        """If set, the driver calls it for each command with a key, and keeps what it returns."""
         self.on_exception: Callable[[BaseException, int, int], None] | None = None
-        """If set, the core calls it with each exception that is a command's result, its index and its wall time."""
-        self.schedule: Schedule | None = None
+        """If set, the driver calls it with each exception that is a command's result, its index and its wall time."""
+        self.schedule: CommandScheduler | None = None
         """Set if the state machine has `scheduled_command`."""
         self.on_end: Callable[[], None] | None = None
-        """If set, the core calls it once it has ended, and before the calls that wait for that end."""
-        self.client_waits = ClientWaits(self._wait_for_news)
+        """If set, the driver calls it once it has ended, and before the calls that wait for that end."""
+        self.client_waits = ClientWaits(self._answer_long_poll)
         self._group = group
-        self._is_outdated = False
+        self._is_replaced = False
         self.applier = make_applier(machine, self)
         self.backend = self.applier.backend
         self.serve(log or Log(self))
 
     def serve(self, log: Log) -> None:
-        """Let the back end of this copy call `log`."""
+        """Make `log` the one through which this replica's replicated objects send their calls."""
         self.log = log
         if self.backend is not None:
             self.backend.serve(log)
@@ -139,16 +156,23 @@ class Replica(Route):
     def open(
         self, node: NodeParts, make_driver: Callable[[object, bool, bool], DriverHandle], durable_index: int = 0
     ) -> DriverHandle:
-        """`make_driver` gets what applies the entries, whether that takes batches, and whether it has snapshots.
+        """Set up the checks and helpers that this state needs, and create the driver, which is returned but not
+        started.
+
+        `make_driver` gets what applies the entries, whether that takes batches, and whether it has snapshots.
 
         `durable_index` is the plain index up to which a state that is durable by itself has applied the log.
         """
-        machine, applier, own, group = self.machine, self.applier, self.applier.own, self._group
-        self.node, self.copies = node, applier.copies
+        machine = self.machine
+        applier = self.applier
+        own = self.applier.own
+        group = self._group
+        self.node = node
+        self.copies = applier.copies
         if group is None:
             self.copies.node = node.id
             if applier.has_digests:
-                self.copies.compare_when_quiet()
+                self.copies.compare_when_idle()
         else:
             self.copies.begin_group(group.path, group.first.copies)
             self.clock = asyncio.get_running_loop().time
@@ -169,10 +193,10 @@ class Replica(Route):
         kind = None if group is None else group.kind
         self.upgrades = Upgrades(self.state_machine, self.name, node.id, kind, applier)
         if has_schedule(self.state_machine):
-            self.schedule = Schedule(self, self.version_gate, self.state_machine.scheduled_command, node.health)
+            self.schedule = CommandScheduler(self, self.version_gate, self.state_machine.scheduled_command, node.health)
         for_driver = applier.open(self, self.replay, self.copies.raised)
         self.driver = driver = make_driver(for_driver, has_batch(machine), has_snapshot(machine))
-        if isinstance(applier, DatabaseMachine):
+        if isinstance(applier, DatabaseApplier):
             applier.connect(driver)
             database = machine._aioraft_database()
             node.health.add_database(database, node.id)
@@ -192,36 +216,47 @@ class Replica(Route):
         driver = self.started_driver()
         snapshot_index = plain_index(driver.status()["snapshot_index"])
         if durable_index and durable_index == snapshot_index:
-            # The snapshot of a repair is restored even then (rule E3). Any answer of the core waits behind that.
+            # The snapshot of a repair is restored even then (rule E3). Any answer of the driver waits behind that.
             await driver.locks(0)
         while max(durable_index, plain_index(driver.applied)) < snapshot_index:
             await driver.wait_applied(driver.applied)
 
     def prepare_to_close(self) -> None:
-        """A state that is durable by itself takes no snapshot when it closes, which is when others store this."""
+        """Store for which entries `apply` has raised, if the state is durable by itself.
+
+        Other states store that with the snapshot that they take when they close. A durable one takes none.
+        """
         if self.driver is not None and self.copies.raised is not None and is_durable(self.machine):
             self.copies.raised.store()
 
     def close_state(self, close_folder: Callable[[], None]) -> None:
-        """The core has ended."""
-        if isinstance(self.applier, DatabaseMachine):
+        """Release the state after the driver has ended: stop the row checks, call `close_folder`, and wake slow
+        queries.
+        """
+        if isinstance(self.applier, DatabaseApplier):
             self.applier.pause_checks()
         close_folder()
         if self.database_queries is not None:
             self.database_queries.close()
 
     def attach(self) -> None:
-        driver, group = self.started_driver(), self._group
+        """Finish the setup once the driver runs: create the context, pass it to the helpers, and start the schedule.
+
+        The replica of the main log creates the node's memory budget, which the groups share.
+        """
+        driver = self.started_driver()
+        group = self._group
         if group is None:
-            node_driver, budget, is_common = (
-                driver,
-                Budget(self.node.id, driver, self.config, self.node.health.report),
-                True,
-            )
+            node_driver = driver
+            budget = Budget(self.node.id, driver, self.config, self.node.health.report)
+            is_common = True
         else:
-            node_driver, budget, is_common = group.first.context.driver, group.first.context.budget, group.is_common
+            node_driver = group.first.context.driver
+            budget = group.first.context.budget
+            is_common = group.is_common
         self.budget = budget
-        path, shared = (None, {}) if group is None else (group.path, group.first.context.shared)
+        path = None if group is None else group.path
+        shared = {} if group is None else group.first.context.shared
         self.context = ReplicaContext(
             self.node.id, self.config, driver, node_driver, budget, is_common, self.running_driver, path, shared
         )
@@ -239,6 +274,10 @@ class Replica(Route):
         return self.state_machine._aioraft_version
 
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
+        """Return whether version `needed` of the state machine is in effect, or else what prevents the upgrade.
+
+        Raises `ConfigError` if this build does not know that version. Unless `stale`, the answer is linearizable.
+        """
         if needed > self.known_version:  # no wait could help: this process would have to start again
             remedy = (
                 "add it to its schema"
@@ -254,27 +293,42 @@ class Replica(Route):
         return self._report_version(needed)
 
     def _report_version(self, needed: int) -> VersionReport:
-        first = self if self._group is None else self._group.first
-        return self.upgrades.report(needed, self.started_driver(), first.started_driver())
+        """Return the report on version `needed` from the current state, without a read barrier."""
+        main_replica = self if self._group is None else self._group.first
+        return self.upgrades.report(needed, self.started_driver(), main_replica.started_driver())
 
     # The calls of this node
 
     @functools.cached_property
     def state_machine(self) -> StateMachine[Any]:
-        """That of the application, if it has one."""
+        """The application's state machine, which may run beside replicated objects. Without one, the objects
+        themselves.
+        """
         return self.machine if self.applier.own is None else self.applier.own
 
     async def key_lifetime(self, deadline: Deadline) -> float:
+        """Return for how many seconds the cluster remembers an idempotency key. A node needs no request for that."""
         return self.config.key_lifetime
 
     async def first_call(self, digest: bytes, repeat: int, deadline: Deadline) -> FirstCall | None:
+        """Return the outcome of the first command with an idempotency key, or None if this node does not know it.
+
+        `digest` identifies the key, and `repeat` is the index of the duplicate entry.
+        """
         return self._find_first_call(digest, repeat)
 
     def _find_first_call(self, digest: bytes, repeat: int) -> FirstCall | None:
+        """Look up the first command with the key `digest` in the driver's cache, for the duplicate at index
+        `repeat`.
+        """
         found = self.started_driver().first_call(digest, repeat)
         return None if found is None else FirstCall.from_driver(*found)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        """Run the state machine's `query`, after a read barrier unless `stale`, and return its answer.
+
+        A slow query of a database is completed in a thread, within what remains of `seconds`.
+        """
         driver = self.running_driver()
         queries = self.database_queries if self.database_queries and self.database_queries.has_threads else None
         began = 0.0 if queries is None else runtime.monotonic()
@@ -290,24 +344,33 @@ class Replica(Route):
         return await queries.finish(question, None if seconds is None else began + seconds - runtime.monotonic())
 
     def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Awaitable[Answer]:
+        """Return the answer to a watched query once its digest differs from `seen`, at the index `after` or later."""
         return self._watched.next(question, seen, after, wants_pickle=wants_pickle)
 
     @functools.cached_property
     def _watched(self) -> WatchedQueries:
+        """The watched queries of this replica, created at the first watch."""
         return WatchedQueries(self, self.started_driver(), self.state_machine.query, self.database_queries)
 
     async def wait_until_readable(self, stale: bool, seconds: float | None) -> None:
-        """Wait until the state may be shown; unless `stale`, also until it has all that was committed before."""
+        """Wait until a read may see the state; unless `stale`, also until it has all entries that were committed
+        before.
+
+        `seconds` limits the read barrier, and the wait for a restore, a slow write or an upgrade.
+        """
         if not stale:
             await self.started_driver().read_barrier_in_task(seconds)
         elif self.replay is not None:
             await self.replay.wait()
         if self.applier.is_midway or (self.driver is not None and self.driver.has_unconfirmed_upgrade):
-            await self._wait_until_whole(seconds)
-        if self._is_outdated:  # the wait has ended just before the copy
+            await self._wait_until_fully_applied(seconds)
+        if self._is_replaced:  # the wait has ended just before the replica
             raise CopyMovedError(f"this node's replica of {self.name} was replaced", False)
 
-    async def _wait_until_whole(self, seconds: float | None) -> None:
+    async def _wait_until_fully_applied(self, seconds: float | None) -> None:
+        """Wait until nothing is applied only in part. After `seconds`, raise a `ReadTimeoutError` that
+        names the cause.
+        """
         if self.started_driver().has_unconfirmed_upgrade:
             cause = "waiting for the outcome of an upgrade"
         elif self.applier.restored is not None:
@@ -325,6 +388,9 @@ class Replica(Route):
 
     @property
     def is_midway(self) -> bool:
+        """Whether reads must wait: an entry or a snapshot is applied only in part, or an upgrade is not
+        confirmed yet.
+        """
         return self.applier.is_midway or (self.driver is not None and self.driver.has_unconfirmed_upgrade)
 
     async def entry_ended(self) -> None:
@@ -340,25 +406,31 @@ class Replica(Route):
     # The calls of clients
 
     def answer(self, question: bytes) -> object:
-        """Answer a client. Called by `_outcomes.ask`."""
+        """Answer a client's query about replicated objects, an idempotency key, the version or the node.
+
+        Queries of the state machine do not come here. Called by `_outcomes.ask`, which encodes the answer.
+        """
         if question[:1] != ABOUT_NODE:
             return self.applier.answer(question, has_workers=self.node.has_workers)
-        match asked := decode_node_query(question):
+        match request := decode_node_query(question):
             case FindFirstCall(digest, repeat):
                 first = self._find_first_call(digest, repeat)
                 return None if first is None else (first.entry_index, first.is_accepted, first.outcome)
             case ReportVersion(needed):
                 return self._report_version(needed).for_client()
             case _:
-                return self.node.answer(asked)
+                return self.node.answer(request)
 
-    async def _wait_for_news(self, question: bytes, caller: QueryCaller) -> tuple[bytes, int | None]:
-        """See `ClientWaits`."""
+    async def _answer_long_poll(self, question: bytes, caller: QueryCaller) -> tuple[bytes, int | None]:
+        """Serve a client's long poll, on replicated objects or on a watched query of the state machine.
+
+        Return the encoded answer, and the index at which it was computed, or None for the current applied index.
+        """
         if question[:1] != ABOUT_NODE:
             return await self.applier.wait_for_news(question), None
-        asked = decode_wait(question)
+        request = decode_wait(question)
         try:
-            answer = await self._watched.next(*asked, wants_pickle=False, caller=caller)
+            answer = await self._watched.next(*request, wants_pickle=False, caller=caller)
             if len(answer.outcome) > SHORT_ANSWER_BYTES:
                 self.check_answer(len(answer.outcome))
         except (NodeClosedError, FatalError):
@@ -368,30 +440,37 @@ class Replica(Route):
         return answer.outcome, answer.applied_index
 
     def check_answer(self, size_bytes: int) -> None:
-        """Raise `MemoryLimitError` if an encoded answer must not wait in a socket. Called by `_outcomes.ask`."""
+        """Raise `MemoryLimitError` if there is no memory to keep an encoded answer of this size until a client has read
+        it.
+        """
         check_read(size_bytes)
 
-    # The end of a copy
+    # The end of a replica
 
     def _leftovers(self) -> Leftovers | None:
+        """Return the lock claims that this node's earlier replicas of the group have left; None for the main log."""
         return None if self._group is None else self._group.leftovers()
 
     @property
     def can_be_rebuilt(self) -> bool:
-        """Whether this copy has failed, and a new state may fare better: not if this build does not fit the log."""
+        """Whether this replica has failed in a way that a new replica with a fresh state may not.
+
+        That is not so if this build does not fit the log: its replay has given another state, or the cause of the
+        failure is no `Exception`, such as a `BuildRefusal`.
+        """
         stopped = self.started_driver().stopped
-        is_edited = self.replay is not None and self.replay.has_failed
-        return stopped is not None and isinstance(stopped.__cause__, Exception | None) and not is_edited
+        has_failed_replay = self.replay is not None and self.replay.has_failed
+        return stopped is not None and isinstance(stopped.__cause__, Exception | None) and not has_failed_replay
 
     def outdate(self) -> None:
-        """Make direct reads of this ended copy's state raise an error. The group's `read_barrier` goes on, so a program
-        that has kept the state would take it for current.
+        """Make direct reads of this ended replica's state raise an error. The group's `read_barrier` goes on, so a
+        program that has kept the state would take it for current.
         """
-        self._is_outdated = True
+        self._is_replaced = True
         self.applier.hide_state()
 
 
 @functools.singledispatch
 def make_applier(machine: StateMachine[Any], replica: Replica) -> Applier:
-    """Return the applier for a new replica, by the class of its state."""
-    return DatabaseMachine(machine) if has_database(machine) else ComparedMachine(machine)
+    """Return the applier for a new replica, by the class of its state. The objects layer registers its own."""
+    return DatabaseApplier(machine) if has_database(machine) else ComparedMachine(machine)

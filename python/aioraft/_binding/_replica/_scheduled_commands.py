@@ -1,7 +1,8 @@
-"""`Schedule`: proposes what `StateMachine.scheduled_command` returns, when its time has come (rule T2).
+"""`CommandScheduler`: proposes what `StateMachine.scheduled_command` returns, when its time has come (rule T2).
 
-Only the leader asks, after each batch. Replicated time advances only with entries, so it sets the core's alarm, which
-brings an entry at that time. A command that is proposed after this entry cannot get an earlier timestamp.
+Only the leader calls that method, after each batch. Cluster time advances only with entries, so the leader sets an
+alarm in its driver (the Rust side), which appends an entry at that time. A command that is proposed after this entry
+cannot get an earlier timestamp.
 """
 
 from __future__ import annotations
@@ -34,16 +35,16 @@ from .._state_machine import check_version
 from ._machine_health import MachineHealth
 
 _REPEATS_MAX: Final = 100
-"""After each so many commands in a row that leave the schedule as it was, it pauses. It does not stop, because many
-things can be due at one time, of which each command handles one."""
+"""After this many commands in a row that leave the schedule unchanged, the scheduler backs off. It does not stop,
+because many things can be due at one time, of which each command handles one."""
 
-_REPEAT_PAUSE_FIRST_S: Final = 1.0
-_REPEAT_PAUSE_MAX_S: Final = 60.0
+_REPEAT_BACKOFF_FIRST_S: Final = 1.0
+_REPEAT_BACKOFF_MAX_S: Final = 60.0
 
 _YEAR_S: Final = 365.25 * 86_400
 _UNIX_TIME_MIN_S: Final = 40 * _YEAR_S
 _UNIX_TIME_MAX_S: Final = 130 * _YEAR_S
-"""The cluster's clock begins at 0, so a date that is taken for one of its times lies so far ahead."""
+"""Cluster time begins at 0, so a Unix time that is mistaken for it lies between these two distances ahead."""
 
 _VERSION_WAIT_S: Final = 1.0
 """While a command waits for its version, the schedule is read again after this time: it may have changed."""
@@ -51,28 +52,41 @@ _VERSION_WAIT_S: Final = 1.0
 _log: Final = logging.getLogger("aioraft.tasks")
 
 
-class Copy(Protocol):
+class ScheduledReplica(Protocol):
     """What the schedule needs of its `Replica`, whose module imports this one."""
 
     name: str
 
-    def started_driver(self) -> DriverHandle: ...
-    async def wait_until_readable(self, stale: bool, seconds: float | None) -> None: ...
+    def started_driver(self) -> DriverHandle:
+        """Return the replica's Rust side, even if it has stopped."""
+        ...
+
+    async def wait_until_readable(self, stale: bool, seconds: float | None) -> None:
+        """Wait until a read may see the state; unless `stale`, also for a read barrier."""
+        ...
 
 
 class Scheduled(NamedTuple):
+    """The checked result of `scheduled_command`: a cluster time, the command that is due then, and the version it
+    needs.
+    """
+
     at: float
     command: bytes
     needs: int
 
 
-class Schedule:
+class CommandScheduler:
     """Proposes a replica's scheduled commands while it is the leader. Its task ends with the replica."""
 
     def __init__(
-        self, copy: Copy, gate: VersionGate, scheduled_command: Callable[[], object], health: MachineHealth
+        self,
+        replica: ScheduledReplica,
+        gate: VersionGate,
+        scheduled_command: Callable[[], object],
+        health: MachineHealth,
     ) -> None:
-        self._copy = copy
+        self._replica = replica
         self._gate = gate
         self._health = health
         self._scheduled_command = scheduled_command
@@ -86,31 +100,38 @@ class Schedule:
         self._has_warned_of_clock = False
         self._idle_at: int | None = None
         """The index at which nothing was due, while it waits for the next entry."""
-        self._is_held_up = False
+        self._is_blocked = False
+        """Whether the scheduler is backing off, or has waited for a version in vain."""
 
     def start(self, context: contextvars.Context) -> None:
-        self._task = start_task(self._run(), name=f"aioraft: schedule of {self._copy.name}", context=context)
+        """Start the task that proposes the commands, in `context`."""
+        self._task = start_task(self._run(), name=f"aioraft: schedule of {self._replica.name}", context=context)
 
     @property
     def is_settled(self) -> bool:
-        """On the leader: whether all that is due has been applied, or is held up. `aioraft.testing` waits for that."""
-        return self._is_held_up or self._idle_at == self._copy.started_driver().applied
+        """On the leader: whether all due commands are applied, or cannot proceed for now. `aioraft.testing` waits for
+        that.
+        """
+        return self._is_blocked or self._idle_at == self._replica.started_driver().applied
 
     async def _run(self) -> None:
-        driver = self._copy.started_driver()
+        """Until the replica ends: wait to be the leader, and then take steps, with the backoff that each
+        one asks for.
+        """
+        driver = self._replica.started_driver()
         try:
             while True:
-                await self._copy.wait_until_readable(True, None)
+                await self._replica.wait_until_readable(True, None)
                 changes, _, _, term = driver.leadership
                 if term is None:
                     self._set_trouble(None)
                     self._set_alarm(driver, None)
                     await driver.wait_leadership(changes)
-                elif pause_s := await self._take_step(driver, term):
-                    self._is_held_up = True
+                elif backoff_s := await self._take_step(driver, term):
+                    self._is_blocked = True
                     with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(pause_s):
-                            await driver.wait_leadership(changes)  # unlike a sleep, it ends with the copy
+                        async with asyncio.timeout(backoff_s):
+                            await driver.wait_leadership(changes)  # unlike a sleep, it ends with the replica
         except (NodeClosedError, FatalError):
             pass
         finally:
@@ -118,22 +139,26 @@ class Schedule:
 
     def _set_trouble(self, reason: str | None) -> None:
         """Show in the status why the schedule makes no progress. `reason` must not quote a command or an exception."""
-        self._health.set_schedule_trouble(self, reason and f"the schedule of {self._copy.name} is failing: {reason}")
+        self._health.set_schedule_trouble(self, reason and f"the schedule of {self._replica.name} is failing: {reason}")
 
     async def _take_step(self, driver: DriverHandle, term: int) -> float:
-        """Wait for the next batch, or propose the command that is due. Return the seconds to pause afterwards."""
-        self._is_held_up = False
+        """Propose the command that is due, or else wait for the next batch. Return the seconds to back off afterwards.
+
+        The command is applied only in `term`, so that a deposed leader's command has no effect.
+        """
+        self._is_blocked = False
         try:
             scheduled = as_scheduled(self._scheduled_command())
         except Exception as error:
-            return self._slow_down("scheduled_command() has failed", error)
+            return self._back_off("scheduled_command() has failed", error)
         if scheduled != self._last_proposed:
             self._repeats = 0
         if scheduled is None or scheduled.at > driver.timestamp:
             if scheduled is not None and not self._has_warned_of_clock:
                 self._warn_of_wall_clock(scheduled.at, driver.timestamp)
             self._set_alarm(driver, None if scheduled is None else scheduled.at)
-            self._idle_at, self._failures = driver.applied, 0
+            self._idle_at = driver.applied
+            self._failures = 0
             self._set_trouble(None)
             await driver.wait_applied(driver.applied)
             return 0.0
@@ -148,65 +173,82 @@ class Schedule:
         except (NodeClosedError, FatalError):
             raise
         except ApplyError as error:
-            return self._slow_down("apply raised for the scheduled command", error.__cause__ or error)
+            return self._back_off("apply raised for the scheduled command", error.__cause__ or error)
         except Exception as error:
-            return self._slow_down("the scheduled command cannot be proposed", error)
+            return self._back_off("the scheduled command cannot be proposed", error)
         return self._count_applied(scheduled)
 
     def _warn_of_wall_clock(self, at: float, now: float) -> None:
+        """Log a warning if a command is due so many years from `now` that its time `at` is probably a Unix time."""
         if _UNIX_TIME_MIN_S < at - now < _UNIX_TIME_MAX_S:
             self._has_warned_of_clock = True
             _log.warning(
                 "the scheduled command of %s is due in %.0f years. If its time is a date, such as time.time() or "
                 "entry.wall_time, count from entry.timestamp instead",
-                self._copy.name,
+                self._replica.name,
                 (at - now) / _YEAR_S,
             )
 
     def _set_alarm(self, driver: DriverHandle, at: float | None) -> None:
+        """Have the driver append an entry at the cluster time `at`, which wakes the scheduler. None cancels
+        the alarm.
+        """
         if at != self._alarm:
             self._alarm = at
             driver.set_alarm(at, of_schedule=True)
 
     async def _wait_for_version(self, needed: int) -> None:
-        self._is_held_up = self._has_warned_of_version
+        """Wait a short time for the upgrade to the version that the due command needs. Report it if that
+        does not come.
+        """
+        self._is_blocked = self._has_warned_of_version
         try:
             await self._gate.wait(needed, Deadline(_VERSION_WAIT_S))
         except ReadTimeoutError as error:
             if not self._has_warned_of_version:
-                _log.warning("the scheduled command of %s is due, but %s", self._copy.name, error)
+                _log.warning("the scheduled command of %s is due, but %s", self._replica.name, error)
             self._has_warned_of_version = True
             self._set_trouble(f"a command is due, but needs version {needed}, which is not in effect")
         else:
             self._has_warned_of_version = False
 
     def _count_applied(self, scheduled: Scheduled) -> float:
-        self._last_proposed, self._failures = scheduled, 0
+        """Count how often in a row this same command was applied, and return the seconds to back off; usually 0.
+
+        If `apply` never removes the command from the schedule, the leader would otherwise fill the log with it.
+        """
+        self._last_proposed = scheduled
+        self._failures = 0
         self._repeats += 1
-        rounds, rest = divmod(self._repeats, _REPEATS_MAX)
+        rounds, remainder = divmod(self._repeats, _REPEATS_MAX)
         self._set_trouble("the same command is still due after being applied" if rounds else None)
-        if rest:
+        if remainder:
             return 0.0
         if rounds == 1:
             _log.error(
                 "%d scheduled commands in a row left the schedule of %s unchanged, so it slows down: apply must "
                 "remove or postpone the work that is due. Handle all due work in one command",
                 _REPEATS_MAX,
-                self._copy.name,
+                self._replica.name,
             )
-        return retry_delay_s(rounds, _REPEAT_PAUSE_FIRST_S, _REPEAT_PAUSE_MAX_S)
+        return retry_delay_s(rounds, _REPEAT_BACKOFF_FIRST_S, _REPEAT_BACKOFF_MAX_S)
 
-    def _slow_down(self, what: str, error: BaseException) -> float:
+    def _back_off(self, what: str, error: BaseException) -> float:
+        """Count and report a failure, which `what` describes. Return the seconds to back off, which grow with each
+        failure.
+        """
         self._failures += 1
         self._set_trouble(f"{what} ({type(error).__name__})")
-        if self._failures.bit_count() == 1:  # ever more rarely
+        if self._failures.bit_count() == 1:  # log only at powers of two
             message = "%s in %s (%d in a row), so the schedule slows down: %s"
-            _log.error(message, what, self._copy.name, self._failures, safe_repr(error), exc_info=error)
+            _log.error(message, what, self._replica.name, self._failures, safe_repr(error), exc_info=error)
         return retry_delay_s(self._failures)
 
 
 def as_scheduled(returned: Any) -> Scheduled | None:
-    """Check what `scheduled_command` has returned."""
+    """Validate and normalize what `scheduled_command` has returned. Raises TypeError or `ConfigError` if it
+    is invalid.
+    """
     if returned is None:
         return None
     if not issubclass(type(returned), tuple) or len(returned) not in (2, 3):

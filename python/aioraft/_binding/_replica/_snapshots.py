@@ -1,11 +1,12 @@
-"""Passes snapshots between the state machine and the core: `take` writes one to a `Capture`, and `restore` reads one.
+"""Passes snapshots between the state machine and the driver: `take` writes one to a `Capture`, and `restore` reads one.
 
 A `Capture` is a snapshot that is being written: a bounded queue of chunks, which a thread writes to the file.
 
-The core calls both functions on the event loop, in order with the calls of `apply`. `take` returns before a long
-snapshot is complete. If `snapshot()` returns bytes, `take` writes them at once. It reads an iterable on the loop, a
-short slice of time in each turn, and calls a callable in a thread. None of this is an asyncio task. So a program that
-cancels all tasks does not cancel a snapshot, and asyncio does not report one as pending when the loop ends.
+The driver (the Rust side) calls both functions on the event loop, in order with the calls of `apply`. `take` returns
+before a long snapshot is complete. If `snapshot()` returns bytes, `take` writes them at once. It reads an iterable on
+the loop, a short slice of time in each turn, and calls a callable in a thread. None of this is an asyncio task. So a
+program that cancels all tasks does not cancel a snapshot, and asyncio does not report one as pending when the loop
+ends.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def take(driver: DriverHandle, machine: StateMachine[Any], capture: Capture) -> 
         elif callable(returned) and not _is(returned, Iterable):
             _start_thread(capture, returned, ShortageWarning("a snapshot"))
         else:
-            _ChunkPump(driver, capture, _as_iterator(returned), loop).start()
+            _ChunkReader(driver, capture, _as_iterator(returned), loop).start()
     except BaseException as error:
         _fail(capture, error)
         if isinstance(error, _EXIT_EXCEPTIONS):
@@ -66,7 +67,11 @@ def take(driver: DriverHandle, machine: StateMachine[Any], capture: Capture) -> 
 
 
 def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
-    """Return the empty content of a bookmark, which is complete only once the state is durable (rule D5)."""
+    """Call `make_durable`, for a snapshot that records only a position in the log, because the state stores itself.
+
+    Return that snapshot's empty content, or a function that returns it after waiting for the disk. The snapshot lets
+    the log be compacted, so it must not be complete before the state is durable (rule D5).
+    """
     wait: Any = machine.make_durable()
     capture.set_position(*machine.durable_applied() or (0, 0))
     if wait is None:
@@ -76,6 +81,7 @@ def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
         raise TypeError(f"make_durable() returned {describe_type(wait)}: it must be None, or a plain function")
 
     def content() -> bytes:
+        """In a thread: wait until the state is durable, and return the empty content."""
         if _is(returned := wait(), Awaitable, AsyncIterable, Generator):
             raise TypeError(f"the function from make_durable() returned {describe_type(returned)}, which is not run")
         runtime.note_durable_state()
@@ -84,13 +90,13 @@ def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
     return content
 
 
-class _ChunkPump:
+class _ChunkReader:
     """Reads an iterable on the event loop, a slice at a time, no faster than the disk writes the chunks."""
 
     def __init__(
         self, driver: DriverHandle, capture: Capture, chunks: Iterator[object], loop: asyncio.AbstractEventLoop
     ) -> None:
-        self._core = driver
+        self._driver = driver
         self._capture = capture
         self._chunks = chunks
         self._loop = loop
@@ -102,14 +108,19 @@ class _ChunkPump:
         self._context.run(self._read_slice, until=0.0)
 
     def _read_slice(self, *, until: float | None = None) -> None:
+        """Write chunks to the capture until the monotonic time `until`, or until its queue is full; then arrange to
+        resume.
+
+        Finish the capture after the last chunk, and fail it if the iterable raises.
+        """
         if until is None:
             until = runtime.monotonic() + _SLICE_S
         try:
             for chunk in self._chunks:
-                has_room = self._capture.write(_as_bytes(chunk))
-                if not has_room:
-                    room = self._core.wait_capture_space(self._capture)
-                    room.add_done_callback(lambda _: self._resume(), context=self._context)
+                has_capacity = self._capture.write(_as_bytes(chunk))
+                if not has_capacity:
+                    capacity = self._driver.wait_capture_space(self._capture)
+                    capacity.add_done_callback(lambda _: self._resume(), context=self._context)
                     return
                 if runtime.monotonic() >= until:
                     self._loop.call_soon(self._resume, context=self._context)
@@ -121,6 +132,7 @@ class _ChunkPump:
                 raise
 
     def _resume(self) -> None:
+        """Read the next slice, or close the iterable if the snapshot was ended meanwhile."""
         if self._capture.is_over:
             _close(self._chunks)
         else:
@@ -128,7 +140,10 @@ class _ChunkPump:
 
 
 def _start_thread(capture: Capture, serialise: Callable[[], object], warning: ShortageWarning) -> None:
-    """Retry during a shortage: `serialise` may hold a read transaction, which only its call ends."""
+    """Start the thread that calls `serialise` and writes its result to `capture`.
+
+    Retry while no thread can be started: `serialise` may hold a read transaction, which only its call ends.
+    """
     context = contextvars.copy_context()
     try:
         runtime.start_thread("aioraft-serialise", context.run, _serialise, capture, serialise)
@@ -167,13 +182,16 @@ def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
 
 
 def _write_value(capture: Capture, value: Chunk) -> None:
+    """Write a snapshot that is one value of bytes, rather than chunks, and finish it."""
     capture.open(chunked=False)
     capture.write(_as_bytes(value))
     capture.finish()
 
 
 def _as_iterator(returned: Any) -> Iterator[object]:
-    """Iterate over `returned`, unless it is of a type that is surely a mistake."""
+    """Return an iterator over the chunks that `snapshot` has returned. Raises TypeError for what is surely
+    a mistake.
+    """
     if _is(returned, Iterable) and not _is(returned, str, Mapping):
         iterator: Iterator[object] = iter(returned)
         return iterator
@@ -190,6 +208,7 @@ def _as_iterator(returned: Any) -> Iterator[object]:
 
 
 def _as_bytes(chunk: Any) -> bytes:
+    """Return a chunk as `bytes`, copying it if it is mutable. Raises TypeError for any other type."""
     if type(chunk) is bytes:
         return chunk
     if _is(chunk, *_CHUNK):
@@ -203,7 +222,7 @@ def _is(value: object, *kinds: type) -> bool:
 
 
 def _fail(capture: Capture, error: BaseException) -> None:
-    """End `capture`, and log the error: the node continues, and perhaps no call waits for the snapshot."""
+    """End `capture` as failed, and log the error: the node continues, and perhaps no call waits for the snapshot."""
     method = "make_durable" if capture.is_metadata_snapshot else "snapshot"
     if not capture.is_over and not isinstance(error, _EXIT_EXCEPTIONS):
         _log.error(
@@ -218,7 +237,9 @@ def _fail(capture: Capture, error: BaseException) -> None:
 
 
 def _close(chunks: Iterator[object]) -> None:
-    """Run the `finally` of a generator now. An error there has no effect any more."""
+    """Close an abandoned iterator of chunks, so that a generator's `finally` runs now. An error there has no effect any
+    more.
+    """
     close = getattr(chunks, "close", None)
     if close is not None:
         try:
@@ -230,7 +251,7 @@ def _close(chunks: Iterator[object]) -> None:
 def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Iterable[object]:
     """Restore a snapshot to `machine`, in the form in which `snapshot` returned it: as chunks or as one value.
 
-    Return the steps that are left, between which the core lets other tasks run. If a step gives a future, the core
+    Return the steps that are left, between which the driver lets other tasks run. If a step gives a future, the driver
     takes the next one only when that is done.
     """
     data = chunks if is_chunked else _joined(chunks)
@@ -243,7 +264,7 @@ def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Ite
 
 
 def restore_in_thread(slow_part: Callable[[], object]) -> Iterator[asyncio.Future[object]]:
-    """Return the steps that run the function which `StateMachine.restore` has returned.
+    """Run the function that `StateMachine.restore` has returned in a thread. Yield the futures to wait for meanwhile.
 
     It runs again after a `DescriptorShortage`, which only `aioraft.sqlite` raises. The node can close between steps.
     """
@@ -260,14 +281,15 @@ def restore_in_thread(slow_part: Callable[[], object]) -> Iterator[asyncio.Futur
                 break
             warning.log(error)
         loop = asyncio.get_running_loop()
-        pause: asyncio.Future[object] = loop.create_future()
-        loop.call_later(RETRY_S, pause.set_result, None)
-        yield pause
+        backoff: asyncio.Future[object] = loop.create_future()
+        loop.call_later(RETRY_S, backoff.set_result, None)
+        yield backoff
     if _is(returned := ended.result(), Awaitable, AsyncIterable, Generator):
         raise TypeError(f"the function from restore() returned {describe_type(returned)}, which is not run")
 
 
 def _joined(chunks: Chunks) -> bytes:
+    """Read all chunks of a snapshot into one `bytes`."""
     value = io.BytesIO()  # grows in place, and `getvalue` does not copy the bytes
     for chunk in chunks:
         value.write(chunk)

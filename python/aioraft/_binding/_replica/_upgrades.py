@@ -1,6 +1,6 @@
-"""`Upgrades`: a replica's part in the upgrades of its state machine.
+"""`Upgrades`: a replica's part in the version upgrades of its state machine. The *driver* is the replica's Rust side.
 
-It says whether the members allow an upgrade (rule E18), calls `upgrade` for the core
+It says whether the members allow an upgrade (rule E18), calls `upgrade` for the driver
 (src/python/bridge/state_machine/upgrades.rs), and keeps the backoff after a failure (rule E22). `VersionGate` requests
 the upgrades, and the engine decides their outcomes (rule E19).
 """
@@ -35,6 +35,8 @@ _log: Final = logging.getLogger("aioraft.apply")
 
 
 class Upgrades:
+    """Runs `upgrade` on one replica, and remembers the last failure, from which callers get their error and backoff."""
+
     __slots__ = (
         "_applier",
         "_backoff_s",
@@ -54,14 +56,19 @@ class Upgrades:
     )
 
     def __init__(self, machine: StateMachine[Any], name: str, node_id: int, kind: str | None, applier: Applier) -> None:
-        """`name` is that of the replica in errors. `kind` is None for the cluster's own log."""
-        self._machine, self._name, self._node_id, self._kind = machine, name, node_id, kind
+        """`name` names the replica in errors. `kind` is the kind of its group, or None for the main log."""
+        self._machine = machine
+        self._name = name
+        self._node_id = node_id
+        self._kind = kind
         self._applier = applier
         self.sql = machine._aioraft_sql_digests()
+        """A digest of each version's SQL, from version 1 on; empty unless the state is in SQLite."""
         # This replica's last call of `upgrade`.
         self._ran_at = 0
         self._duration_ms = 0
         self.own_error: Exception | None = None
+        """What this replica's last call of `upgrade` has raised, if anything."""
         # The cluster's last failed upgrade.
         self._failed_at = 0
         self._failed_version = 0
@@ -70,15 +77,21 @@ class Upgrades:
         self._backoff_s = 0.0
         self._retry_at_s = 0.0
 
-    # What the core calls. Its indexes are plain ones.
+    # What the driver calls. Its indexes are plain ones: they lack the epoch in the upper bits.
 
     @property
     def known_version(self) -> int:
+        """The newest version of the state machine that this build supports."""
         return self._machine._aioraft_version
 
     def run(self, entry: Entry) -> None:
-        """Call `upgrade`. The core decides as for `apply` whether an exception stops the node."""
-        self._ran_at, self.own_error, began_s = plain_index(entry.index), None, runtime.monotonic()
+        """Call the state machine's `upgrade` for this entry, and record its duration and its exception, if any.
+
+        The exception is raised again: the driver decides as for `apply` whether it stops the node.
+        """
+        self._ran_at = plain_index(entry.index)
+        self.own_error = None
+        began_s = runtime.monotonic()
         try:
             if inspect.isawaitable(returned := call_upgrade(self._machine, entry)):
                 if inspect.iscoroutine(returned):
@@ -98,15 +111,24 @@ class Upgrades:
         self._applier.after_upgrade()
 
     def encode_failure(self) -> tuple[int, bytes]:
-        """Describe the last `run`, which has raised, for `on_failed` on all replicas."""
+        """Return the duration in milliseconds and the encoded exception of the last `run`, which has raised.
+
+        The driver sends both through the log, to `on_failed` on all replicas.
+        """
         code = upgrade_digest(type(self._machine))
         return self._duration_ms, b"" if self.own_error is None else encode_failure(code, self.own_error)
 
     def on_failed(self, index: int, version: int, duration_ms: int, details: bytes) -> None:
-        """The cluster has decided that an upgrade has failed. `details` is empty if no exception is known."""
+        """Remember that the cluster has decided that the upgrade at `index` failed, and start the backoff before a
+        retry.
+
+        `details` is from `encode_failure`, and empty if no exception is known. Then there is no backoff; nor is there
+        if the exception came from other code than this build's.
+        """
         code, failure = decode_failure(details)
         if self._ran_at == index:
-            failure, duration_ms = self.own_error or failure, max(duration_ms, self._duration_ms)
+            failure = self.own_error or failure
+            duration_ms = max(duration_ms, self._duration_ms)
         if failure is None:
             message = "the upgrade at entry %d was abandoned, so %s stays at version %d: do the members' builds differ?"
             _log.warning(message, index, self._name, version - 1)
@@ -114,15 +136,21 @@ class Upgrades:
         if self._ran_at != index and code != upgrade_digest(type(self._machine)):
             return  # this build's code has not been tried
         self._failures = self._failures + 1 if version == self._failed_version else 1
-        self._failed_at, self._failed_version, self._failure = index, version, failure
+        self._failed_at = index
+        self._failed_version = version
+        self._failure = failure
         growing_s = retry_delay_s(self._failures, max_s=_SHORT_BACKOFF_MAX_S)
         self._backoff_s = max(growing_s, _BACKOFF_PER_ATTEMPT * duration_ms / 1000)
         self._retry_at_s = runtime.monotonic() + self._backoff_s
 
-    # What `VersionGate` asks
+    # What `VersionGate` calls
 
     def report(self, needed: int, driver: DriverHandle, node_driver: DriverHandle) -> VersionReport:
-        """`node_driver` has all members of the cluster. They count for a group too: any of them may get a replica."""
+        """Return whether version `needed` is in effect, or else which members or which recent failure prevent the
+        upgrade.
+
+        `node_driver` has all members of the cluster. They count for a group too: any of them may get a replica.
+        """
         if driver.version >= needed:
             return VersionReport(driver.applied, driver.version)
         own = self._node_id, True, self.known_version
@@ -141,7 +169,10 @@ class Upgrades:
         )
 
     def _describe_other_code(self, needed: int, driver: DriverHandle, node_driver: DriverHandle) -> str | None:
-        """Name the connected members whose migration differs. It may be edited for as long as it has not succeeded."""
+        """Return a sentence that names the connected members whose migration code differs; None if that is no obstacle.
+
+        Builds can differ there, because a migration may be edited for as long as it has not succeeded.
+        """
         peers = node_driver.peers_upgrade_digests(self._kind)
         if self.sql:
             if silent := [peer for peer, code, _ in peers if code is None]:
@@ -152,7 +183,10 @@ class Upgrades:
                 return obstacle
         # A digest of Python code can differ between equal builds, so it never prevents a first attempt.
         own = upgrade_digest(type(self._machine))
-        if not driver.has_failed_upgrade or not (others := [peer for peer, code, _ in peers if code != own]):
+        if not driver.has_failed_upgrade:
+            return None
+        others = [peer for peer, code, _ in peers if code != own]
+        if not others:
             return None
         return (
             f"upgrade() has raised before, and now its code on node {self._node_id} differs from the code on "
@@ -163,12 +197,18 @@ class Upgrades:
 
 @functools.cache
 def upgrade_digest(kind: type) -> int:
-    """Kept from the first call, at the start: a running program changes the global variables that its code names."""
+    """Return a digest of the code of a state machine class's `upgrade`, which members compare after a failure.
+
+    It is cached from the first call, at startup: a running program changes the global variables that its code names.
+    """
     return int(digest_of_method(kind, "upgrade"), 16)
 
 
 def describe_other_sql(versions: Iterable[int], members: Mapping[int, Sequence[int]]) -> str | None:
-    """Name the members that have different SQL for one of these versions. Each has its digests, from version 1 on."""
+    """Return a sentence that names the members whose SQL differs for one of these versions; None if all agree.
+
+    `members` has the SQL digests of each member by its ID, from version 1 on.
+    """
     for version in versions:
         by_digest: dict[tuple[int, ...], list[int]] = {}
         for member, digests in sorted(members.items()):
@@ -180,7 +220,9 @@ def describe_other_sql(versions: Iterable[int], members: Mapping[int, Sequence[i
 
 
 def describe_obstacle(needed: int, members: Iterable[tuple[int, bool, int | None]]) -> str | None:
-    """Name the members that prevent the upgrade. Each has its id, its vote, and its version if connected.
+    """Return a sentence that names the members that prevent the upgrade to version `needed`; None if none does.
+
+    Each of `members` is an ID, whether it votes, and the newest version that its build knows, or None if it is away.
 
     A learner that is away does not count, or any forgotten one would stop all deployments. It cannot return with an
     older build, and the cluster does not depend on it.
@@ -195,6 +237,6 @@ def describe_obstacle(needed: int, members: Iterable[tuple[int, bool, int | None
     parts = [f"the build on {name_nodes(ids)} knows only version {known}" for known, ids in by_version.items()]
     if absent:
         parts.append(f"{name_nodes(absent)} must be connected, and could return with an older build")
-    return (
-        (f"{'; '.join(parts)}: finish the deployment, or remove a member that is permanently lost") if parts else None
-    )
+    if not parts:
+        return None
+    return f"{'; '.join(parts)}: finish the deployment, or remove a member that is permanently lost"

@@ -1,4 +1,4 @@
-"""`RefreshRounds`: runs watched queries again, in a bounded share of the event loop."""
+"""`RefreshRounds`: runs watched queries again after the state has changed, in a bounded share of the event loop."""
 
 from __future__ import annotations
 
@@ -21,12 +21,16 @@ event loop, however many there are, and however often the state changes."""
 
 
 class Progress(Protocol):
-    """No query may run while an entry is applied only in part (rule C8)."""
+    """Says when a replica's state may be read. No query may run while an entry is applied only in part (rule C8)."""
 
     @property
-    def is_midway(self) -> bool: ...
+    def is_midway(self) -> bool:
+        """Whether an entry or a snapshot is applied only in part."""
+        ...
 
-    async def entry_ended(self) -> None: ...
+    async def entry_ended(self) -> None:
+        """Wait until nothing is applied only in part. Raises `RaftError` if the node ends first."""
+        ...
 
 
 class RefreshRounds(Generic[T]):
@@ -35,6 +39,7 @@ class RefreshRounds(Generic[T]):
     def __init__(
         self, progress: Progress, take_outdated: Callable[[], Iterable[T]], refresh: Callable[[T], None]
     ) -> None:
+        """`take_outdated` returns the queries whose answers may have changed, and `refresh` runs one of them again."""
         self._progress = progress
         self._take_outdated = take_outdated
         self._refresh = refresh
@@ -42,12 +47,17 @@ class RefreshRounds(Generic[T]):
         self._paused: asyncio.Task[None] | None = None
 
     def schedule(self) -> None:
-        """Some queries may be outdated."""
+        """Start a round soon, unless rounds are running already. Call this when some queries may be outdated."""
         if not self._is_scheduled:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._run_slice, deque[T]())
 
     def _run_slice(self, outdated: deque[T]) -> None:
+        """Refresh queries for about a millisecond, and schedule the next slice after a pause.
+
+        `outdated` is the rest of the current round. If it is empty, begin the next round, or stop if nothing is
+        outdated.
+        """
         if self._progress.is_midway:
             self._paused = start_task(self._run_slice_after_entry(outdated))
             return
@@ -64,6 +74,7 @@ class RefreshRounds(Generic[T]):
         asyncio.get_running_loop().call_later(_PAUSE_FACTOR * (runtime.monotonic() - began), self._run_slice, outdated)
 
     async def _run_slice_after_entry(self, outdated: deque[T]) -> None:
+        """Run a slice once the entry that is applied only in part is complete."""
         with contextlib.suppress(RaftError):  # the end of the node reaches each watcher itself
             await self._progress.entry_ended()
             self._run_slice(outdated)

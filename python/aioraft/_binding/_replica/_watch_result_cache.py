@@ -1,4 +1,4 @@
-"""`AnswerCache`: bounds the memory of an idle watch, which needs only the digest of its last answer."""
+"""`AnswerCache`: keeps a watched query's large answer only briefly. An idle watch needs only the answer's digest."""
 
 from __future__ import annotations
 
@@ -24,12 +24,14 @@ class AnswerCache(Generic[T]):
         self._expiry: asyncio.TimerHandle | None = None
 
     def put(self, answer: T, size_bytes: int) -> None:
+        """Replace the cached answer. If it is large, drop it again after `_KEEP_S`."""
         self.clear()
         self.answer = answer
         if size_bytes > _SMALL_BYTES:
             self._expiry = asyncio.get_running_loop().call_later(_KEEP_S, self.clear)
 
     def clear(self) -> None:
+        """Drop the cached answer, and cancel its expiry timer."""
         if self._expiry is not None:
             self._expiry.cancel()
         self.answer = self._expiry = None

@@ -1,4 +1,8 @@
-"""`WatchedQueries`: asks a state machine the questions of `Calls.watch` again after each batch of entries."""
+"""`WatchedQueries`: runs the queries of `Calls.watch` again after each batch of entries, and wakes their watchers.
+
+A *watcher* is a task or client that waits for a query's answer to change. It passes `seen`, the digest of the last
+answer that it got. `question` is the encoded query, and the *driver* is the Rust side of the replica.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +32,16 @@ _PICKLE_BYTES_PER_ENCODED_BYTE: Final = 16
 """A pickle that is longer than these allow has more than the answer in it. The watchers then get builtin types."""
 
 
-class Copy(Progress, Protocol):
+class WatchedReplica(Progress, Protocol):
     """What the watches need of their `Replica`, whose module imports this one."""
 
-    def running_driver(self) -> DriverHandle: ...
-    async def wait_until_readable(self, stale: bool, seconds: float | None) -> None: ...
+    def running_driver(self) -> DriverHandle:
+        """Return the replica's driver. Raises if it has stopped or is closing."""
+        ...
+
+    async def wait_until_readable(self, stale: bool, seconds: float | None) -> None:
+        """Wait until a read may see the state; unless `stale`, also for a read barrier."""
+        ...
 
 
 @dataclasses.dataclass
@@ -40,16 +49,20 @@ class _Result:
     """What one run of `query` has returned."""
 
     value: object
-    """It may be a part of the state, so it is valid only until the next entry."""
+    """The returned object. It may be a part of the state, so it is valid only until the next entry."""
     outcome: bytes
+    """The value, encoded as for a client."""
 
     @functools.cached_property
     def pickled(self) -> bytes | None:
+        """A pickle of the value, from which local watchers get copies with the original classes; None if
+        there is none.
+        """
         return pickle_result(self.value, _PICKLE_BYTES_MIN + _PICKLE_BYTES_PER_ENCODED_BYTE * len(self.outcome))
 
 
-class _Watched:
-    """One question with its last answer, which all its watchers share."""
+class _WatchedQuery:
+    """One watched query with its last answer, which all its watchers share."""
 
     def __init__(self, question: bytes) -> None:
         self.question = question
@@ -58,36 +71,48 @@ class _Watched:
         self._digest = b""
         self._cache = AnswerCache[_Result]()
         self.waiters: dict[asyncio.Future[None], None] = {}
+        """The futures on which watchers currently wait for a change, as an ordered set."""
         self.watchers: dict[QueryCaller | None, int] = {}
-        """How many each caller has. None stands for the tasks of this process."""
+        """How many watchers each client call has. None stands for the tasks of this process."""
         self.in_thread: asyncio.Task[None] | None = None
         """The query's run in a thread. No other begins meanwhile, so the answers are in order (rule C11)."""
         self._is_from_thread = False
         self.expiry: asyncio.TimerHandle | None = None
 
     def has_no_watcher(self) -> bool:
-        """Called by another thread while the query blocks the loop, which keeps the watchers from changing."""
+        """Return whether all watchers are clients that have given up, so that a long query can be interrupted.
+
+        Called by another thread while the query blocks the loop, which keeps the watchers from changing.
+        """
         return all(caller is not None and caller.has_given_up() for caller in self.watchers)
 
     def lacks_answer(self, seen: bytes) -> bool:
-        """Whether the answer is news for this watcher, but is no longer cached."""
+        """Whether the last answer differs from the one that a watcher has `seen`, but is no longer cached."""
         return self._digest != seen and self._cache.answer is None
 
     def is_current(self, asked_index: int, applied_index: int) -> bool:
-        """Under steady writes a thread never catches up, so its answer need only be as new as the watcher's request."""
+        """Whether the last answer is new enough for a watcher that came at `asked_index`, if the replica is at
+        `applied_index`.
+
+        Under steady writes a thread never catches up, so its answer need only be as new as the watcher's request.
+        """
         return self.applied_index >= asked_index if self._is_from_thread else self.applied_index == applied_index
 
-    def news(self, seen: bytes, *, wants_pickle: bool) -> Answer | None:
-        """Return the last answer, unless its digest is `seen`."""
+    def answer_unless_seen(self, seen: bytes, *, wants_pickle: bool) -> Answer | None:
+        """Return the last answer, unless its digest is `seen` or it is no longer cached."""
         result = self._cache.answer
         if result is None or self._digest == seen:
             return None
         return Answer(self.applied_index, result.outcome, self._digest, result.pickled if wants_pickle else None)
 
     def record(self, value: object, applied_index: int, *, is_wanted: bool, is_from_thread: bool) -> None:
-        """Wake the watchers if the answer has changed. Cache it then, or if it `is_wanted`."""
+        """Store what a run of the query has returned at `applied_index`, and wake the watchers if it has changed.
+
+        An unchanged answer is cached again only if it `is_wanted`: a watcher has yet to get it.
+        """
         outcome = outcome_of(value)
-        self.applied_index, self._is_from_thread = applied_index, is_from_thread
+        self.applied_index = applied_index
+        self._is_from_thread = is_from_thread
         cached = self._cache.answer
         if cached is not None and cached.outcome == outcome:
             cached.value = value
@@ -100,71 +125,88 @@ class _Watched:
             self.wake()
 
     def invalidate(self) -> None:
-        """The query has raised. Its watchers run it again, and get the exception from that run."""
+        """Wake the watchers after the query has raised. They run it again, and get the exception from that run."""
         self.applied_index = -1
         self.wake()
 
     def wake(self) -> None:
+        """Resume all waiting watchers, each of which then checks for a new answer."""
         for waiter in self.waiters:
             if not waiter.done():
                 waiter.set_result(None)
 
 
 class WatchedQueries:
-    """The questions for whose answers tasks and clients wait at one copy."""
+    """The queries that tasks and clients watch at one replica."""
 
     def __init__(
-        self, copy: Copy, driver: DriverHandle, query: Callable[[bytes], object], database: DatabaseQueries | None
+        self,
+        replica: WatchedReplica,
+        driver: DriverHandle,
+        query: Callable[[bytes], object],
+        database: DatabaseQueries | None,
     ) -> None:
-        self._copy, self._core, self._machine_query, self._database = copy, driver, query, database
-        self._watched: dict[bytes, _Watched] = {}
-        self._rounds = RefreshRounds(copy, self._outdated, self._refresh)
-        self._is_following = False
+        self._replica = replica
+        self._driver = driver
+        self._machine_query = query
+        self._database = database
+        self._watched: dict[bytes, _WatchedQuery] = {}
+        self._rounds = RefreshRounds(replica, self._outdated, self._refresh)
+        self._is_subscribed = False
         self._loop = asyncio.get_running_loop()
 
     async def next(
         self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool, caller: QueryCaller | None = None
     ) -> Answer:
-        """See `Route.next_answer`."""
-        watched = self._enter(question, caller)
+        """Return the answer to a query once its digest differs from `seen`, at the log index `after` or later.
+
+        With `wants_pickle`, the answer includes a pickle of the value. `caller` is the client, if it is one that waits.
+        """
+        watched = self._add_watcher(question, caller)
         try:
-            # Not a wait for the index `after`: a client may have that from a cluster that was recreated since.
-            await self._copy.wait_until_readable(self._copy.running_driver().applied >= after, None)
-            asked_index = self._core.applied
+            # If the replica is behind, use a read barrier, not a wait for the index `after`: a client may have that
+            # index from a cluster that was recreated since.
+            stale = self._replica.running_driver().applied >= after
+            await self._replica.wait_until_readable(stale, None)
+            asked_index = self._driver.applied
             while True:
                 is_missing = watched.lacks_answer(seen)
-                needs_run = is_missing or not watched.is_current(asked_index, self._core.applied)
+                needs_run = is_missing or not watched.is_current(asked_index, self._driver.applied)
                 if needs_run and (in_thread := self._run(watched, is_wanted=is_missing)) is not None:
                     await shielded(in_thread)
-                elif (answer := watched.news(seen, wants_pickle=wants_pickle)) is not None:
+                elif (answer := watched.answer_unless_seen(seen, wants_pickle=wants_pickle)) is not None:
                     return answer
                 else:
                     await self._wait_for_change(watched)
-                self._copy.running_driver()
-                await self._copy.wait_until_readable(True, None)
+                self._replica.running_driver()
+                await self._replica.wait_until_readable(True, None)
         finally:
-            self._leave(watched, caller)
+            self._remove_watcher(watched, caller)
 
-    def _run(self, watched: _Watched, *, is_wanted: bool = False) -> asyncio.Task[None] | None:
+    def _run(self, watched: _WatchedQuery, *, is_wanted: bool = False) -> asyncio.Task[None] | None:
         """Run the query, and raise what it raises. If it runs in a thread, return the task that waits for that."""
         if watched.in_thread is not None:
             return watched.in_thread
-        question, database = watched.question, self._database
+        question = watched.question
+        database = self._database
         try:
-            self._core.begin_query(question)
+            self._driver.begin_query(question)
             value = (
                 self._machine_query(question) if database is None else database.begin(question, watched.has_no_watcher)
             )
         finally:
-            self._core.end_query()
+            self._driver.end_query()
         if database is not None and value is UNFINISHED:
             watched.in_thread = start_task(self._run_in_thread(database, watched, is_wanted=is_wanted))
             ignore_failure(watched.in_thread)
         else:
-            watched.record(value, self._core.applied, is_wanted=is_wanted, is_from_thread=False)
+            watched.record(value, self._driver.applied, is_wanted=is_wanted, is_from_thread=False)
         return watched.in_thread
 
-    async def _run_in_thread(self, database: DatabaseQueries, watched: _Watched, *, is_wanted: bool) -> None:
+    async def _run_in_thread(self, database: DatabaseQueries, watched: _WatchedQuery, *, is_wanted: bool) -> None:
+        """Complete a slow query of a database in a thread, and record its answer. The state may have changed meanwhile,
+        so schedule a refresh afterwards.
+        """
         try:
             watched.record(*await database.finish_watched(watched.question), is_wanted=is_wanted, is_from_thread=True)
         except Exception:
@@ -174,29 +216,33 @@ class WatchedQueries:
             watched.in_thread = None
         self._rounds.schedule()
 
-    def _enter(self, question: bytes, caller: QueryCaller | None) -> _Watched:
-        watched = self._watched[question] = self._watched.get(question) or _Watched(question)
+    def _add_watcher(self, question: bytes, caller: QueryCaller | None) -> _WatchedQuery:
+        """Register a watcher of this query, and return the query's shared record, which is created if needed."""
+        watched = self._watched[question] = self._watched.get(question) or _WatchedQuery(question)
         watched.watchers[caller] = watched.watchers.get(caller, 0) + 1
         if watched.expiry is not None:
             watched.expiry.cancel()
             watched.expiry = None
         return watched
 
-    def _leave(self, watched: _Watched, caller: QueryCaller | None) -> None:
+    def _remove_watcher(self, watched: _WatchedQuery, caller: QueryCaller | None) -> None:
+        """Unregister a watcher. After the last one, schedule the removal of the query."""
         watched.watchers[caller] -= 1
         if not watched.watchers[caller]:
             watched.watchers.pop(caller)
         if not watched.watchers:
             watched.expiry = self._loop.call_later(_LINGER_S, self._forget, watched)
 
-    def _forget(self, watched: _Watched) -> None:
+    def _forget(self, watched: _WatchedQuery) -> None:
+        """Remove a query that has had no watcher for `_LINGER_S`, and cancel its run in a thread."""
         del self._watched[watched.question]
         if watched.in_thread is not None:
             watched.in_thread.cancel()
 
-    async def _wait_for_change(self, watched: _Watched) -> None:
-        self._follow()
-        if watched.applied_index != self._core.applied:  # entries were applied while a thread ran the query
+    async def _wait_for_change(self, watched: _WatchedQuery) -> None:
+        """Wait until the query's answer changes, the query raises, or the replica ends."""
+        self._subscribe_to_next_batch()
+        if watched.applied_index != self._driver.applied:  # entries were applied while a thread ran the query
             self._rounds.schedule()
         waiter: asyncio.Future[None] = self._loop.create_future()
         watched.waiters[waiter] = None
@@ -205,32 +251,37 @@ class WatchedQueries:
         finally:
             del watched.waiters[waiter]
 
-    def _follow(self) -> None:
+    def _subscribe_to_next_batch(self) -> None:
         """Have `_on_applied` called after the next batch."""
-        if not self._is_following:
-            self._core.wait_applied(self._core.applied).add_done_callback(self._on_applied)
-            self._is_following = True
+        if not self._is_subscribed:
+            self._driver.wait_applied(self._driver.applied).add_done_callback(self._on_applied)
+            self._is_subscribed = True
 
     def _on_applied(self, applied: asyncio.Future[None]) -> None:
-        self._is_following = False
+        """After a batch of entries: schedule a refresh if any watcher waits. If the replica has ended, wake
+        them all.
+        """
+        self._is_subscribed = False
         try:
             applied.result()
             if any(watched.waiters for watched in self._watched.values()):
-                self._follow()
+                self._subscribe_to_next_batch()
                 self._rounds.schedule()
         except RaftError:
             for watched in self._watched.values():
-                watched.wake()  # each watcher finds out that the copy has ended
+                watched.wake()  # each watcher finds out that the replica has ended
 
-    def _outdated(self) -> list[_Watched]:
+    def _outdated(self) -> list[_WatchedQuery]:
+        """Return the queries that have waiting watchers, have not run on the current state, and are not running now."""
         awaited = [watched for watched in self._watched.values() if watched.waiters and watched.in_thread is None]
-        return [watched for watched in awaited if watched.applied_index != self._core.applied]
+        return [watched for watched in awaited if watched.applied_index != self._driver.applied]
 
-    def _refresh(self, watched: _Watched) -> None:
-        if not watched.waiters or watched.applied_index == self._core.applied:
+    def _refresh(self, watched: _WatchedQuery) -> None:
+        """Run a query again, unless it is current or no watcher waits any more. Its watchers handle any exception."""
+        if not watched.waiters or watched.applied_index == self._driver.applied:
             return
         try:
-            self._copy.running_driver()
+            self._replica.running_driver()
             self._run(watched)
         except Exception:
             watched.invalidate()

@@ -18,13 +18,17 @@ from .._runtime import runtime
 from .._system.thread_clock import ThreadClock
 
 _TICK_S: Final = 0.01
+"""How often the loop checks whether it should sleep, to let the thread run."""
 
 _YIELD_MIN_S: Final = 0.001
 _YIELD_MAX_S: Final = 0.05
 
 
 class WriterThread:
-    """Both callbacks run on the event loop: `on_tick` regularly, and `on_end` once the work has returned."""
+    """Runs one piece of work in a thread, and makes a busy event loop yield the GIL to it.
+
+    Both callbacks run on the event loop: `on_tick` regularly, and `on_end` once the work has returned.
+    """
 
     def __init__(self, on_end: Callable[[], None], on_tick: Callable[[], None] = lambda: None) -> None:
         self.has_ended = False
@@ -32,17 +36,18 @@ class WriterThread:
         self._on_tick = on_tick
         self._loop = asyncio.get_running_loop()
         self._calls = queue.SimpleQueue[Callable[[], None]]()
-        """From the thread to the loop, which also takes them while it sleeps in `wait`."""
+        """The functions that the thread has sent to the loop, which also runs them while it sleeps in `wait`."""
         self._clock: ThreadClock | None = None
 
     def start(self, name: str, work: Callable[[], None]) -> None:
-        """Raises `ThreadShortage`."""
+        """Run `work` in a new thread with this name, and begin the ticks. Raises `ThreadShortage`."""
         runtime.start_thread(name, contextvars.copy_context().run, self._run, work)
         self._schedule_tick()
 
     # In the thread
 
     def _run(self, work: Callable[[], None]) -> None:
+        """The body of the thread: do the work, and then report its end to the loop."""
         try:
             self._clock = ThreadClock()
             work()
@@ -50,12 +55,14 @@ class WriterThread:
             self._send(self._end)
 
     def call_on_loop(self, function: Callable[[], None]) -> None:
+        """From the thread: have the event loop call `function`."""
         if runtime.has_threads:
             self._send(function)
         else:  # a simulated thread runs on the loop, and cannot wait for it
             function()
 
     def _send(self, function: Callable[[], None]) -> None:
+        """Queue `function` for the event loop, and wake that loop."""
         self._calls.put(function)
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self.wait, _YIELD_MIN_S)
@@ -73,15 +80,22 @@ class WriterThread:
             function()
 
     def _end(self) -> None:
+        """On the loop, after the work has returned: stop the ticks, and call `on_end`."""
         self.has_ended = True
         self._timer.cancel()
         self._on_end()
 
     def _schedule_tick(self) -> None:
+        """Schedule the next `_tick`, with the current time and the CPU times of the loop and the thread."""
         clocks = runtime.monotonic(), runtime.work_time(), self._thread_cpu_s()
         self._timer = self._loop.call_later(_TICK_S, self._tick, *clocks)
 
     def _tick(self, since_s: float, earlier_loop_cpu_s: float, earlier_thread_cpu_s: float) -> None:
+        """Call `on_tick`, and block the loop for as long as it may have kept the thread from running since the last
+        tick.
+
+        The arguments are the clocks at that last tick.
+        """
         self._on_tick()
         loop_busy_s = runtime.work_time() - earlier_loop_cpu_s
         thread_busy_s = self._thread_cpu_s() - earlier_thread_cpu_s
@@ -95,4 +109,5 @@ class WriterThread:
                 self._schedule_tick()
 
     def _thread_cpu_s(self) -> float:
+        """Return the CPU time that the thread has used, in seconds; 0 before it runs."""
         return 0.0 if self._clock is None else self._clock.read()

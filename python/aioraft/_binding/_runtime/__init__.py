@@ -1,26 +1,29 @@
-"""What the layers above get from the process in which they run. They use no other clock, randomness or thread, so a
-seed decides all that they do in `aioraft.testing.World`. ruff checks that (`banned-api` in pyproject.toml).
+"""Clocks, randomness, threads and helpers for the event loop.
 
-| module | what |
+The layers above use no other clock, randomness or thread, so a random seed decides all that they do in
+`aioraft.testing.World`. ruff checks that (`banned-api` in pyproject.toml).
+
+| module | what it does |
 |---|---|
-| `_process` | `runtime`: clocks, randomness, threads, file locks, the environment |
-| `_fork_imports`, `_fork_gate` | other threads at a fork: their imports; their use of SQLite |
-| `_clock` | the clock of leases |
-| `_threads` | work in a thread that no task owns |
-| `_tasks` | tasks that begin later, also under an eager task factory |
-| `_timeouts` | cheap timers for what rarely takes long; timers that do not keep a node alive |
-| `_freezegun` | the real clocks and classes while a test uses freezegun |
-| `_cross_loop_calls` | coroutines on the event loops of other threads |
-| `_sync_adapter` | the asynchronous node behind a blocking one |
-| `_code_digest` | whether two processes, or two runs, have the same replicated code |
-| `_tracing` | where spans begin |
-| `_shared_calls` | one call for all tasks that wait for the same thing |
-| `_deadline` | a timeout that several calls share |
-| `_futures` | the outcome of a future, without asyncio's warning about an unretrieved exception |
-| `_cancel_scope` | cancellation of the body of an `async with` whose lock is lost |
-| `_failure_backoff` | backoff for calls that keep failing |
-| `_job_queue` | many small jobs, spread over iterations of the event loop |
-| `_background_proposals` | the background proposals of many groups, spread over time |
+| `_process` | defines `runtime`: the clocks, randomness, threads, file locks and environment |
+| `_fork_imports` | keeps a fork from interrupting the imports of other threads |
+| `_fork_gate` | keeps our threads out of SQLite while the process forks |
+| `_clock` | reads the clock that measures leases |
+| `_threads` | runs work in a thread that no task owns |
+| `_tasks` | starts and shields tasks alike with every task factory and Python version |
+| `_timeouts` | provides cheap timers, and timers that do not keep a node alive |
+| `_freezegun` | finds the real clocks and classes while a test uses freezegun |
+| `_cross_loop_calls` | runs coroutines on the event loops of other threads |
+| `_sync_adapter` | reaches the asynchronous node behind a blocking one |
+| `_code_digest` | hashes the application's replicated code, to compare it between processes or runs |
+| `_tracing` | defines the hooks at which tracing spans begin |
+| `_shared_calls` | lets all tasks that wait for the same thing share one call |
+| `_deadline` | tracks a timeout that several calls share |
+| `_futures` | inspects futures without asyncio's warning about an unretrieved exception |
+| `_cancel_scope` | cancels the body of an `async with` whose lock is lost |
+| `_failure_backoff` | delays the errors of calls that keep failing, so that retries cannot block the loop |
+| `_job_queue` | spreads many small jobs over iterations of the event loop |
+| `_background_proposals` | limits how many groups make their background proposals at once |
 """
 
 from ._process import runtime

@@ -1,7 +1,7 @@
-"""`BackgroundProposals`: the proposals that a node makes by itself in each of its groups, a few groups at a time (rule G3).
+"""`BackgroundProposals`: limits how many of a node's groups make proposals of the node's own at a time (rule G3).
 
-After a start, a node writes a note and a request for digests into every log. Each wakes its group on all nodes. If
-thousands woke at once, their heartbeats would leave no time for the application's calls.
+After a start, a node writes an announcement and a request for digests into every log. Each wakes its group from
+hibernation on all nodes. If thousands woke at once, their heartbeats would leave no time for the application's calls.
 """
 
 from __future__ import annotations
@@ -10,43 +10,49 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
-Chore: TypeAlias = Callable[[], "asyncio.Future[Any] | None"]
+Propose: TypeAlias = Callable[[], "asyncio.Future[Any] | None"]
 """Proposes something and returns its future, or returns None if there is nothing to wait for."""
 
 AT_ONCE: Final = 32
 
 _TURN_MAX_S: Final = 1.0
-"""After this time a chore holds back no others: its group may have no majority."""
+"""After this time a pending proposal holds back no others: its group may have no majority."""
 
 
 class BackgroundProposals:
-    """Runs chores at once, unless `AT_ONCE` others are pending."""
+    """Makes each proposal immediately, unless `AT_ONCE` others are in flight. Then it waits for one of them to end."""
 
     __slots__ = ("_pending", "_timer", "_waiting")
 
     def __init__(self) -> None:
         self._pending: set[asyncio.Future[Any]] = set()
-        self._waiting: list[Chore] = []
+        self._waiting: list[Propose] = []
         """The newest goes first: it may be of a new group, whose first call waits for it."""
         self._timer: asyncio.TimerHandle | None = None
 
-    def add(self, chore: Chore) -> None:
-        self._waiting.append(chore)
-        self._continue()
+    def add(self, propose: Propose) -> None:
+        """Call `propose` now, or once fewer proposals are in flight."""
+        self._waiting.append(propose)
+        self._start_waiting()
 
-    def _continue(self) -> None:
+    def _start_waiting(self) -> None:
+        """Start waiting proposals up to the limit. If some still wait, set the timer that stops counting the pending
+        ones.
+        """
         while self._waiting and len(self._pending) < AT_ONCE:
             if (proposed := self._waiting.pop()()) is not None:
                 self._pending.add(proposed)
                 proposed.add_done_callback(self._finish)
         if self._waiting and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_TURN_MAX_S, self._give_up, set(self._pending))
+            self._timer = asyncio.get_running_loop().call_later(_TURN_MAX_S, self._release_overdue, set(self._pending))
 
     def _finish(self, proposed: asyncio.Future[Any]) -> None:
+        """Free the slot of a proposal that has ended, and start the next one."""
         self._pending.discard(proposed)
-        self._continue()
+        self._start_waiting()
 
-    def _give_up(self, overdue: set[asyncio.Future[Any]]) -> None:
+    def _release_overdue(self, overdue: set[asyncio.Future[Any]]) -> None:
+        """Free the slots of the proposals that have been pending for `_TURN_MAX_S`, without cancelling them."""
         self._pending -= overdue
         self._timer = None
-        self._continue()
+        self._start_waiting()

@@ -1,4 +1,4 @@
-"""`CancelScope`: cancels the body of an `async with` when the lock, election or leadership that it runs under is lost."""
+"""`CancelScope`: cancels the body of an `async with` when the lock, election or leadership that protects it is lost."""
 
 from __future__ import annotations
 
@@ -15,30 +15,34 @@ _log: Final = logging.getLogger("aioraft.locks")
 
 
 _acting: ContextVar[tuple[object, Collection[object]]] = ContextVar("aioraft: acting for", default=(None, ()))
+"""A weak reference to the task that has called `act_for`, and the tasks that it has named."""
 
 
 def act_for(tasks: Collection[object], loop: asyncio.AbstractEventLoop | None = None) -> None:
-    """Let the current task stand for `tasks`, which hold locks on its behalf. If it closes their node, that must not
-    wait for them.
+    """Record that `tasks` hold locks on behalf of the current task.
+
+    If the current task closes their node, the close must not wait for them: see `acted_for`.
     """
     _acting.set((weakref.ref(cast("object", asyncio.current_task(loop))), tasks))
 
 
 def acted_for() -> Collection[object]:
-    """Return the current task, and those for which it stands."""
-    current, (actor, tasks) = asyncio.current_task(), _acting.get()
+    """Return the current task, and the tasks that it has named in `act_for`. A child task does not inherit those."""
+    current = asyncio.current_task()
+    (actor, tasks) = _acting.get()
     return (current, *tasks) if callable(actor) and actor() is current else (current,)
 
 
-_bodies: ContextVar[tuple[weakref.ref[CancelScope], ...]] = ContextVar("aioraft: bodies", default=())
-"""The bodies in which this task runs, or was started."""
+_scopes: ContextVar[tuple[weakref.ref[CancelScope], ...]] = ContextVar("aioraft: bodies", default=())
+"""The cancel scopes in which this task runs, or was started."""
 
 _GRACE_S: Final = 1.0
 _TOO_LATE: Final = "the grace period for cleanup has expired"
 
 
-def running_bodies() -> list[CancelScope]:
-    return [body for it in _bodies.get() if (body := it()) is not None and not body.has_ended]
+def running_scopes() -> list[CancelScope]:
+    """Return the cancel scopes around the current task that have not ended, outermost first."""
+    return [scope for reference in _scopes.get() if (scope := reference()) is not None and not scope.has_ended]
 
 
 class CancelScope:
@@ -46,8 +50,9 @@ class CancelScope:
 
     The `async with` catches such a cancellation: see `leave`. A cancellation from elsewhere passes through.
 
-    A call that fails in a `finally` replaces the cancellation by its error, which the body may catch and go on. Or it
-    goes on cleaning up. So it has some time; then it is cancelled again, and calls raise that in place of their errors.
+    A call that fails in a `finally` replaces the cancellation by its error, which the body may catch and then continue.
+    That cannot be told from cleaning up, so the body gets a grace period. Then it is cancelled again, and calls raise
+    `CancelledError` in place of their errors.
     """
 
     def __init__(
@@ -66,13 +71,18 @@ class CancelScope:
         self._cancelling = task.cancelling()
         self.is_cancelled = False
         """Whether `cancel` has cancelled the body. May be read from any thread."""
-        self.has_ended = self._insists = False
-        self._erring: tuple[asyncio.Task[Any], ...] = ()
-        self._grace_s, outer = (_GRACE_S, running_bodies()) if own_grace_s is None else (own_grace_s, [])
-        _bodies.set((*map(weakref.ref, outer), weakref.ref(self)))
+        self.has_ended = False
+        self._is_grace_over = False
+        """Whether the grace period has expired."""
+        self._tasks_with_errors: tuple[asyncio.Task[Any], ...] = ()
+        """The tasks in which a call has failed since the cancellation."""
+        self._grace_s = _GRACE_S if own_grace_s is None else own_grace_s
+        outer = running_scopes() if own_grace_s is None else []
+        _scopes.set((*map(weakref.ref, outer), weakref.ref(self)))
 
     @property
     def is_current_task(self) -> bool:
+        """Whether the body runs in the current task, or in one that holds a lock on its behalf."""
         return self.task in acted_for()
 
     def cancel(self, reason: str) -> None:
@@ -107,22 +117,34 @@ class CancelScope:
             self._cancel(reason)
 
     def keep_cancelled(self, task: asyncio.Task[Any]) -> None:
-        """A call is about to raise in a cancelled task: that of the body, or one that the body has started."""
-        if self._insists:
+        """Keep a call's error from swallowing the cancellation of `task`: the body's task, or one that the body has
+        started.
+
+        Called before the call raises. It starts the grace period, and after that period raises `CancelledError`.
+        """
+        if self._is_grace_over:
             raise asyncio.CancelledError(_TOO_LATE)
-        if self.is_cancelled and task not in self._erring and task.get_loop() is self.task.get_loop():
-            self._erring += (task,)
+        if self.is_cancelled and task not in self._tasks_with_errors and task.get_loop() is self.task.get_loop():
+            self._tasks_with_errors += (task,)
             task.get_loop().call_later(self._grace_s, self.insist)
 
     def insist(self) -> None:
-        """A task group would not pass a second cancellation on, so the tasks that have had errors get their own."""
-        self._insists = True
-        for task in () if self.has_ended else dict.fromkeys((*self._erring, self.task)):
+        """End the grace period: cancel the body again, and each task in which a call has failed.
+
+        A task group would not pass a second cancellation on, so those tasks get their own.
+        """
+        self._is_grace_over = True
+        if self.has_ended:
+            return
+        for task in dict.fromkeys((*self._tasks_with_errors, self.task)):
             if task.cancel(_TOO_LATE) and task.cancelling() > 1:
                 task.uncancel()  # it is the same cancellation, which `leave` catches
 
     def leave(self, kind: type[BaseException] | None) -> bool:
-        """Mark the body as ended; return whether the cancellation by `cancel`, and no other one, has ended it."""
+        """Mark the body as ended; return whether the cancellation by `cancel`, and no other one, has ended it.
+
+        `kind` is the class of the exception with which the body has ended, as `__aexit__` gets it.
+        """
         self.has_ended = True
         if not self.is_cancelled:
             return False

@@ -21,6 +21,7 @@ _slept_ns = 0
 
 
 def steady_ns() -> int:
+    """Return the clock of leases in nanoseconds, from an arbitrary origin."""
     if sys.platform == "darwin":
         return time.clock_gettime_ns(time.CLOCK_MONOTONIC_RAW)  # it advances while the machine sleeps
     if sys.platform == "win32":
@@ -34,6 +35,7 @@ def steady_ns() -> int:
 
 
 def _measure_sleep() -> None:
+    """On Linux: update `_slept_ns`, the total time for which the host was suspended, with a precise measurement."""
     global _slept_ns
     if sys.platform == "darwin" or sys.platform == "win32":
         return

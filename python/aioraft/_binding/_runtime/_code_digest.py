@@ -28,9 +28,13 @@ _METHODS: Final[tuple[type, ...]] = (types.FunctionType, staticmethod, classmeth
 
 
 def digest_of(make: object, *arguments: object) -> str:
-    """`make` is a class, or another function. Installed packages count only by their names, except its own."""
+    """Return a digest of a class or function, of `arguments`, and of the code and constants that these refer to.
+
+    Installed packages count only by their names, except the package of `make` itself.
+    """
     package = str(getattr(make, "__module__", "")).partition(".")[0]
-    digest, queue = hashlib.blake2b(digest_size=8), collections.deque([make, *arguments])
+    digest = hashlib.blake2b(digest_size=8)
+    queue = collections.deque([make, *arguments])
     seen: dict[int, tuple[int, object]] = {}  # keeps the values, so that their ids stay unique
     for position in range(_VALUES_MAX):
         if not queue:
@@ -48,35 +52,42 @@ def digest_of(make: object, *arguments: object) -> str:
 
 
 def digest_of_method(kind: type, name: str) -> str:
-    """As `digest_of`, for one method, with the methods and attributes of its class that it names.
+    """Return a digest of the method `name` of a class, with the methods and attributes of that class that it uses.
 
-    Releases compare this value. So a class of ours lists in `_aioraft_digested_as` the methods that it has changed since.
+    Different releases compare this value. So if a class of aioraft has changed one of these methods, it keeps the old
+    one in `_aioraft_digested_as`.
     """
-    spaces = [{**vars(base), **vars(base).get("_aioraft_digested_as", {})} for base in kind.__mro__[:-1]]
-    names, values = [name], list[object]()
+    namespaces = [{**vars(base), **vars(base).get("_aioraft_digested_as", {})} for base in kind.__mro__[:-1]]
+    names = [name]
+    values = list[object]()
     for wanted in names:
-        for value in (space[wanted] for space in spaces if wanted in space):
+        for value in (namespace[wanted] for namespace in namespaces if wanted in namespace):
             values.append(value)
             if type(value) is types.FunctionType:
-                names += [it for it in dict.fromkeys(_names(inspect.unwrap(value).__code__)) if it not in names]
+                used_names = dict.fromkeys(_used_names(inspect.unwrap(value).__code__))
+                names += [used for used in used_names if used not in names]
     return digest_of(*values or [None])
 
 
 def _parts(value: Any, package: str) -> Iterable[object]:
-    """Goes by `type`, because `isinstance` would make a lazy proxy load its target."""
+    """Return the values that stand for `value` in a digest, such as a list's items or a function's code.
+
+    `package` is the application's top-level package. This goes by `type`, because `isinstance` would make a lazy proxy
+    load its target.
+    """
     kind = typing.cast("type[object]", type(value))
     if issubclass(kind, (tuple, list)):
         return [len(value), *value]
     if kind in (set, frozenset):
-        return sorted(ascii(it) for it in value if issubclass(type(it), (*_PLAIN, enum.Enum)))
+        return sorted(ascii(item) for item in value if issubclass(type(item), (*_PLAIN, enum.Enum)))
     if kind is dict:
         return list(value.items())
     if kind is types.CodeType:
         return value.co_code, value.co_names, value.co_consts
     if kind is types.FunctionType:
-        return _of_function(value, package)
+        return _function_parts(value, package)
     if issubclass(kind, type):
-        return _of_class(value, package)
+        return _class_parts(value, package)
     if kind in (staticmethod, classmethod, types.MethodType):
         return [value.__func__]
     if kind is property:
@@ -89,22 +100,25 @@ def _parts(value: Any, package: str) -> Iterable[object]:
         return typing.get_origin(value), typing.get_args(value)
     if kind.__module__ == "functools":  # a cached function
         return [value.__wrapped__]
-    return _of_instance(value, kind, package)
+    return _instance_parts(value, kind, package)
 
 
-def _of_function(function: types.FunctionType, package: str) -> Iterator[object]:
+def _function_parts(function: types.FunctionType, package: str) -> Iterator[object]:
+    """Yield a function's name; for application code also its bytecode, defaults, globals, closure and annotations."""
     yield function.__name__
     yield vars(function).get("__wrapped__")
-    if _is_followed(function.__globals__.get("__name__", ""), package):
+    if _is_application_code(function.__globals__.get("__name__", ""), package):
         yield from (function.__code__, function.__defaults__, function.__kwdefaults__)
-        names = dict.fromkeys(_names(function.__code__))
-        spaces = [function.__globals__]
-        for space in spaces:
-            for value in (space[it] for it in names if it in space):
+        names = dict.fromkeys(_used_names(function.__code__))
+        namespaces = [function.__globals__]
+        for namespace in namespaces:
+            for value in (namespace[used] for used in names if used in namespace):
                 if type(value) is not types.ModuleType:
                     yield value
-                elif _is_followed(value.__name__, package) and all(it is not vars(value) for it in spaces):
-                    spaces.append(vars(value))
+                elif _is_application_code(value.__name__, package) and all(
+                    known is not vars(value) for known in namespaces
+                ):
+                    namespaces.append(vars(value))
         # From Python 3.14 on, the annotations of a class are a function that holds all its attributes, also caches.
         cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
         yield from (cell.cell_contents for name, cell in cells if name != "__classdict__")
@@ -112,16 +126,20 @@ def _of_function(function: types.FunctionType, package: str) -> Iterator[object]
         yield inspect.get_annotations(function, eval_str=True)
 
 
-def _names(code: types.CodeType) -> Iterator[str]:
+def _used_names(code: types.CodeType) -> Iterator[str]:
+    """Yield the global and attribute names that this code uses, including in nested functions."""
     yield from code.co_names
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
-            yield from _names(constant)
+            yield from _used_names(constant)
 
 
-def _of_class(kind: type, package: str) -> Iterator[object]:
+def _class_parts(kind: type, package: str) -> Iterator[object]:
+    """Yield a class's name; for application code also its bases, methods, public attributes, constants and
+    annotations.
+    """
     yield kind.__qualname__
-    if _is_followed(kind.__module__, package):
+    if _is_application_code(kind.__module__, package):
         yield kind.__bases__
         for name, value in sorted(vars(kind).items()):
             # Other private attributes may be the caches of libraries, which differ between processes.
@@ -131,13 +149,18 @@ def _of_class(kind: type, package: str) -> Iterator[object]:
         yield inspect.get_annotations(kind, eval_str=True)  # last, because a name may be undefined
 
 
-def _of_instance(value: object, kind: type, package: str) -> Iterator[object]:
+def _instance_parts(value: object, kind: type, package: str) -> Iterator[object]:
+    """Yield an instance's class; for a class of the application also the instance's attributes."""
     yield kind
-    if _is_followed(kind.__module__, package):
+    if _is_application_code(kind.__module__, package):
         yield object.__getattribute__(value, "__dict__")
 
 
-def _is_followed(module: str, package: str) -> bool:
+def _is_application_code(module: str, package: str) -> bool:
+    """Whether a module is application code, whose content the digest includes.
+
+    aioraft, the standard library and installed packages other than `package` are not.
+    """
     top = module.partition(".")[0]
     if top == "aioraft" or top in sys.stdlib_module_names:
         return False

@@ -36,7 +36,7 @@ async def on_loop(loop: asyncio.AbstractEventLoop | None, coroutine: Coroutine[A
     """Await `coroutine` on `loop`; with None, on this one. Raises `NodeClosedError` if that loop ends first."""
     if loop is None or loop is asyncio.get_running_loop():
         return await coroutine
-    call = _Call(loop, coroutine)
+    call = _CrossLoopTask(loop, coroutine)
     try:
         while not call.ended.done() and not loop.is_closed():
             await asyncio.wait([call.ended], timeout=_CHECK_S)
@@ -50,7 +50,7 @@ async def run_on_thread(name: str, function: Callable[[], Coroutine[Any, Any, T]
     here = asyncio.get_running_loop()
     ended: asyncio.Future[None] = here.create_future()
     loop = runtime.start_loop(name, lambda: post(here, ended.set_result, None))
-    call = _Call(loop, function(), on_end=loop.stop)
+    call = _CrossLoopTask(loop, function(), on_end=loop.stop)
     try:
         await shielded(ended)
     except asyncio.CancelledError:
@@ -60,8 +60,11 @@ async def run_on_thread(name: str, function: Callable[[], Coroutine[Any, Any, T]
     return call.result()
 
 
-class _Call(Generic[T]):
-    """A task on another loop. Unlike asyncio's thread-safe futures, it has `ended` only when a cancelled task has."""
+class _CrossLoopTask(Generic[T]):
+    """A coroutine that runs as a task on another loop.
+
+    Unlike with asyncio's thread-safe futures, `ended` is done only once the task has really ended, even if cancelled.
+    """
 
     def __init__(
         self,
@@ -69,26 +72,35 @@ class _Call(Generic[T]):
         coroutine: Coroutine[Any, Any, T],
         on_end: Callable[[], None] = lambda: None,
     ) -> None:
-        self._loop, self._coroutine, self._on_end = loop, coroutine, on_end
+        """Start `coroutine` on `loop`. `on_end` is called on that loop when the task has ended."""
+        self._loop = loop
+        self._coroutine = coroutine
+        self._on_end = on_end
         self._task: asyncio.Task[T] | None = None
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         post(loop, self._start)
 
     def _start(self) -> None:
+        """On the other loop: create the task."""
         self._task = start_task(self._coroutine, loop=self._loop)
         self._task.add_done_callback(self._end)
 
     def _end(self, task: asyncio.Task[T]) -> None:
+        """On the other loop, when the task has ended: resolve `ended` on the caller's loop."""
         failure_of(task)  # the caller may be gone
         post(self.ended.get_loop(), self.ended.set_result, None)
         self._on_end()
 
     def cancel(self) -> None:
+        """Have the other loop cancel the task, unless it has ended."""
         if not self.ended.done():
             post(self._loop, lambda: self._task and self._task.cancel())
 
     def result(self) -> T:
-        """Call this once the task or its loop has ended."""
+        """Return the task's result, or raise its exception. Call this once the task or its loop has ended.
+
+        Raises `NodeClosedError` if the task never started, did not finish, or was cancelled.
+        """
         if self._task is None:
             self._coroutine.close()
         elif self._task.done() and not self._task.cancelled():

@@ -11,7 +11,7 @@ class Deadline:
     __slots__ = ("_began", "loop", "timeout")
 
     def __init__(self, timeout: float | None, began: float | None = None) -> None:
-        """`began` is a time of the event loop; None means now."""
+        """`timeout` is None for no limit. It counts from `began`, a time of the event loop; None means now."""
         self.timeout = timeout
         self.loop = asyncio.get_running_loop()  # in Python 3.11, finding the loop takes a system call
         self._began = self.loop.time() if began is None else began

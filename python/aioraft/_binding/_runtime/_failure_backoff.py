@@ -13,10 +13,10 @@ import functools
 import inspect
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, NoReturn, ParamSpec, TypeVar, cast
 from weakref import WeakKeyDictionary
 
-from ._cancel_scope import running_bodies
+from ._cancel_scope import running_scopes
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -25,7 +25,7 @@ F = TypeVar("F", bound=Callable[..., object])
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 # The pause before an error. With it, a loop that retries for ever uses only a few percent of a processor.
-_PAUSE_S: Final = 0.001
+_BACKOFF_S: Final = 0.001
 
 # A task whose calls fail more often than this within one turn of the event loop is assumed to retry for ever.
 _FAILURES_PER_TURN_MAX: Final = 10
@@ -44,14 +44,15 @@ async def back_off_after_failures() -> None:
     """
     task = asyncio.current_task()
     if task is not None and task.cancelling() and not isinstance(sys.exception(), StopAsyncIteration):
-        for body in running_bodies():
-            body.keep_cancelled(task)
+        for scope in running_scopes():
+            scope.keep_cancelled(task)
     if _count_failure() > _FAILURES_PER_TURN_MAX:
-        await asyncio.sleep(_PAUSE_S)
+        await asyncio.sleep(_BACKOFF_S)
 
 
-async def _raise_after_pause(error: Exception) -> Any:
-    await asyncio.sleep(_PAUSE_S)
+async def _sleep_and_raise(error: Exception) -> NoReturn:
+    """Let the event loop run for a moment, and then raise `error`."""
+    await asyncio.sleep(_BACKOFF_S)
     raise error
 
 
@@ -62,25 +63,32 @@ def raise_after_backoff(error: Exception) -> Coroutine[Any, Any, Any]:
     """
     if _count_failure() <= _SYNC_FAILURES_PER_TURN_MAX:
         raise error
-    return _raise_after_pause(error)
+    return _sleep_and_raise(error)
 
 
 def with_failure_backoff(call: A) -> A:
-    """Return `call` with a pause before it raises, if calls fail too often. StopAsyncIteration counts as a failure."""
+    """Wrap a coroutine function so that it backs off before it raises, if calls fail too often.
+
+    StopAsyncIteration counts as a failure.
+    """
 
     @functools.wraps(call)
-    async def paced(*args: Any, **kwargs: Any) -> Any:
+    async def wrapper(*args: Any, **kwargs: Any) -> Any:
+        """Await the call, and back off if necessary before passing its exception on."""
         try:
             return await call(*args, **kwargs)
         except Exception:
             await back_off_after_failures()
             raise
 
-    return cast(A, paces_itself(paced))
+    return cast(A, paces_itself(wrapper))
 
 
 def paces_itself(call: F) -> F:
-    """Mark a method that pauses by itself: `methods_with_failure_backoff` does not wrap it, which saves a coroutine at each call."""
+    """Mark a method that calls `back_off_after_failures` itself.
+
+    `methods_with_failure_backoff` does not wrap it, which saves a coroutine at each call.
+    """
     call.__dict__["is_paced"] = True
     return call
 
@@ -106,7 +114,8 @@ def iterator_with_failure_backoff(make: Callable[P, R]) -> Callable[P, R]:
     """
 
     @functools.wraps(make)
-    def paced(*args: P.args, **kwargs: P.kwargs) -> R:
+    def wrapper(*args: P.args, **kwargs: P.kwargs) -> R:
+        """Call `make`. After too many failures, return an iterator that raises the error later."""
         try:
             return make(*args, **kwargs)
         except Exception as error:
@@ -114,28 +123,31 @@ def iterator_with_failure_backoff(make: Callable[P, R]) -> Callable[P, R]:
                 raise
             return cast(R, _FailingIterator(error))
 
-    return paced
+    return wrapper
 
 
 def _count_failure() -> int:
     """Count a failed call of the current task, and return how many there were in this turn of the event loop."""
     try:
-        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        loop = asyncio.get_running_loop()
+        task = asyncio.current_task()
     except RuntimeError:
         return 0
     if task is None:
         # A state machine's `apply` runs outside of any task, and its failed calls are not counted. The exceptions that
         # it gets must not depend on how many entries share a turn, because that differs between nodes.
         return 0
-    last = _failures.get(loop)
-    if last is None:
+    last_task, last_count = _failures.get(loop, (None, 0))
+    if last_task is None:  # the first failure of this turn
         loop.call_soon(_failures.pop, loop, None)
-    count = last[1] + 1 if last is not None and last[0] is task else 1
+    count = last_count + 1 if last_task is task else 1
     _failures[loop] = (task, count)
     return count
 
 
 class _FailingIterator(AsyncIterator[Any]):
+    """An asynchronous iterator that backs off and raises the given error at each step."""
+
     def __init__(self, error: Exception) -> None:
         self._error = error
 
@@ -143,4 +155,4 @@ class _FailingIterator(AsyncIterator[Any]):
         return self
 
     async def __anext__(self) -> Any:
-        return await _raise_after_pause(self._error)
+        return await _sleep_and_raise(self._error)

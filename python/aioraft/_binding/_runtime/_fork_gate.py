@@ -28,13 +28,18 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 
 
 class ForkGate:
+    """Lets a fork wait until the threads that use SQLite have paused. They are *inside* the gate while they use it."""
+
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
-        """A child has none of its parent's other threads."""
+        """Start with no threads and no forks. Also called in a forked child, which has none of its parent's other
+        threads.
+        """
         self.has_interrupted = False
-        """From then on, queries get a progress handler. It needs the GIL, so they have none in other processes."""
+        """Whether a fork has ever had to interrupt a query. From then on, queries get a progress handler, in which they
+        can pause. It needs the GIL, so until then they have none."""
         self._changed = threading.Condition()
         self._forking_threads: set[int] = set()
         self._inside: dict[int, Callable[[], None] | None] = {}
@@ -47,13 +52,19 @@ class ForkGate:
     # For the threads that use SQLite
 
     def add_running_loop(self) -> None:
-        """This loop uses SQLite. It pauses between two callbacks when another thread forks, as with `aioraft.sync`."""
+        """Register the running loop as a user of SQLite.
+
+        It then pauses between two callbacks when another thread forks, as happens with `aioraft.sync`.
+        """
         with self._changed:
             self._loop_threads[asyncio.get_running_loop()] = threading.get_ident()
 
     @contextlib.contextmanager
     def inside(self, interrupt: Callable[[], None] | None = None) -> Generator[None]:
-        """Surround a thread's use of SQLite. Long work should call `pause_if_forking` regularly."""
+        """Surround a thread's use of SQLite. Long work should call `pause_if_forking` regularly.
+
+        A fork calls `interrupt` to abort the thread's query, if the thread does not pause in time.
+        """
         self._enter(interrupt)
         try:
             yield
@@ -62,7 +73,7 @@ class ForkGate:
 
     @contextlib.contextmanager
     def outside(self) -> Generator[None]:
-        """Surround a wait within `inside`."""
+        """Surround a wait within `inside`, during which the thread does not use SQLite, so that a fork may proceed."""
         interrupt = self._leave()
         try:
             yield
@@ -70,24 +81,31 @@ class ForkGate:
             self._enter(interrupt)
 
     def is_inside(self) -> bool:
+        """Whether the current thread is marked as using SQLite."""
         return threading.get_ident() in self._inside
 
     def pause_if_forking(self) -> None:
+        """If another thread is about to fork and this one is inside, block until that fork is done."""
         if self._forking_threads and self.is_inside():
             interrupt = self._leave()
             self._enter(interrupt)
 
     def _enter(self, interrupt: Callable[[], None] | None) -> None:
+        """Wait for any fork to end, and then mark the current thread as using SQLite."""
         with self._changed:
             self._wait_for_forks()
             self._inside[threading.get_ident()] = interrupt
 
     def _leave(self) -> Callable[[], None] | None:
+        """Mark the current thread as no longer using SQLite, and wake any fork. Return the thread's `interrupt`
+        function.
+        """
         with self._changed:
             self._changed.notify_all()
             return self._inside.pop(threading.get_ident(), None)
 
     def _pause_loop(self) -> None:
+        """A callback that blocks its event loop until the fork is done, so that the loop is not in SQLite meanwhile."""
         loop = asyncio.get_running_loop()
         with self._changed:
             self._paused_loops.add(loop)
@@ -99,20 +117,25 @@ class ForkGate:
                 self._asked_loops.discard(loop)
 
     def _wait_for_forks(self) -> None:
+        """Block until no thread is forking, for `_FORK_WAIT_S` at most. The caller holds `_changed`."""
         self._changed.wait_for(lambda: not self._forking_threads, _FORK_WAIT_S)
 
     # For the thread that forks
 
     def close(self) -> None:
-        """Return once no other thread is inside, or after a bounded time."""
+        """Before a fork: keep threads from entering, and wait until no other thread is inside, for a bounded time.
+
+        Threads that do not pause soon have their queries interrupted. If one is still inside then, log a warning.
+        """
         with self._changed:
             self._forking_threads.add(threading.get_ident())
             loops = self._ask_loops_to_pause()
 
-            def is_quiet() -> bool:
+            def have_all_paused() -> bool:
+                """Whether no other thread is inside, and all loops that were asked have paused."""
                 return not self._busy_threads() and self._paused_loops.issuperset(loops)
 
-            if self._changed.wait_for(is_quiet, _PAUSE_WAIT_S):
+            if self._changed.wait_for(have_all_paused, _PAUSE_WAIT_S):
                 return
             interrupts = [self._inside[thread_id] for thread_id in self._busy_threads()]
         # These take a lock of their database, which a thread may hold when it pauses.
@@ -120,7 +143,7 @@ class ForkGate:
             self.has_interrupted = True
             interrupt()
         with self._changed:
-            self._changed.wait_for(is_quiet, _FINAL_WAIT_S)
+            self._changed.wait_for(have_all_paused, _FINAL_WAIT_S)
             is_unsafe = bool(self._busy_threads())
         if is_unsafe:
             _log.warning(
@@ -129,15 +152,21 @@ class ForkGate:
             )
 
     def open(self) -> None:
+        """After a fork, in the parent: let the paused threads and loops continue."""
         with self._changed:
             self._forking_threads.discard(threading.get_ident())
             self._changed.notify_all()
 
     def _busy_threads(self) -> set[int]:
+        """Return the threads that are inside, other than those that are forking."""
         return self._inside.keys() - self._forking_threads
 
     def _ask_loops_to_pause(self) -> list[asyncio.AbstractEventLoop]:
-        """A loop that an earlier fork has asked is still paused, or is blocked, perhaps until the children end."""
+        """Schedule a pause on the running loops of other threads, and return the loops that this call has asked.
+
+        A loop that an earlier fork has asked is skipped: it is still paused, or is blocked, perhaps until the children
+        end.
+        """
         asked: list[asyncio.AbstractEventLoop] = []
         for loop, thread_id in self._loop_threads.items():
             if thread_id in self._forking_threads or loop in self._asked_loops or not loop.is_running():

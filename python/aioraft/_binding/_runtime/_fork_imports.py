@@ -1,4 +1,4 @@
-"""A forked child would wait for ever for the lock of a module that another thread was importing.
+"""Keeps a forked child from waiting for ever for the lock of a module that another thread was importing.
 
 A program without threads of its own does not expect that. Ours import nothing for a node's ordinary work, but they also
 run validators, log handlers and commands, which may.
@@ -9,13 +9,14 @@ from __future__ import annotations
 import encodings.idna  # noqa: F401  # pyright: ignore[reportUnusedImport] - the first look-up of a name would import it
 import sys
 import threading
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final
 
 _PAUSE_S: Final = 0.005
 _PAUSES_MAX: Final = 200
-"""The import may itself wait for the thread that forks."""
+"""A fork waits only this many pauses, because the import may itself wait for the thread that forks."""
 
-_locks: Final[dict[str, Any]] = getattr(sys.modules.get("_frozen_importlib"), "_module_locks", {})
+_locks: Final[dict[str, Callable[[], object]]] = getattr(sys.modules.get("_frozen_importlib"), "_module_locks", {})
 """Weak references to the locks of the running imports. Python has no public list of them."""
 
 
@@ -29,7 +30,9 @@ def finish_imports() -> None:
     """Before a fork: wait for the imports of the threads whose names begin with "aioraft"."""
     for _ in range(_PAUSES_MAX):
         busy = _importing_threads().values()
-        if not busy or not any(it.ident in busy and it.name.startswith("aioraft") for it in threading.enumerate()):
+        if not busy:
+            return
+        if not any(thread.ident in busy and thread.name.startswith("aioraft") for thread in threading.enumerate()):
             return
         threading.Event().wait(_PAUSE_S)
 

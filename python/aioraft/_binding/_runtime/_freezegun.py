@@ -1,5 +1,6 @@
-"""freezegun replaces clocks and the classes of `datetime` in every module. A node's threads do not stand still, so its
-timeouts must not either.
+"""Finds the real clocks and `datetime` classes while a test uses freezegun, which replaces them in every module.
+
+A node's threads do not stand still, so its timeouts must not either.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ def failure_of(done: asyncio.Future[Any]) -> BaseException | None:
 
 
 def has_succeeded(done: asyncio.Future[Any]) -> bool:
+    """Whether a finished future has a result. This retrieves its exception, if it has one."""
     return not done.cancelled() and done.exception() is None
 
 

@@ -35,6 +35,7 @@ class JobQueue:
             self._run()
 
     def _run(self) -> None:
+        """Run this turn's share of the jobs, measure their CPU time, and schedule the next share if any remain."""
         self._is_running = True
         began_s = runtime.work_time()
         # In the next turn, the tasks that the jobs have woken run between `_record_turn_start` and `_run_next_slice`.
@@ -54,9 +55,11 @@ class JobQueue:
                 self._loop.call_soon(self._run_next_slice)
 
     def _record_turn_start(self) -> None:
+        """Note the CPU time before the tasks run that the last jobs have woken, so that their work is measured too."""
         self._turn_started_at_s = runtime.work_time()
 
     def _run_next_slice(self) -> None:
+        """Run the next jobs: twice as many if the last ones and their tasks stayed within the budget, or else half."""
         took_s = self._worked_s + runtime.work_time() - self._turn_started_at_s
         is_short = took_s < _TURN_BUDGET_S
         self._jobs_per_turn = 2 * self._jobs_per_turn if is_short else max(_JOBS_PER_TURN_MIN, self._jobs_per_turn // 2)

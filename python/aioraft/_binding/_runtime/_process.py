@@ -1,4 +1,6 @@
-"""`runtime`: this process, or a simulated one."""
+"""`runtime`: the clocks, randomness, threads and files of this process, behind one object that a simulation can
+replace.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,10 @@ _open_files: Final[dict[int, int]] = {}
 
 
 class Runtime(threading.local):
-    """The real process. A simulation sets attributes of the same names, which only its own thread sees."""
+    """The real process. A simulation sets attributes of the same names, which only its own thread sees.
+
+    The methods `note_*` and `given_*` do nothing here. They are hooks for `aioraft.testing`.
+    """
 
     monotonic: staticmethod[[], float] = staticmethod(unfrozen(time, "monotonic"))
     # Windows counts processor time in steps of 15.6 ms, so elapsed time stands in for it.
@@ -47,20 +52,29 @@ class Runtime(threading.local):
         return self.steady_ns() / 1e9
 
     def wall_ns(self) -> int:
+        """Return the wall-clock time, in nanoseconds since 1970."""
         return time.time_ns()
 
     def pid(self) -> int:
         return os.getpid()
 
     def program(self) -> object:
-        """Return what tells simulated processes apart, which share their modules. A forked child has its parent's."""
+        """Return a key for the current simulated process, since those share their modules; None in a real process.
+
+        Unlike `pid`, it stays the same in a forked child.
+        """
         return None
 
     def parents(self) -> list[int]:
+        """Return the IDs of the processes that may have started this one: its parent, and on Windows two more
+        ancestors.
+        """
         return serving.parents()
 
     def serves(self) -> bool:
-        """Whether this process accepts connections, and is no shell: the kernel of a notebook listens too."""
+        """Whether this process is a server: it accepts connections, and is no interactive shell, such as a notebook's
+        kernel.
+        """
         return not hasattr(sys, "ps1") and serving.listens()
 
     def is_under_test(self) -> bool:
@@ -73,39 +87,47 @@ class Runtime(threading.local):
         os._exit(status)
 
     def host(self) -> str:
+        """Return the name of this host, as it was when aioraft was imported."""
         return self._host
 
     def environment(self) -> Mapping[str, str]:
         return os.environ
 
     def open_file(self, path: str, flags: int, mode: int) -> int:
-        """Open a file whose lock ends with this process."""
+        """Open a file for a lock that must end with this process, and return its descriptor. Forked
+        children close it.
+        """
         return self.own_file(os.open(path, flags, mode))
 
     def own_file(self, file: int) -> int:
-        """Have forked children close their copies of a descriptor."""
+        """Register a file descriptor that forked children must close, and return it."""
         _open_files[file] = os.getpid()
         return file
 
     def unlock_file(self, file: int) -> None:
+        """Release the lock on a file of `own_file`. Does nothing in a forked child, which has closed its descriptor."""
         if file in _open_files:
             files.unlock(file)
 
     def close_file(self, file: int) -> None:
+        """Close a file of `own_file`, and unregister it."""
         _open_files.pop(file, None)
         os.close(file)
 
     async def to_thread(self, function: Callable[..., T], *args: object) -> T:
-        """Executors refuse work once the main thread has returned, although other threads may run on for days."""
+        """Call `function` in a new thread, and return its result, as `asyncio.to_thread` does, but without an executor.
+
+        Executors refuse work once the main thread has returned, although other threads may run on for days.
+        """
         context = contextvars.copy_context()
         return await call_on_thread("aioraft-call", lambda: context.run(function, *args), is_daemon=False)
 
     async def resolve(self, host: str, port: int, flags: int = 0) -> list[Any]:
-        """As `socket.getaddrinfo`, for TCP."""
+        """Look up the TCP addresses of a host in a thread, and return them as `socket.getaddrinfo` does."""
         return await self.to_thread(socket.getaddrinfo, host, port, 0, socket.SOCK_STREAM, 0, flags)
 
     def start_thread(self, name: str, function: Callable[..., object], *args: object) -> None:
-        """Start a daemon, for which the interpreter need not wait. Raises `ThreadShortage`."""
+        """Call `function` in a new daemon thread, for which the interpreter need not wait. Raises `ThreadShortage`."""
         _start(threading.Thread(target=_run_thread, args=(function, *args), name=name, daemon=True))
 
     def start_loop(self, name: str, on_end: Callable[[], None]) -> asyncio.AbstractEventLoop:
@@ -116,6 +138,7 @@ class Runtime(threading.local):
         loop = runner.get_loop()
 
         def run() -> None:
+            """The body of the thread: run the loop until it is stopped, close it, and call `on_end`."""
             try:
                 with runner:
                     loop.call_soon(running_loop)
@@ -128,32 +151,40 @@ class Runtime(threading.local):
 
     def green_threads(self) -> str | None:
         """Return the library that has replaced threads by greenlets, if one has. These cannot each run a loop."""
-        gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+        gevent = sys.modules.get("gevent.monkey")
+        eventlet = sys.modules.get("eventlet.patcher")
         if gevent is not None and gevent.is_module_patched("threading"):
             return "gevent"
         return "eventlet" if eventlet is not None and eventlet.is_monkey_patched("thread") else None
 
     def pause_thread(self, seconds: float) -> None:
+        """Block the current thread for this time, which releases the GIL."""
         time.sleep(seconds)
 
     def note_failure(self, what: str, error: BaseException) -> None:
-        """Hear of an exception of the application that reaches no caller."""
+        """A hook for tests: the application's code, which `what` names, has raised an exception that
+        reaches no caller.
+        """
 
     def note_ended_task(self, name: str, error: BaseException | None) -> None:
-        """Record that a web application goes on without one of its `tasks`."""
+        """A hook for tests: one of a web application's `tasks` has ended, and the application continues without it."""
 
-    def note_state_folder(self, folder: Any) -> None:
-        """Hear of a `StateFolder`, just before its state machine opens it."""
+    def note_state_folder(self, folder: object) -> None:
+        """A hook for tests: a state machine is about to open this `StateFolder`."""
 
     def note_durable_state(self) -> None:
-        """Hear that this process's state machine has completed `make_durable`."""
+        """A hook for tests: this process's state machine has completed `make_durable`."""
 
     def given_memory(self) -> tuple[int, int] | None:
-        """Return the limit and the use of memory in bytes, unless the operating system decides them."""
+        """A hook for tests: return a simulated memory limit and usage in bytes. None lets the operating
+        system decide.
+        """
         return None
 
-    def given_socket(self, node: Any) -> socket.socket | None:
-        """Return where a `Node` that starts listens, unless it binds an address itself."""
+    def given_socket(self, node: object) -> socket.socket | None:
+        """A hook for tests: return the socket on which a starting `Node` is to listen. None lets it bind
+        its address.
+        """
         return None
 
 
@@ -161,11 +192,15 @@ runtime: Final = Runtime()
 
 
 async def call_on_thread(name: str, function: Callable[[], T], *, is_daemon: bool) -> T:
-    """Call `function` on a new thread, which outlives a cancellation. Waits while none can be started."""
+    """Call `function` on a new thread, and return its result. The thread continues if this call is cancelled.
+
+    While no thread can be started, this waits.
+    """
     outcome = concurrent.futures.Future[T]()
     outcome.set_running_or_notify_cancel()
 
     def run() -> None:
+        """The body of the thread: pass the function's result or exception to the future."""
         try:
             outcome.set_result(function())
         except BaseException as error:
@@ -176,7 +211,9 @@ async def call_on_thread(name: str, function: Callable[[], T], *, is_daemon: boo
 
 
 def _start(thread: threading.Thread) -> None:
-    """Raises `ThreadShortage`, or a plain RuntimeError while the interpreter exits."""
+    """Start a thread. Raises `ThreadShortage` if the system refuses, or a plain RuntimeError while the interpreter
+    exits.
+    """
     try:
         thread.start()
     except RuntimeError as error:
@@ -186,7 +223,7 @@ def _start(thread: threading.Thread) -> None:
 
 
 async def start_when_possible(name: str, function: Callable[[], object], *, is_daemon: bool) -> None:
-    """Start a thread. This suspends only during a shortage."""
+    """Run `function` in a new thread, retrying for as long as the system refuses one. Otherwise this never suspends."""
     warning = ShortageWarning(f"the thread {name}")
     while True:
         try:
@@ -198,7 +235,9 @@ async def start_when_possible(name: str, function: Callable[[], object], *, is_d
 
 
 def _run_thread(function: Callable[..., object], *args: object) -> None:
-    """A program may block SIGTERM for a critical step, as Celery's children do while they hold the lock of their pool's
+    """The body of a daemon thread: block SIGTERM in it, and call `function`.
+
+    A program may block SIGTERM for a critical step, as Celery's children do while they hold the lock of their pool's
     queue. The kernel would then deliver it to a thread of ours, and end the process within that step.
     """
     signals.block_sigterm()
@@ -206,7 +245,9 @@ def _run_thread(function: Callable[..., object], *args: object) -> None:
 
 
 def close_inherited_files() -> None:
-    """A forked child's copy of a file would keep the lock after its parent was killed."""
+    """In a forked child: close the files of `own_file`, whose locks it would otherwise keep after its parent was
+    killed.
+    """
     for file, opener in _open_files.copy().items():
         if opener != os.getpid() and _open_files.pop(file, None) is not None:
             with contextlib.suppress(OSError):

@@ -1,4 +1,5 @@
-"""Lets a function that takes a node take one of `aioraft.sync`, whose event loop runs on another thread.
+"""Lets a function that takes a node also take a blocking one of `aioraft.sync`, whose event loop runs on another
+thread.
 
 Such a node wraps an asynchronous one, which it replaces after a fork or a failed start. So keep the node that was
 given, and reach the asynchronous one through these functions at each use.
@@ -18,13 +19,18 @@ class SyncObject:
     """A replicated object of `aioraft.sync`, as the modules below that package know it."""
 
     def _unwrapped(self) -> Any:
+        """Return the asynchronous object that this one wraps."""
         raise NotImplementedError
 
 
 class HasReadinessChecks:
+    """A mixin for nodes and clients, to which other packages can add checks for `/readyz`."""
+
     @functools.cached_property
     def _aioraft_readiness_checks(self) -> dict[object, Callable[[Any], Awaitable[str | None]]]:
-        """What other packages add to `/readyz`. Each gets the asynchronous node, and returns why it is not ready."""
+        """The added checks, each under a key of its owner's choice. A check gets the asynchronous node, and returns why
+        it is not ready, or None.
+        """
         return {}
 
 
@@ -32,20 +38,25 @@ class SyncCalls(HasReadinessChecks):
     """A node, client or group of `aioraft.sync`, as the modules below that package know it."""
 
     def _unwrapped(self) -> Any:
+        """Return the asynchronous node, client or group that this one wraps at present."""
         raise NotImplementedError
 
     async def _await(self, action: Callable[[Any], Awaitable[T]], *, connects: bool) -> T:
+        """Await `action` with the asynchronous node, on that node's loop. With `connects`, a client or worker starts
+        first.
+        """
         raise NotImplementedError
 
     def _post(self, function: Callable[[], object]) -> None:
+        """Have the node's loop call `function` soon, if that loop runs."""
         raise NotImplementedError
 
     async def _astart(self) -> None:
-        """As `start`, without blocking the caller's loop."""
+        """Start the node or client as `start` does, without blocking the caller's loop."""
         raise NotImplementedError
 
     async def _aclose(self) -> None:
-        """As `close`, without blocking the caller's loop."""
+        """Close the node or client as `close` does, without blocking the caller's loop."""
         raise NotImplementedError
 
     def _renew(self) -> None:

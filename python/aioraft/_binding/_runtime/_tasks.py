@@ -17,10 +17,10 @@ def start_task(
     name: str | None = None,
     context: Context | None = None,
 ) -> asyncio.Task[T]:
-    """As `asyncio.create_task`, but the coroutine never begins before this returns.
+    """Create a task as `asyncio.create_task` does, but never let the coroutine begin before this returns.
 
-    Under `asyncio.eager_task_factory` it would run inside its creator. That may be a callback of the core, in which
-    the node refuses calls, or may not yet have stored the task where the coroutine looks for it.
+    Under `asyncio.eager_task_factory` it would run inside its creator. That may be a callback from Rust, in which the
+    node refuses calls, or may not yet have stored the task where the coroutine looks for it.
     """
     loop = loop or asyncio.get_running_loop()
     if loop.get_task_factory() is None:
@@ -32,6 +32,7 @@ def start_task(
 
 
 async def _after_one_turn(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Yield to the event loop once, and then await `coroutine`, so that an eager task does not begin it early."""
     await asyncio.sleep(0)
     return await coroutine
 
@@ -47,6 +48,6 @@ async def shielded(future: asyncio.Future[T]) -> T:
 
 
 async def until_done(future: asyncio.Future[Any]) -> None:
-    """As `shielded`, without taking the result."""
+    """Wait until `future` is done, without retrieving its result or exception. Cancelling this does not cancel it."""
     if not future.done():
         await asyncio.wait([future])

@@ -19,6 +19,7 @@ def run_in_thread(name: str, function: Callable[[], object]) -> asyncio.Future[o
     ended: asyncio.Future[object] = loop.create_future()
 
     def end(result: object, error: BaseException | None) -> None:
+        """On the loop: resolve the future, and mark its exception as retrieved."""
         if ended.done():
             return
         if error is None:
@@ -32,6 +33,7 @@ def run_in_thread(name: str, function: Callable[[], object]) -> asyncio.Future[o
         ended.exception()
 
     def run() -> None:
+        """The body of the thread: call the function, and send its outcome to the loop."""
         outcome: tuple[object, BaseException | None]
         try:
             outcome = function(), None

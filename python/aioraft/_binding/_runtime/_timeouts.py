@@ -10,29 +10,38 @@ from collections.abc import Callable
 
 
 class Timeouts:
-    """The event loop has a timer only for the earliest one. When that is due, the remaining ones get their own."""
+    """Many timeouts that share one timer of the event loop, set for the earliest one.
+
+    Most are cancelled before that timer fires. Only then do the remaining ones get timers of their own.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self._earliest = math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._new: dict[Callable[[], None], tuple[float, contextvars.Context]] = {}
+        """The timeouts without a timer of their own, by their callbacks, each with its time and its context."""
         self._timers: dict[Callable[[], None], asyncio.TimerHandle] = {}
 
     def start(self, seconds: float, function: Callable[[], None]) -> None:
-        """Always call `cancel` afterwards, also if `function` has run."""
-        self._new[function] = (at := self.loop.time() + seconds), contextvars.copy_context()
+        """Call `function` after `seconds`. Always call `cancel` afterwards, even if `function` has run."""
+        at = self.loop.time() + seconds
+        self._new[function] = at, contextvars.copy_context()
         if at < self._earliest:
             if self._timer is not None:
                 self._timer.cancel()
             self._earliest, self._timer = at, self.loop.call_at(at, self._set_timers, context=contextvars.Context())
 
     def cancel(self, function: Callable[[], None]) -> None:
+        """Remove the timeout of `function`, whether or not it has fired."""
         if self._new.pop(function, None) is None and function in self._timers:
             self._timers.pop(function).cancel()
 
     def _set_timers(self) -> None:
-        new, self._new, self._earliest = self._new, {}, math.inf
+        """The shared timer's callback: give each timeout that is still pending a timer of its own."""
+        new = self._new
+        self._new = {}
+        self._earliest = math.inf
         for function, (at, context) in new.items():
             self._timers[function] = self.loop.call_at(at, function, context=context)
 
@@ -42,6 +51,7 @@ def call_later_weakly(seconds: float, method: Callable[..., object], *arguments:
     reference = weakref.WeakMethod(method)
 
     def on_due() -> None:
+        """Call the method, unless its object has been garbage-collected."""
         if (alive := reference()) is not None:
             alive(*arguments)
 

@@ -1,14 +1,22 @@
-"""What passes between Python and the core, and between Python peers.
+"""The data that passes between Python and the driver (the Rust side), and between the Python sides of nodes and
+clients.
 
-| module | what |
+| module | what it does |
 |---|---|
-| `_entries`, `_digest_reports` | the kinds of entries; the one in which a node reports the digests of its state |
-| `_queries`, `_outcomes` | what a client asks its host about that node; results and errors for clients |
-| `_idempotency_cache` | what became of the first command with an idempotency key |
-| `_query_result`, `_result_pickles` | a watched answer; copies of a result that keep its classes |
-| `_versions` | what a copy knows about the next upgrade of its version |
-| `_declared_errors` | brings the exceptions that `raises=` declares to clients as themselves |
-| `_status`, `_members`, `_metrics` | the core's raw data, as the results of methods |
-| `_inventory_rows` | what a node lists for operators |
-| `_admin`, `_moved` | the errors of operators' requests, and of a copy that has moved |
+| `_entries` | defines the kinds of log entries, and encodes idempotency keys |
+| `_digest_reports` | encodes the entry in which a node reports the digests of its state |
+| `_row_checks` | defines the messages with which replicas compare the rows of their databases |
+| `_queries` | encodes the queries that a client sends its host about that node |
+| `_outcomes` | encodes results and errors for clients, and decodes them there |
+| `_declared_errors` | lets the exceptions that `raises=` declares reach a client with their own class |
+| `_idempotency_cache` | encodes the outcome of the first command with an idempotency key, for its retries |
+| `_query_result` | defines the answer to a watched query |
+| `_result_pickles` | copies a result within a process, with its original classes |
+| `_versions` | defines a replica's report on the next version upgrade |
+| `_status` | defines `Status` and `GroupInfo`, and builds them from the driver's data |
+| `_members` | defines `MemberInfo`, and builds it from a status |
+| `_metrics` | defines `Metrics`, and builds it from the driver's data |
+| `_inventory_rows` | defines the rows in which a node lists its objects, timers and builds for operators |
+| `_admin` | defines the error of an operator's request |
+| `_moved` | defines the error of a replica that has moved to another node |
 """

@@ -1,4 +1,7 @@
-"""The exceptions that a command, a query or a state machine declares with `raises=` reach a client as themselves."""
+"""Sends an exception that `raises=` declares to a client, and rebuilds it there with its own class and attributes.
+
+Commands, queries and state machines can declare exceptions. A *refusal* is one that a state machine has declared.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +19,7 @@ from .._state_machine import declared_errors, refusals
 
 
 def is_declared(error: BaseException) -> bool:
+    """Whether any `raises=` in this process has named the class of `error`, or one of its bases."""
     return any(base in declared_errors for base in type(error).__mro__)
 
 
@@ -29,22 +33,32 @@ def describe(error: BaseException) -> dict[str, Any]:
     attributes = {name: getattr(error, name) for name in (*slots, *vars(error))}
     names = {id(value): name for name, value in attributes.items()}
     as_refusal = [[base.__module__, base.__qualname__] for base in kind.__mro__ if base in refusals]
-    text = functools.partial(_text, may_replace=bool(as_refusal))
+    encode = functools.partial(_encode_value, may_replace=bool(as_refusal))
     return {
         "classes": [base.__qualname__ for base in kind.__mro__],
         "refusals": as_refusal,
-        "attributes": {name: text(value, _hints(kind).get(name, Any)) for name, value in attributes.items()},
+        "attributes": {
+            name: encode(value, _attribute_hints(kind).get(name, Any)) for name, value in attributes.items()
+        },
         # An argument that is also an attribute gets the declared type of that attribute.
-        "args": [[names[id(it)], None] if id(it) in names else [None, text(it, Any)] for it in error.args],
+        "args": [
+            [names[id(argument)], None] if id(argument) in names else [None, encode(argument, Any)]
+            for argument in error.args
+        ],
     }
 
 
 def _slots_of(kind: type) -> list[str]:
+    """Return the names in a class's own `__slots__`, without `__dict__` and `__weakref__`."""
     slots = vars(kind).get("__slots__", ())
     return [name for name in ([slots] if isinstance(slots, str) else slots) if not name.startswith("__")]
 
 
-def _text(value: object, hint: Any, *, may_replace: bool) -> str:
+def _encode_value(value: object, hint: Any, *, may_replace: bool) -> str:
+    """Encode an attribute or argument by its type `hint`, as base64 text.
+
+    If that fails for a value without a type, and `may_replace` is set, encode its `repr` instead.
+    """
     try:
         encoded = writer(hint)(value)
     except Exception:
@@ -55,7 +69,7 @@ def _text(value: object, hint: Any, *, may_replace: bool) -> str:
 
 
 @functools.cache
-def _hints(kind: Any) -> dict[str, Any]:
+def _attribute_hints(kind: Any) -> dict[str, Any]:
     """Return the types of the attributes: the annotations of the class, or else those of `__init__`."""
     hints: dict[str, Any] = {}
     for annotated in (kind.__init__, kind):
@@ -78,10 +92,12 @@ def revive(error: BaseException, declared: tuple[type[Exception], ...]) -> BaseE
     if kind is None:
         return error
     try:
-        hints = _hints(kind)
-        attributes = {name: _value(text, hints.get(name, Any)) for name, text in details["attributes"].items()}
+        hints = _attribute_hints(kind)
+        attributes = {name: _decode_value(text, hints.get(name, Any)) for name, text in details["attributes"].items()}
         revived: Exception = Exception.__new__(kind)  # its constructor may take other arguments than `args`
-        revived.args = tuple(_value(text, Any) if name is None else attributes[name] for name, text in details["args"])
+        revived.args = tuple(
+            _decode_value(text, Any) if name is None else attributes[name] for name, text in details["args"]
+        )
         for name, value in attributes.items():
             object.__setattr__(revived, name, value)
     except (AttributeError, TypeError, ValueError):  # the node has another build of the class
@@ -90,7 +106,7 @@ def revive(error: BaseException, declared: tuple[type[Exception], ...]) -> BaseE
 
 
 def revive_refusal(error: BaseException) -> BaseException:
-    """As `revive`, for an exception of a state machine.
+    """Return the state machine's declared exception that a `RemoteError` stands for, or else `error` itself.
 
     A client is given no state machine, so the node names the declared classes. The client looks for them only in the
     modules that it has imported: a program that can catch a class has done so.
@@ -103,6 +119,9 @@ def revive_refusal(error: BaseException) -> BaseException:
 
 
 def _loaded_class(module: str, name: str) -> type[Exception] | None:
+    """Return the exception class with this module and qualified name, without importing anything; None if there is
+    none.
+    """
     found: object = sys.modules.get(module)
     for part in name.split("."):
         found = getattr(found, "__dict__", {}).get(part)
@@ -112,11 +131,13 @@ def _loaded_class(module: str, name: str) -> type[Exception] | None:
     return next((kind for kind in reversed(refusals.copy()) if kind.__qualname__ == name), None)
 
 
-def _value(text: str, hint: Any) -> Any:
+def _decode_value(text: str, hint: Any) -> object:
+    """Decode the result of `_encode_value` as a value of the type `hint`."""
     return decoder(hint)(base64.b64decode(text))
 
 
 def _with_subclasses(kind: type[Exception]) -> Iterator[type[Exception]]:
+    """Yield a class, and all its direct and indirect subclasses that exist now."""
     yield kind
     for subclass in kind.__subclasses__():
         yield from _with_subclasses(subclass)

@@ -1,4 +1,4 @@
-"""`DigestReport`: what a node tells all others through the log, so that they can compare their copies."""
+"""`DigestReport`: the entry in which a node sends the digests of its state to all others, to detect divergence."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ ANNOUNCEMENT: Final = -1
 
 
 class DigestReport(NamedTuple):
-    """The digests of a node's state after an entry. With `at` = 0 it asks all nodes for theirs."""
+    """The digests of a node's state after the entry at the index `at`. With `at` = 0 it asks all nodes for theirs."""
 
     at: int
     digests: Mapping[str, Sequence[Any]]
@@ -27,11 +27,12 @@ _FRAME: Final = struct.Struct(f">{len(_NOTE_PREFIX)}sQ{len(_NOTE_MIDDLE)}sI")
 
 
 def encode_report(node: int, report: bytes) -> bytes:
+    """Return the data of the entry that carries `report`, a `DigestReport` as JSON, from the node with this ID."""
     return _FRAME.pack(_NOTE_PREFIX, node, _NOTE_MIDDLE, len(report)) + report
 
 
 def decode_report(note: bytes) -> tuple[int, bytes] | None:
-    """Return the node and its report; None for any other note."""
+    """Undo `encode_report`: return the sender's ID and its report. Return None for a note in any other form."""
     if len(note) < _FRAME.size:
         return None
     beginning, node, middle, _ = _FRAME.unpack_from(note)

@@ -1,4 +1,4 @@
-"""The kinds of entries, and their idempotency keys."""
+"""The kinds of log entries, the two parts of a log index, and the encoding of idempotency keys."""
 
 from __future__ import annotations
 
@@ -40,12 +40,15 @@ def epoch_of(index: int) -> int:
 
 
 def plain_index(index: int) -> int:
-    """Return an index without its epoch, as the status and the core's own calls have it."""
+    """Return an index without its epoch, as the status and the driver's callbacks have it."""
     return index & ((1 << 48) - 1)
 
 
 def check_key(key: str) -> str:
-    """Return an idempotency key. An empty one, as from a missing header, would make all requests repeats of one."""
+    """Return `key` if it is a valid idempotency key; otherwise raise TypeError or `ConfigError`.
+
+    An empty key, as from a missing header, would make all requests duplicates of one.
+    """
     if not isinstance(key, str):
         raise TypeError(f"key = {safe_repr(key)}: it must be a string, such as a request ID; nothing was proposed")
     if not key:
@@ -54,7 +57,7 @@ def check_key(key: str) -> str:
 
 
 def digest_in(encoded_key: bytes) -> bytes:
-    """Return what identifies a key, given the result of `encode_key`."""
+    """Return the digest that identifies an idempotency key, given the result of `encode_key`."""
     return encoded_key[:_DIGEST_BYTES]
 
 

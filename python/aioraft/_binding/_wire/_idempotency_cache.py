@@ -1,7 +1,7 @@
-"""`FirstCall`: what a node knows of the first command with an idempotency key, for the repeats of that command.
+"""`FirstCall`: the outcome of the first command with an idempotency key, which retries with that key get too.
 
-The core remembers these (src/python/bridge/calls/idempotency_cache.rs), and calls `keep` if the state machine keeps
-its results.
+The driver (the Rust side) caches these (src/python/bridge/calls/idempotency_cache.rs). It calls `keep` to encode the
+result if the state machine has `keeps_results=True`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ KEPT_BYTES_MAX: Final = 64 << 10
 
 
 class FirstCall(NamedTuple):
-    """A host answers a client with the first three fields."""
+    """What a node knows about the first command with a key. A host sends a client the first three fields."""
 
     entry_index: int
     is_accepted: bool
@@ -26,14 +26,21 @@ class FirstCall(NamedTuple):
     outcome: bytes | None = None
     """The result or the exception, as a client gets it; None if it is not kept."""
     pickled: bytes | None = None
-    """The result with its own classes, for a repeat on this node. It never comes from another process."""
+    """The result with its own classes, for a retry on this node. It never comes from another process."""
 
     @classmethod
     def from_driver(cls, index: int, is_accepted: bool, kept: bytes | None) -> FirstCall:
-        return cls(index, is_accepted, *(() if kept is None else msgspec().msgpack.decode(kept)))
+        """Build this from the driver's cache entry. `kept` is what `keep` has returned for that command."""
+        if kept is None:
+            return cls(index, is_accepted)
+        outcome, pickled = msgspec().msgpack.decode(kept)
+        return cls(index, is_accepted, outcome, pickled)
 
     def end_again(self, outcome: bytes) -> Any:
-        """Return a copy of the result, or raise the `ApplyError`, with which the first call has ended."""
+        """End a retry as the first call has ended: return a copy of its result, or raise its `ApplyError`.
+
+        `outcome` is the field of that name, which the caller has checked not to be None.
+        """
         try:
             return new_copy(self.pickled, outcome)
         except Exception as cause:
@@ -46,7 +53,10 @@ class FirstCall(NamedTuple):
 
 
 def keep(value: Any, is_accepted: bool) -> bytes | None:
-    """Encode what `apply` has returned, or else raised. Return None if it is too long, or cannot be encoded."""
+    """Encode the outcome of a command for the cache: its result if `is_accepted`, and otherwise its exception.
+
+    Return None if it is too long, or cannot be encoded.
+    """
     outcome = of_result(value) if is_accepted else of_error(value)
     if len(outcome) > KEPT_BYTES_MAX or is_result(outcome) != is_accepted:
         return None

@@ -1,4 +1,4 @@
-"""What a node shows of the application, to the dashboard, the command line and Prometheus. Times are Unix times."""
+"""The rows of a node's inventory, which the dashboard, the command line and Prometheus show. Times are Unix times."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ from typing import NotRequired, TypedDict
 
 
 class InGroup(TypedDict):
+    """Names the group to which a row belongs."""
+
     group: str | None
-    """KIND/NAME, or None for the cluster's own log."""
+    """"kind/name", or None for the main log."""
     group_kind: str | None
 
 
@@ -19,7 +21,7 @@ class ListedJobs(TypedDict):
     delayed: int
     failed: int
     oldest_s: float
-    """As in `aioraft.objects.JobCounts`."""
+    """The same as `oldest_s` of `aioraft.objects.JobCounts`."""
 
 
 class ListedObject(InGroup):
@@ -29,7 +31,7 @@ class ListedObject(InGroup):
     kind: str
     """The name of its class."""
     ready_made: NotRequired[str | None]
-    """That of the ready-made class which it is, or extends. Nodes before format 7 leave it out."""
+    """The name of the ready-made class which it is, or extends. Nodes before format 7 leave it out."""
     has_secret_keys: NotRequired[bool]
     """Whether it is a `Map` whose keys have a secret, which `aioraft log` must not show. Older nodes leave it out."""
     entries: int
@@ -61,7 +63,7 @@ class ListedBuild(TypedDict):
     build: str
     """The member's metadata "build", if it has some, and a digest of `objects`."""
     objects: dict[str, str]
-    """A digest of the commands and types of each."""
+    """For each object by its name, a digest of its commands and types."""
 
 
 class WaitingCommand(InGroup):
@@ -82,7 +84,7 @@ class ListedMember(TypedDict):
 
 
 class Contents(TypedDict):
-    """All that a node's copies contain."""
+    """The inventory of one node: what all its replicas contain."""
 
     node: int
     at: float

@@ -1,4 +1,4 @@
-"""`MemberInfo`: a member, as the status of a core shows it."""
+"""`MemberInfo`: a cluster member, as a node's status shows it."""
 
 from __future__ import annotations
 

@@ -45,11 +45,13 @@ class Histogram:
         The result is only as precise as the buckets, and never above the last bound.
         """
         rank = part * self.count
-        below, lower_s = 0, 0.0
+        below = 0
+        lower_s = 0.0
         for bound_s, count in zip(self.bounds_s, self.counts, strict=False):
             if count and below + count >= rank:
                 return lower_s + (bound_s - lower_s) * max(0.0, rank - below) / count
-            below, lower_s = below + count, bound_s
+            below = below + count
+            lower_s = bound_s
         return lower_s if self.count else None
 
     def since(self, earlier: Histogram) -> Histogram:
@@ -203,6 +205,8 @@ class TransactionMetrics:
 
 @dataclasses.dataclass(slots=True)
 class TransactionCounts:
+    """The running counters from which `TransactionMetrics` is made."""
+
     conflicts: int = 0
     reruns: int = 0
 
@@ -280,7 +284,9 @@ class Metrics:
 
 
 def from_driver(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics, counts: TransactionCounts) -> Metrics:
-    proposals, reads = figures["proposals"], figures["reads"]
+    """Build `Metrics` from the dict that the driver (the Rust side) returns, and from what Python counts itself."""
+    proposals = figures["proposals"]
+    reads = figures["reads"]
     return Metrics(
         proposals=ProposalMetrics(**proposals | {"latency": _histogram_from_driver(proposals["latency"])}),
         reads=ReadMetrics(**reads | {"latency": _histogram_from_driver(reads["latency"])}),
@@ -300,11 +306,13 @@ def from_driver(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics,
 
 
 def _histogram_from_driver(figures: tuple[tuple[float, ...], tuple[int, ...], float]) -> Histogram:
+    """Build a `Histogram` from the driver's tuple of bounds, counts and sum."""
     bounds_s, counts, sum_s = figures
     return Histogram(bounds_s=bounds_s, counts=counts, sum_s=sum_s)
 
 
 def _peer_from_driver(figures: dict[str, Any]) -> PeerMetrics:
+    """Build `PeerMetrics` from the driver's dict for one peer."""
     snapshots: dict[str, Any] = {
         direction: _progress_from_driver(figures[direction]) for direction in ("sending", "receiving")
     }
@@ -312,6 +320,7 @@ def _peer_from_driver(figures: dict[str, Any]) -> PeerMetrics:
 
 
 def _progress_from_driver(figures: tuple[int, int, int] | None) -> SnapshotProgress | None:
+    """Build a `SnapshotProgress` from the driver's tuple; None if no snapshot is being transferred."""
     if figures is None:
         return None
     index, done_bytes, total_bytes = figures

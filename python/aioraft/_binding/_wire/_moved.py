@@ -1,4 +1,4 @@
-"""`CopyMovedError`: how a call learns that this node's copy of its group has moved, so that it continues elsewhere."""
+"""`CopyMovedError`: notifies a call that this node's replica of its group has moved, so that it continues elsewhere."""
 
 from __future__ import annotations
 
@@ -6,18 +6,24 @@ from .._errors import FatalError, NotCommittedError, Outcome, OutcomeUnknownErro
 
 
 class CopyMovedError(FatalError):
-    """The core of a copy that has moved to another node raises this. The group goes on."""
+    """This node's replica of a group has moved to another node, or was replaced. The group itself keeps running.
+
+    The name of this class is sent to other processes, and so keeps the older word for a replica.
+    """
 
     def raise_if_sent(self) -> None:
-        """Raise `OutcomeUnknownError` unless the call may be repeated.
+        """Raise `OutcomeUnknownError` if the proposal may have been sent, so that it must not be retried.
 
-        A copy waits for its proposals before it leaves (rule G8), but not on a node that the others could not reach.
+        A replica waits for its proposals before it leaves (rule G8), but not on a node that the others could not reach.
         """
         if self.outcome is Outcome.UNKNOWN:
             raise self.for_caller() from None
 
     def for_caller(self) -> ProposalError:
-        """Return the error for a proposal that is not repeated. It says that the node continues."""
+        """Return the error that the application gets for a proposal that is not retried.
+
+        It is a `ProposalError`: this class is a `FatalError`, which would claim that the node has stopped.
+        """
         if self.outcome is Outcome.NOT_COMMITTED:
             return NotCommittedError(f"the proposal was not sent, because {self}: propose it again")
         return OutcomeUnknownError(f"the proposal may be applied now, later, or never: {self} meanwhile")

@@ -2,6 +2,9 @@
 
 msgspec encodes results as MessagePack. The client decodes them without their types, and gets builtin ones, such as
 lists for tuples and dicts for dataclasses. Exceptions are encoded as JSON.
+
+An *outcome* is either of these, after one byte that says which. The driver (the Rust side) calls several functions here
+by name, such as `ask`, `admits` and `wait` for the requests of clients.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import hashlib
 import json
 import sys
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from ..._core import LongAnswer, import_errors
 from .. import _errors
@@ -28,20 +31,20 @@ from ._entries import APPLICATION
 
 if TYPE_CHECKING:
     from ..._core import DriverHandle, QueryCaller
-    from .._state_machine import StateMachine
 
+T = TypeVar("T")
 
 _RESULT: Final = b"\0"
 _ERROR: Final = b"\1"
 
 ENVELOPE: Final = b"\xc1"
-"""No MessagePack begins with this byte."""
+"""The first byte of a result that is wrapped in an `Envelope`. No MessagePack begins with this byte."""
 
 ANSWER_BYTES_MAX: Final = (128 << 20) - (256 << 10) - 32
-"""As in src/core/messages/client.rs."""
+"""The longest answer that fits into a message to a client. src/core/messages/client.rs has the same limit."""
 
 SHORT_ANSWER_BYTES: Final = 16 << 10
-"""Such a result of a read is never refused for lack of memory."""
+"""An answer up to this size is never rejected for lack of memory."""
 
 _SHARED_ERROR_MODULES: Final = {"builtins": builtins, module_on_wire(ConfigError): _errors}
 """Modules whose exceptions every client has, by their names on the wire."""
@@ -61,12 +64,14 @@ NO_OBJECTS: Final = "these nodes have no replicated objects"
 
 
 class Envelope(NamedTuple):
-    """A result with values that its reader has to convert. It follows `ENVELOPE`."""
+    """Wraps a replicated object's result whose values have other schemas than its reader's, which has to
+    convert them.
+    """
 
     history: bytes
     reader: int
     key: Any
-    """That of the call, if it has one."""
+    """The key that the call has named, if it has one."""
     result: bytes
 
 
@@ -76,11 +81,18 @@ class Encoded:
     __slots__ = ("_read", "data", "returned")
 
     def __init__(self, value: object, data: bytes, read: Callable[[bytes], object] | None = None) -> None:
-        """With `read`, only the node that was called makes the value, from `data`."""
-        self.returned, self.data, self._read = value, data, read
+        """With `read`, the value is decoded from `data` when it is needed, which is only on the node that
+        was called.
+        """
+        self.returned = value
+        self.data = data
+        self._read = read
 
     @property
     def value(self) -> object:
+        """The result for a caller on this node: decoded from `data` if there is a `read` function, or else
+        as returned.
+        """
         return self.returned if self._read is None else self._read(self.data)
 
     def __repr__(self) -> str:
@@ -88,6 +100,7 @@ class Encoded:
 
 
 def encode_result(value: object) -> bytes:
+    """Return a result as MessagePack, without the first byte of an outcome. Raises if it cannot be encoded."""
     return value.data if type(value) is Encoded else _encoder()(value)
 
 
@@ -100,7 +113,7 @@ class CopiedResult(NamedTuple):
 
 
 def copy_result(value: object) -> CopiedResult:
-    """Called by the core for a proposal with `result=`, before it applies the next entry."""
+    """Encode a result now, before the next entry can change it. The driver calls this for a proposal with `result=`."""
     try:
         return CopiedResult(value, encode_result(value))
     except Exception as error:
@@ -108,7 +121,7 @@ def copy_result(value: object) -> CopiedResult:
 
 
 def outcome_of(value: object) -> bytes:
-    """Encode a result as a client gets it. Unlike `of_result`, this raises if it cannot be encoded."""
+    """Return the outcome for a result, as a client gets it. Unlike `of_result`, this raises if it cannot be encoded."""
     return _RESULT + encode_result(value)
 
 
@@ -116,7 +129,10 @@ def outcome_of(value: object) -> bytes:
 
 
 def of_result(value: object) -> bytes:
-    """Encode a result. `PyStateMachine::encode_directly` in the bridge does so, if there is no error."""
+    """Return the outcome for a result, or that for a TypeError if the result cannot be encoded.
+
+    `PyStateMachine::encode_directly` in the bridge produces the same bytes, if there is no error.
+    """
     try:
         return _RESULT + encode_result(value)
     except Exception as error:
@@ -129,6 +145,10 @@ def is_result(outcome: bytes) -> bool:
 
 
 def of_error(error: BaseException) -> bytes:
+    """Return the outcome for an exception: JSON with its module, class, `repr` and arguments.
+
+    A declared exception also gets its attributes. Arguments that cannot be encoded, or are too long, are left out.
+    """
     kind = type(error)
     module = module_on_wire(kind)
     try:
@@ -146,6 +166,7 @@ def of_error(error: BaseException) -> bytes:
 
 
 def digest_of(result: bytes) -> bytes:
+    """Return a hash of an encoded result, by which a watcher recognizes an answer that it already has."""
     return hashlib.blake2b(result, digest_size=16).digest()
 
 
@@ -155,47 +176,95 @@ def too_long(size_bytes: int, max_bytes: int) -> bytes:
 
 
 def too_long_error(size_bytes: int, max_bytes: int) -> ValueError:
+    """Return the error for a result of `size_bytes`, which exceeds what a client may be sent."""
     return ValueError(
         f"the result has {size_bytes} bytes or more, and a client is sent {max_bytes} at most: return it in parts, as "
         "scan() does"
     )
 
 
-def ask(machine: StateMachine[Any], kind: int, question: bytes, caller: QueryCaller) -> bytes | LongAnswer | None:
-    """Run a client's query, `question`, on the state machine or on its replica, and encode the answer.
+class _DatabaseQueries(Protocol):
+    def begin_for_client(self, question: bytes, caller: QueryCaller) -> object:
+        """Return the answer to a query, or `UNFINISHED` if the client gets its outcome separately."""
 
-    Return None if a thread finishes the query.
+
+class _Applier(Protocol):
+    def admits(self, commands: list[bytes]) -> bool:
+        """Return whether all these unchecked commands for replicated objects may be proposed."""
+        ...
+
+
+class _ClientWaits(Protocol):
+    def handle(self, caller: QueryCaller, question: bytes | None) -> None:
+        """Begin a client's long poll, or with None, end it."""
+
+
+class _Replica(Protocol):
+    """What the calls of clients need of a `Replica`, which is in a layer above this module."""
+
+    database_queries: _DatabaseQueries | None
+    applier: _Applier
+    client_waits: _ClientWaits
+
+    def answer(self, question: bytes) -> object:
+        """Return the answer to a query about replicated objects or about the node."""
+
+    def check_answer(self, size_bytes: int) -> None:
+        """Raise `MemoryLimitError` if there is no memory to send an answer of this size."""
+
+
+class _AppliedState(Protocol):
+    """The object to which the driver applies entries: the wrapper of a state machine, or the replicated objects."""
+
+    route: _Replica
+    """Missing if the driver was given a state machine without a `Replica`."""
+
+    def query(self, question: bytes) -> object:
+        """Return the answer of the application's state machine."""
+
+
+def ask(machine: _AppliedState, kind: int, question: bytes, caller: QueryCaller) -> bytes | LongAnswer | None:
+    """Run a client's encoded query, `question`, and return its outcome. Return None if the outcome is sent separately.
+
+    A query of the `kind` `APPLICATION` goes to the state machine or its database, and any other to the replica.
     """
     try:
-        replica = getattr(machine, "route", None)
+        replica: _Replica | None = getattr(machine, "route", None)
         if kind == APPLICATION and replica is not None and replica.database_queries is not None:
-            if (result := replica.database_queries.begin_for_client(question, caller)) is UNFINISHED:
+            result = replica.database_queries.begin_for_client(question, caller)
+            if result is UNFINISHED:
                 return None
         elif kind == APPLICATION:
             result = machine.query(question)
         elif replica is None:
             raise ConfigError(NO_OBJECTS)
-        elif type(result := replica.answer(question)) is LongAnswer:
-            result.prepend(_RESULT)
-            return result
-        if len(answer := of_result(result)) > SHORT_ANSWER_BYTES and replica is not None:
+        else:
+            result = replica.answer(question)
+            if type(result) is LongAnswer:  # already encoded
+                result.prepend(_RESULT)
+                return result
+        answer = of_result(result)
+        if len(answer) > SHORT_ANSWER_BYTES and replica is not None:
             replica.check_answer(len(answer))
     except Exception as error:
         return of_error(error)
     return answer
 
 
-def admits(machine: Any, commands: list[bytes]) -> bool:
-    """Return whether all these commands of a client may be proposed. If not, the client asks for the reason."""
+def admits(machine: _AppliedState, commands: list[bytes]) -> bool:
+    """Return whether all these commands of a client may be proposed unchecked. If not, the client asks for
+    the reason.
+    """
     try:
         return bool(machine.route.applier.admits(commands))
     except Exception:
         return False
 
 
-def wait(machine: Any, driver: DriverHandle, caller: QueryCaller, question: bytes | None) -> None:
-    """Begin a client's wait at the replica. Without a `question`, end it."""
-    if (replica := getattr(machine, "route", None)) is not None:
+def wait(machine: _AppliedState, driver: DriverHandle, caller: QueryCaller, question: bytes | None) -> None:
+    """Begin a client's long poll for the encoded request `question`. With None, end it."""
+    replica: _Replica | None = getattr(machine, "route", None)
+    if replica is not None:
         replica.client_waits.handle(caller, question)
     elif question is not None:
         driver.answer_wait(caller.token, of_error(ConfigError(NO_OBJECTS)))
@@ -205,7 +274,10 @@ def wait(machine: Any, driver: DriverHandle, caller: QueryCaller, question: byte
 
 
 class DeclinedError(NotCommittedError):
-    """The node has not admitted an unchecked command. The call then negotiates, so applications never see this."""
+    """The node has declined a command that the client sent without checking it against the members' builds first.
+
+    The call then makes that check, so applications never see this error.
+    """
 
 
 def unwrap_result(outcome: bytes) -> bytes:
@@ -219,11 +291,16 @@ def unwrap_result(outcome: bytes) -> bytes:
 
 
 def error_of(outcome: bytes) -> Exception:
-    """Undo `of_error`."""
+    """Return the exception in an outcome that `of_error` has encoded."""
     return _decode_error(*json.loads(outcome[1:]))
 
 
 def _decode_error(module: str, name: str, text: str, args: list[Any] | dict[str, Any] | None) -> Exception:
+    """Rebuild an exception from the fields of `of_error`: as itself if every client has its class, or as a
+    `RemoteError`.
+
+    If `args` is a dict, it describes a declared exception, and is kept for `_declared_errors.revive`.
+    """
     kind = getattr(_SHARED_ERROR_MODULES.get(module), name, None)
     if (
         args is not None
@@ -246,7 +323,7 @@ def decode(outcome: bytes) -> Any:
     raise revive_refusal(error_of(outcome))
 
 
-async def await_query(pending: Awaitable[Any]) -> Any:
+async def await_query(pending: Awaitable[T]) -> T:
     """Wait for the answer to a query. If the query raised on the node, raise that exception, not an `ApplyError`."""
     try:
         return await pending
@@ -256,6 +333,7 @@ async def await_query(pending: Awaitable[Any]) -> Any:
 
 @functools.cache
 def _encoder() -> Callable[[object], bytes]:
+    """Return the MessagePack encoder for results. It is made at its first use, which imports msgspec."""
     encode: Callable[[object], bytes] = msgspec().msgpack.Encoder(enc_hook=_lower).encode
     return encode
 
@@ -270,6 +348,7 @@ def _lower(value: object) -> object:
 
 
 def _row_as_dict(row: Any) -> dict[str, object]:
+    """Return an SQLite row as a dict by column name. Raises TypeError if two columns have the same name."""
     names: list[str] = row.keys()
     columns = dict(zip(names, row, strict=True))
     if len(columns) < len(names):
@@ -280,8 +359,9 @@ def _row_as_dict(row: Any) -> dict[str, object]:
 
 @functools.cache
 def _decoder() -> Callable[[bytes], Any]:
+    """Return the MessagePack decoder that gives builtin types. It is made at its first use, which imports msgspec."""
     decode: Callable[[bytes], Any] = msgspec().msgpack.Decoder().decode
     return decode
 
 
-import_errors()  # here, because `DeclinedError` is the last of the core's exceptions to be defined
+import_errors()  # here, because `DeclinedError` is the last of the driver's exceptions to be defined

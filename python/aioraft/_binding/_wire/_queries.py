@@ -1,7 +1,7 @@
-"""A *question* is a read-only request of a client to its host. These are the ones that the binding answers.
+"""The queries that a client sends its host about the node or its replica, rather than about the application's data.
 
 Each begins with `ABOUT_NODE`, a byte that begins no MessagePack. A release that lacks one answers with an error. All
-other questions go to the replica's `Applier`.
+other queries go to the replica's `Applier`.
 """
 
 from __future__ import annotations
@@ -13,38 +13,40 @@ from .._codec._type_hints import msgspec
 
 
 class WhyStopped(NamedTuple):
-    """Why has the node's copy of this group stopped?"""
+    """Why has the node's replica of this group stopped?"""
 
     group: int
 
 
 class HasGroup(NamedTuple):
+    """Does the node know this group?"""
+
     kind: str
     name: str
 
 
 class HasCopies(NamedTuple):
-    """Has the node got its copies of groups?"""
+    """Has the node received its replicas of groups?"""
 
 
 class ProbeReadiness(NamedTuple):
-    """Answered by `Readiness.answer_probe`."""
+    """Is the node ready, or has it diverged from the majority? Answered by `Readiness.answer_probe`."""
 
 
 class HasCode(NamedTuple):
     """Does the node run all the replicated code of a worker on another machine?"""
 
     code: dict[str, str]
-    """As `Card.code`."""
+    """The digests of the worker's replicated code, as in `Card.code`."""
 
 
 class LifetimeOfKeys(NamedTuple):
-    """Answered by the node's `Config.key_lifetime`."""
+    """For how long does the node remember idempotency keys? The answer is its `Config.key_lifetime`."""
 
 
 class ListContents(NamedTuple):
-    """Answered by `Contents`, or by the ticket with which to ask again, because a listing takes several turns of the
-    event loop. The first ticket is 0.
+    """What is the node's inventory? A listing takes several iterations of the event loop, so the answer is either
+    `Contents`, or the ticket with which to ask again. The first ticket is 0.
     """
 
     ticket: int
@@ -57,12 +59,12 @@ class Operate(NamedTuple):
 
 
 class FindFirstCall(NamedTuple):
-    """What became of the first command with this key? The host's copy of the log answers by a `FirstCall`, or None."""
+    """What was the outcome of the first command with this idempotency key? The answer is a `FirstCall`, or None."""
 
     digest: bytes
-    """That of the key."""
+    """The digest of the key."""
     repeat: int
-    """The index of the entry that has repeated the command."""
+    """The index of the duplicate entry."""
 
 
 class ReportVersion(NamedTuple):
@@ -72,14 +74,16 @@ class ReportVersion(NamedTuple):
 
 
 class NextAnswer(NamedTuple):
-    """A wait, with the arguments of `Route.next_answer`. The host's copy answers by `Answer.outcome`."""
+    """A long poll for a watched query: what is its answer, once that has another digest than `seen`, at the index
+    `after` or later? The host replies with `Answer.outcome`.
+    """
 
     question: bytes
     seen: bytes
     after: int
 
 
-CopyQuestion: TypeAlias = FindFirstCall | ReportVersion
+ReplicaQuery: TypeAlias = FindFirstCall | ReportVersion
 NodeQuery: TypeAlias = (
     WhyStopped | HasGroup | HasCopies | ProbeReadiness | HasCode | LifetimeOfKeys | ListContents | Operate
 )
@@ -87,8 +91,11 @@ NodeQuery: TypeAlias = (
 ABOUT_NODE: Final = b"\xc1"
 
 
-def encode_query(question: NodeQuery | CopyQuestion) -> bytes:
-    match question:
+def encode_query(query: NodeQuery | ReplicaQuery) -> bytes:
+    """Encode a query as `ABOUT_NODE`, a character for its kind, and its arguments as text. `WhyStopped` has only
+    digits.
+    """
+    match query:
         case WhyStopped(group):
             return ABOUT_NODE + b"%d" % group
         case HasGroup(kind, name):
@@ -112,17 +119,19 @@ def encode_query(question: NodeQuery | CopyQuestion) -> bytes:
 
 
 def encode_wait(wait: NextAnswer) -> bytes:
+    """Encode a client's long poll for a watched query."""
     encoded: bytes = msgspec().msgpack.encode(wait)
     return ABOUT_NODE + encoded
 
 
 def decode_wait(data: bytes) -> NextAnswer:
+    """Undo `encode_wait`, on the host."""
     wait: NextAnswer = msgspec().msgpack.decode(data.removeprefix(ABOUT_NODE), type=NextAnswer)
     return wait
 
 
-def decode_node_query(data: bytes) -> NodeQuery | CopyQuestion:
-    """Raises ValueError for an unknown one."""
+def decode_node_query(data: bytes) -> NodeQuery | ReplicaQuery:
+    """Undo `encode_query`, on the host. Raises ValueError for a kind of query that this release does not know."""
     text = data.removeprefix(ABOUT_NODE).decode()
     if text.startswith("o"):
         return Operate(text[1:])

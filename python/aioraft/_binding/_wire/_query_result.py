@@ -6,11 +6,14 @@ from typing import NamedTuple
 
 
 class Answer(NamedTuple):
+    """The answer to a watched query at one log index."""
+
     applied_index: int
-    """The state had applied the log up to here."""
+    """The applied index of the state that the query has read."""
     outcome: bytes
-    """As a client gets it. Only a host's answer may be an error: on a node, the watcher runs into that itself."""
+    """The answer, encoded as a client gets it. It can be an error only in a client: a watcher on a node gets the
+    exception directly."""
     digest: bytes
-    """That of `outcome`."""
+    """The digest of `outcome`, by which a watcher recognizes an unchanged answer."""
     pickled: bytes | None = None
     """The answer with its own classes, for a watcher on this node. It never comes from another process."""

@@ -180,7 +180,7 @@ class MachineStatus:
     """None unless the state machine is an `aioraft.sqlite.Database`, and from a node that runs aioraft 0.4.0."""
 
     def __setstate__(self, state: list[Any]) -> None:
-        """A pickle of release 0.4.0 lacks the last fields, whose default is None."""
+        """Load a pickle. One of release 0.4.0 lacks the last fields, whose default is None."""
         values = iter(state)
         for field in dataclasses.fields(self):
             object.__setattr__(self, field.name, next(values, None))
@@ -326,8 +326,11 @@ def failures_tolerated(voters: int, working: int, in_groups: int | None) -> int:
 
 
 def from_driver(figures: dict[str, Any]) -> Status:
+    """Build a `Status` from the dict that the driver (the Rust side) returns. This removes keys from that dict."""
     peers = tuple(PeerStatus(**peer) for peer in figures.pop("peers"))
-    groups, health, memory = figures.pop("groups"), figures.pop("group_health"), figures.pop("memory")
+    groups = figures.pop("groups")
+    health = figures.pop("group_health")
+    memory = figures.pop("memory")
     machine = figures.pop("machine")
     return Status(
         **figures,
@@ -340,19 +343,23 @@ def from_driver(figures: dict[str, Any]) -> Status:
 
 
 def _machine_from_driver(figures: dict[str, Any]) -> MachineStatus:
+    """Build a `MachineStatus` from its part of the driver's status."""
     migrations = figures.pop("migrations")
     return MachineStatus(**figures, migrations=None if migrations is None else MigrationStatus(**migrations))
 
 
 def history_share(retention_ns: int | None, since_ns: int | None, now_ns: int) -> float | None:
-    """Return how much of its retention the cluster has, from 0 to 1; None without one."""
+    """Return which fraction of the log retention period the retained log covers, from 0 to 1; None without retention.
+
+    `since_ns` is the wall-clock time to which the log reaches back.
+    """
     if retention_ns is None or since_ns is None:
         return None
     return min(1.0, max(0, now_ns - since_ns) / retention_ns)
 
 
 def impairments_of(status: Status) -> dict[int, Impairment]:
-    """Return the members that do not work, which may include the node itself."""
+    """Return the impairment of each unhealthy member by its ID, which may include the node itself."""
     members: list[Status | PeerStatus] = [status, *status.peers]
     return {member.id: member.impairment for member in members if member.impairment is not None}
 
@@ -367,6 +374,7 @@ NO_LEADER: Final = "there was no leader: is a majority of the members running, a
 
 
 def why_no_leader(status: Status) -> str:
+    """Return the likely reason why a node has no leader, or advice, for the end of a timeout's error message."""
     troubles = describe_disconnected_peers(status)
     if status.role == "forming":
         return (
@@ -382,11 +390,12 @@ GroupOrder: TypeAlias = Literal["name", "size", "rate"]
 
 ORDERS: Final[tuple[GroupOrder, ...]] = ("name", "size", "rate")
 
-CopyRow: TypeAlias = tuple[int | None, int, int, float, bool]
-"""A node's copy of a group, from the core: `leader`, `log_bytes`, `snapshot_bytes`, `commands_per_s`, `has_failed`."""
+ReplicaRow: TypeAlias = tuple[int | None, int, int, float, bool]
+"""A node's replica of a group, from the driver: `leader`, `log_bytes`, `snapshot_bytes`, `commands_per_s`,
+`has_failed`."""
 
-GroupRow: TypeAlias = tuple[int, str, str, list[int], CopyRow | None]
-"""A group, from the core: its id, kind, name and members, and the node's copy if it has one."""
+GroupRow: TypeAlias = tuple[int, str, str, list[int], ReplicaRow | None]
+"""A group, from the driver: its id, kind, name and members, and the node's replica if it has one."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -423,14 +432,14 @@ class GroupInfo:
 
 
 def group_info_from_driver(row: GroupRow, node: int) -> GroupInfo:
-    """Return the group in `row`, which node `node` has sent."""
-    _, kind, name, members, copy = row
-    leader, log_bytes, snapshot_bytes, commands_per_s, has_failed = copy or (None, None, None, None, None)
+    """Build a `GroupInfo` from the driver's row for a group. `node` is the ID of the node that has sent it."""
+    _, kind, name, members, replica = row
+    leader, log_bytes, snapshot_bytes, commands_per_s, has_failed = replica or (None, None, None, None, None)
     return GroupInfo(
         kind=kind,
         name=name,
         members=tuple(members),
-        node=None if copy is None else node,
+        node=None if replica is None else node,
         leader=leader,
         log_bytes=log_bytes,
         snapshot_bytes=snapshot_bytes,
@@ -439,22 +448,22 @@ def group_info_from_driver(row: GroupRow, node: int) -> GroupInfo:
     )
 
 
-def describe_doubt(node: int, group: str | None) -> str:
-    """Return the `Status.difference` for a peer that has not yet reported the result of a migration."""
+def describe_missing_report(node: int, group: str | None) -> str:
+    """Return the `Status.difference` for a peer that has not yet reported its state after a migration."""
     where = "" if group is None else f" of group {group!r}"
     return f"the migrated state{where} may differ on node {node}, which has not answered yet"
 
 
 _QUOTED: Final = r"""(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
-_DOUBT: Final = (
+_MISSING_REPORT: Final = (
     rf"the migrated state(?: of group {_QUOTED})? may differ on node \d+, which has not answered yet"
     r"(?:, and in \d+ more of the groups)?"
 )
 
 
 def is_only_doubt(difference: str) -> bool:
-    """Whether a `Status.difference` has only sentences of `describe_doubt`, so that no difference is confirmed.
+    """Whether a `Status.difference` only says that reports are missing after a migration, and confirms no divergence.
 
-    Nodes send nothing but this text, and those of the former release use the same words.
+    Nodes send nothing but this text, and those of the previous release use the same words.
     """
-    return re.fullmatch(f"{_DOUBT}(?:; {_DOUBT})*", difference) is not None
+    return re.fullmatch(f"{_MISSING_REPORT}(?:; {_MISSING_REPORT})*", difference) is not None

@@ -18,31 +18,40 @@ _FAILURE_BYTES_MAX: Final = 4096
 
 
 class VersionReport(NamedTuple):
+    """A replica's answer to a call that needs some version: the version in effect, and what prevents the upgrade."""
+
     applied_index: int
     version: int
     """The version at that index."""
     obstacle: str | None = None
     """Which members prevent the upgrade to the version that was asked about; None if none does."""
     pause_s: float = 0.0
-    """How long the next upgrade should wait, because the last one has failed."""
+    """The remaining backoff before the next upgrade, because the last one has failed."""
     failed_at: int = 0
     """The index of the last upgrade, if that has failed; otherwise 0. `STILL_FAILING` during a long backoff."""
     failure: BaseException | None = None
-    """What `upgrade` has raised there."""
+    """The exception that `upgrade` has raised at that index."""
 
     def for_client(self) -> EncodedReport:
+        """Return this report as a tuple of builtin types, with the exception encoded, for a host to send to
+        a client.
+        """
         failure = None if self.failure is None else of_error(self.failure)
         return self.applied_index, self.version, self.obstacle, self.pause_s, self.failed_at, failure
 
     @classmethod
     def from_host(cls, encoded: EncodedReport) -> VersionReport:
+        """Undo `for_client`, in the client."""
         applied_index, version, obstacle, pause_s, failed_at, failure = encoded
         error = None if failure is None else revive_refusal(error_of(failure))
         return cls(applied_index, version, obstacle, pause_s, failed_at, error)
 
 
 def encode_upgrade(version: int) -> bytes:
-    """Return the data of the entry that makes `version` follow the one before it (`upgrades/versions.rs`)."""
+    """Return the data of the entry that upgrades the state machine from the previous version to `version`.
+
+    `upgrades/versions.rs` reads it.
+    """
     return version.to_bytes(8, "little")
 
 
@@ -54,7 +63,10 @@ def encode_failure(code_digest: int, error: Exception) -> bytes:
 
 
 def decode_failure(details: bytes) -> tuple[int, BaseException | None]:
-    """Undo `encode_failure`. No outcome depends on the exception, so one that cannot be read is None."""
+    """Undo `encode_failure`: return the digest of the code and the exception.
+
+    No outcome depends on the exception, so details that cannot be read give `(0, None)`.
+    """
     try:
         return int.from_bytes(details[:8], "little"), revive_refusal(error_of(details[8:]))
     except (ValueError, TypeError):

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from aioraft._binding._replica._checks._apply_failures import History, Verdict, judge
+from aioraft._binding._replica._checks._apply_failures import History, Verdict, compare_histories
 
 pytestmark = pytest.mark.unit
 
@@ -17,7 +17,9 @@ def history(raised, since=0):
 
 
 def verdict(ours, theirs, index=1000, before=None, *, has_equal_digest=False, differing=()):
-    return judge(before or Verdict(), index, ours, theirs, has_equal_digest=has_equal_digest, differing=differing)
+    return compare_histories(
+        before or Verdict(), index, ours, theirs, has_equal_digest=has_equal_digest, differing=differing
+    )
 
 
 def test_the_first_entry_for_which_only_one_node_has_raised_is_named():

@@ -15,7 +15,7 @@ from aioraft import _cli
 from aioraft._binding._replica._checks import _state_comparison as _copies
 from aioraft._binding._replica._checks._digests import value_digest
 from aioraft._binding._replica._checks._post_migration_check import PostMigrationCheck
-from aioraft._binding._wire._status import describe_doubt
+from aioraft._binding._wire._status import describe_missing_report
 from aioraft._web._report import report
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table
 from aioraft.testing import Cluster
@@ -253,10 +253,13 @@ async def test_status_fails_for_a_confirmed_difference_but_not_for_a_doubt(
             await until(lambda: text in (node.status().difference or ""), text)
             return await asyncio.to_thread(_cli.main, asked)
 
-        copies._doubt = PostMigrationCheck(copies._ask_again)
-        copies._doubt.shown = {2}
+        copies._migration_check = PostMigrationCheck(copies._request_missing_reports)
+        copies._migration_check.shown = {2}
         copies._update_status(2)
-        copies._group_differences[3] = {group: describe_doubt(3, group), "other": describe_doubt(3, "other")}
+        copies._group_differences[3] = {
+            group: describe_missing_report(3, group),
+            "other": describe_missing_report(3, "other"),
+        }
         copies._update_status(3)
         assert await exit_status_with("and in 1 more of the groups") == 0
         assert "difference  the migrated state may differ on node 2" in capsys.readouterr().out

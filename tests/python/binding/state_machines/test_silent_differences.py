@@ -52,9 +52,9 @@ async def differing(machines):
 @pytest.mark.slow
 @pytest.mark.parametrize("case", ["objects", "state machine", "leader of a former release", "restart"])
 def test_a_difference_after_the_last_command_is_reported(case, monkeypatch):
-    has_objects, ask = case != "state machine", StateComparison._ask_when_quiet
+    has_objects, ask = case != "state machine", StateComparison._request_when_idle
     if case == "leader of a former release":
-        monkeypatch.setattr(StateComparison, "_ask_when_quiet", lambda it, first: it._core.leads or ask(it, first))
+        monkeypatch.setattr(StateComparison, "_request_when_idle", lambda it, first: it._driver.leads or ask(it, first))
 
     def spoil(node):
         vars(node.objects["hits"] if has_objects else node.state_machine)["total"] = 9

@@ -289,7 +289,7 @@ async def test_only_a_current_request_begins_a_scan(make, case):
         if case == "in the tail of a snapshot":
             checks.pause()
         if case == "in a backlog":
-            checks.scan._rested_at_s = runtime.monotonic() + 5
+            checks.scan._cooldown_ends_s = runtime.monotonic() + 5
         checks.receive(index + (case != "replayed"), 1, {REQUEST_PART: RangeRequest(START, 1, 0)})
         assert len(scans) == (case == "current")
 

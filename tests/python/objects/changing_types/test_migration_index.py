@@ -56,11 +56,11 @@ async def test_a_node_that_needs_the_leaders_snapshot_gets_the_leaders_index(tmp
 
 @pytest.mark.slow
 async def test_an_idle_cluster_repeats_a_repair_that_has_failed(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("aioraft._binding._replica._checks._post_migration_check._PAUSE_S", 0.01)
+    monkeypatch.setattr("aioraft._binding._replica._checks._post_migration_check._BACKOFF_FIRST_S", 0.01)
     async with half_upgraded(tmp_path) as cluster:
         with monkeypatch.context() as failing:
-            take_state, stranger = StateComparison._take_state, 9
-            failing.setattr(StateComparison, "_take_state", lambda self, _, index: take_state(self, stranger, index))
+            take_state, stranger = StateComparison._adopt_state, 9
+            failing.setattr(StateComparison, "_adopt_state", lambda self, _, index: take_state(self, stranger, index))
             await cluster.restart(3)
             await until(lambda: caplog.text.count("node 1 adopts the state") >= 6, "further tries")
         await until(lambda: [it.opening for it in tills(cluster)] == [20] * 3, "one state")
@@ -69,7 +69,7 @@ async def test_an_idle_cluster_repeats_a_repair_that_has_failed(tmp_path, monkey
 @pytest.mark.slow
 @pytest.mark.parametrize("lost", ["requests", "own reports", "the peers' reports"])
 async def test_a_node_shows_its_doubt_and_asks_until_it_knows(tmp_path, monkeypatch, lost):
-    monkeypatch.setattr("aioraft._binding._replica._checks._post_migration_check._PAUSE_S", 0.05)
+    monkeypatch.setattr("aioraft._binding._replica._checks._post_migration_check._BACKOFF_FIRST_S", 0.05)
     propose = StateComparison._propose
 
     def lose(self, core, index, digests):
@@ -81,7 +81,9 @@ async def test_a_node_shows_its_doubt_and_asks_until_it_knows(tmp_path, monkeypa
 
     async with half_upgraded(tmp_path) as cluster:
         copies = [node.state_machine.copies for node in cluster.nodes[:2]]
-        await until(lambda: all(it._doubt and not it.is_in_doubt for it in copies), "the first nodes have asked")
+        await until(
+            lambda: all(it._migration_check and not it.is_in_doubt for it in copies), "the first nodes have asked"
+        )
         with monkeypatch.context() as losing:
             losing.setattr(StateComparison, "_propose", lose)
             await cluster.restart(3)

@@ -19,7 +19,7 @@ BUGS = {
         mock.patch.multiple(
             "aioraft._binding._replica._checks._state_comparison.StateComparison",
             request=lambda _: None,
-            compare_when_quiet=lambda _: None,
+            compare_when_idle=lambda _: None,
         ),
         "opening.* differs",
     ),

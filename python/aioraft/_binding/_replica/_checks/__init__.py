@@ -1,13 +1,17 @@
-"""Finds copies that differ: between nodes, and after a replay.
+"""Detects divergence: replicas whose states differ from each other, or a state that differs after a replay.
 
-| module | what |
+| module | what it does |
 |---|---|
-| `_state_comparison`, `_post_migration_check`, `_idle_check` | compare the copies; ask for that after a migration, and after the last command |
-| `_digests` | computes and compares the parts of their reports |
-| `_apply_failures` | compares for which entries a state machine's `apply` has raised |
+| `_state_comparison` | exchanges digests of the state with the other replicas, and reports differences |
+| `_post_migration_check` | keeps requesting a comparison after a migration, until every member has answered |
+| `_idle_check` | requests a comparison when the log has gone idle |
+| `_digests` | computes and compares the digests in a report |
+| `_apply_failures` | compares for which entries a state machine's `apply` has raised on each node |
 | `_readiness` | fails `/readyz` on a node whose `apply` has raised where the majority's has not |
-| `_row_checks` | compares the rows of a database, with the following three |
-| `_pass_schedule`, `_paced_scan`, `_table_differences` | choose the next range; read it; remember what differs |
-| `_replay_check` | checks that a replay gives the same state |
-| `_snapshot_check` | in tests, checks that a restore gives the state of its snapshot |
+| `_row_checks` | compares the rows of a database, one range at a time |
+| `_pass_schedule` | chooses the next range of rows, and the time for it |
+| `_paced_scan` | hashes a range of rows without blocking the event loop |
+| `_table_differences` | remembers which tables differ from each peer's |
+| `_replay_check` | checks that the replay after a restart gives the same state as before |
+| `_snapshot_check` | in tests, checks that a restore gives the state from which the snapshot was taken |
 """

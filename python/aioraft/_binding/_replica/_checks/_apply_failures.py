@@ -1,11 +1,12 @@
-"""Compares for which entries a state machine's `apply` has raised on each node (rule E16).
+"""Detects divergence by comparing for which entries a state machine's `apply` has raised on each node (rule E16).
 
-An entry that one node applies and another one refuses leaves their states different. Without `state_digest` nothing
+An entry that one node applies and another one rejects leaves their states different. Without `state_digest` nothing
 else shows that, because later results need not depend on it. So each node keeps a `History`, which costs nothing for an
-entry that succeeds, and adds it to its reports (`_state_comparison`).
+entry that succeeds, and adds it to the digest reports that it sends to its peers through the log.
 
-A node knows only the entries that it has applied itself: a snapshot has no history. The node stores its own as a memo
-in its log, for its next run.
+A node knows only the entries that it has applied itself: a snapshot has no history. The node stores its own history in
+a *memo*: a named record in its local log, which its next run gets back. A *plain* index is one without the epoch in its
+upper bits. The *driver* is the Rust side of the replica.
 """
 
 from __future__ import annotations
@@ -29,16 +30,20 @@ _MEMO: Final = "raised"
 
 
 class History(NamedTuple):
-    """Where `apply` has raised on one node. All indexes are plain ones."""
+    """The entries for which `apply` has raised on one node: the newest as a list, and all as a checksum.
+
+    All indexes are plain ones.
+    """
 
     replaced_at: int = 0
-    """The index of the last snapshot that the node has taken from another one."""
+    """The index of the last snapshot that the node has received from another node."""
     total_since: int = 0
     total: int = 0
     """The sum of a digest of each index after `total_since` at which `apply` has raised."""
     gap_start: int = 0
     gap_end: int = 0
-    """What became of the entries after `gap_start`, through this one, is unknown: a run ended before it stored that."""
+    """Whether `apply` raised for the entries after `gap_start`, through this one, is unknown: a run ended before it
+    stored that."""
     recent_since: int = 0
     source: int = 0
     """The node that has sent the snapshot of `replaced_at`; 0 if that is unknown."""
@@ -46,40 +51,52 @@ class History(NamedTuple):
     """All indexes after `recent_since` at which `apply` has raised, except those in the gap."""
 
     def as_numbers(self) -> tuple[int, ...]:
+        """Flatten this history into a tuple of numbers, for a digest report or a memo."""
         *fields, recent = self
         return (*fields, *recent)
 
     @classmethod
     def from_numbers(cls, numbers: Sequence[int]) -> History:
+        """Rebuild a history from the result of `as_numbers`."""
         replaced_at, total_since, total, gap_start, gap_end, recent_since, source, *recent = numbers
         return cls(replaced_at, total_since, total, gap_start, gap_end, recent_since, source, tuple(recent))
 
     def with_raised(self, index: int) -> History:
-        recent_since, recent = self.recent_since, (*self.recent, index)
+        """Return this history with one more entry for which `apply` has raised. A full list drops its oldest index."""
+        recent_since = self.recent_since
+        recent = (*self.recent, index)
         if len(recent) > _RECENT_MAX:
-            recent_since, recent = recent[0], recent[1:]
+            recent_since = recent[0]
+            recent = recent[1:]
         return self._replace(total=self.total + _digest(index), recent_since=recent_since, recent=recent)
 
     def resumed(self, known_through: int, start: int) -> History:
-        """Return the history of a run that applies the entries after `start`. This one is from the run before."""
+        """Return the history with which a restarted node continues, given this one from its previous run.
+
+        This history is complete through the index `known_through`. The new run applies the entries after `start`, so
+        those are taken out. If `start` is beyond `known_through`, the entries in between become the gap.
+        """
         if start < max(self.total_since, self.recent_since):
             # The entries that will be applied again cannot be taken out of the sum.
             return History(self.replaced_at, total_since=start, recent_since=start, source=self.source)
-        repeated = [index for index in self.recent if index > start]
+        replayed = [index for index in self.recent if index > start]
         kept = tuple(index for index in self.recent if index <= start)
         if start <= known_through:
-            return self._replace(total=self.total - sum_of_digests(repeated), recent=kept)
-        # There is room for one gap, so the list now begins after the former one.
+            return self._replace(total=self.total - sum_of_digests(replayed), recent=kept)
+        # A history can hold only one gap, so the list now begins after the previous gap.
         recent_since = max(self.recent_since, self.gap_end)
         kept = tuple(index for index in kept if index > recent_since)
         return History(self.replaced_at, start, 0, known_through, start, recent_since, self.source, kept)
 
     def knows(self, index: int) -> bool:
-        """Whether `recent` says what became of this entry."""
+        """Whether this history can say if `apply` raised for the entry at `index`: it did if the index is
+        in `recent`.
+        """
         return index > self.recent_since and not self.gap_start < index <= self.gap_end
 
 
 def _digest(index: int) -> int:
+    """Return a hash of an index. Unlike the indexes themselves, hashes rarely add up to the same sum by chance."""
     return zlib.crc32(index.to_bytes(8))
 
 
@@ -93,9 +110,10 @@ class Verdict(NamedTuple):
 
     compared_at: int = 0
     our_since: int = 0
+    """Our `History.total_since` at that comparison. `their_since` is the peer's."""
     their_since: int = 0
     offset: int = 0
-    """The peer's `History.total` less ours. It stays the same while both raise for the same entries."""
+    """The peer's `History.total` minus ours. It stays the same while both raise for the same entries."""
     equal_at: int = 0
     """The last index at which `state_digest` was equal on both nodes. Earlier entries no longer matter."""
     differs_after: int = 0
@@ -103,6 +121,7 @@ class Verdict(NamedTuple):
     """Only one of the nodes has raised for an entry after `differs_after`, through this one; 0 if none is known."""
 
     def describe(self) -> str | None:
+        """Return the phrase that names the divergence in the status and the log; None if there is none."""
         if not self.differs_through:
             return None
         if self.differs_through == self.differs_after + 1:
@@ -110,12 +129,14 @@ class Verdict(NamedTuple):
         return f"where apply raised between entries {self.differs_after} and {self.differs_through}"
 
 
-def judge(
+def compare_histories(
     before: Verdict, index: int, ours: History, theirs: History, *, has_equal_digest: bool, differing: Container[int]
 ) -> Verdict:
-    """Compare two histories as of the entry at `index`. A difference stays until it is known to be over.
+    """Compare our history with a peer's as of the entry at `index`, and return the verdict that follows `before`.
 
-    `differing` has the peers from which this node is known to differ. A snapshot from one of them mends nothing.
+    A divergence stays until it is known to be over: by equal state digests, a repair, or a replay that agrees.
+
+    `differing` has the peers from which this node is known to differ. A snapshot from one of them repairs nothing.
     """
     now = Verdict(index, ours.total_since, theirs.total_since, theirs.total - ours.total, before.equal_at)
     if has_equal_digest:
@@ -143,9 +164,11 @@ def judge(
 
     # More entries may have raised than the lists hold. Then only the sums show a difference.
     if (now.our_since, now.their_since) == (before.our_since, before.their_since):
-        summed_after, expected_offset = before.compared_at, before.offset
+        summed_after = before.compared_at
+        expected_offset = before.offset
     elif has_same_start and before.equal_at <= now.our_since:
-        summed_after, expected_offset = now.our_since, 0
+        summed_after = now.our_since
+        expected_offset = 0
     else:
         return now  # the sums cover different entries, so this offset is the first one to compare with
     if now.offset != expected_offset and agree_after > summed_after:
@@ -153,40 +176,69 @@ def judge(
     return now
 
 
-class Comparison(Protocol):
+class PeerComparison(Protocol):
     """What `ApplyFailures` needs of the `StateComparison` of its log."""
 
     @property
-    def overdue_s(self) -> float: ...
+    def overdue_s(self) -> float:
+        """The seconds after a command within which a comparison covers it, if further commands follow."""
+        ...
 
-    def peers(self) -> dict[int, bool]: ...
-    def differing_peers(self) -> list[int]: ...
-    def request(self) -> None: ...
-    def show_difference(self, node: int, part: str, index: int) -> None: ...
+    def peers(self) -> dict[int, bool]:
+        """Return the other members of the log, and whether each is connected."""
+        ...
+
+    def differing_peers(self) -> list[int]:
+        """Return the peers that the status shows as diverged, for any reason."""
+        ...
+
+    def request(self) -> None:
+        """Ask all nodes to compare their states now."""
+        ...
+
+    def show_difference(self, node: int, part: str, index: int) -> None:
+        """Show in the status that `part` differs on `node`, as of the entry at `index`."""
+        ...
 
 
-class Observer(Protocol):
-    """What `ApplyFailures` tells the node's `Readiness`."""
+class FailureObserver(Protocol):
+    """The methods through which `ApplyFailures` notifies the node's `Readiness`, which decides whether
+    `/readyz` fails.
+    """
 
-    def load(self, stored: Mapping[str, Any], start: int) -> None: ...
-    def save(self) -> dict[str, Any]: ...
-    def add(self, index: int, error: BaseException) -> None: ...
-    def on_restore(self, still_differing: Container[int]) -> None: ...
-    def on_verdict(self, peer: int, before: Verdict, verdict: Verdict, theirs: History | None) -> bool: ...
+    def load(self, stored: Mapping[str, Any], start: int) -> None:
+        """Continue from what `save` returned in the previous run. The entries after `start` will be applied again."""
+        ...
+
+    def save(self) -> dict[str, Any]:
+        """Return what the next run needs, for JSON."""
+        ...
+
+    def add(self, index: int, error: BaseException) -> None:
+        """Record that `apply` has raised `error` for the entry at `index`."""
+        ...
+
+    def on_restore(self, still_differing: Container[int]) -> None:
+        """Handle a peer's snapshot, after which only the peers in `still_differing` still differ from this node."""
+        ...
+
+    def on_verdict(self, peer: int, before: Verdict, verdict: Verdict, theirs: History | None) -> bool:
+        """Handle a new verdict about `peer`, and return whether the observer's state has changed and must be stored."""
+        ...
 
 
 class ApplyFailures:
-    """The history of one log on this node, and the verdicts about its peers.
+    """Keeps this node's `History` for one log, and the `Verdict` of its last comparison with each peer.
 
-    The core calls `begin`, `add` and the methods `on_*` (`replay_check.rs`), with plain indexes.
+    The driver calls `begin`, `add` and the methods `on_*` (`replay_check.rs`), with plain indexes.
     """
 
     __slots__ = (
         "__weakref__",
         "_compared_through",
         "_comparison",
-        "_core",
         "_drifted_at",
+        "_driver",
         "_durable_index",
         "_own_snapshot",
         "_start",
@@ -196,16 +248,16 @@ class ApplyFailures:
         "readiness",
     )
 
-    def __init__(self, comparison: Comparison, durable_index: int) -> None:
+    def __init__(self, comparison: PeerComparison, durable_index: int) -> None:
         """`durable_index` is the position of a state that is durable by itself, and otherwise 0."""
         self.history = History()
-        self.readiness: Observer | None = None
-        """None in a group."""
+        self.readiness: FailureObserver | None = None
+        """None in a group, whose failures do not affect `/readyz`."""
         self._drifted_at = 0
         """The last comparison that has shown further entries for which only one side has raised."""
         self._durable_index = durable_index
         self._comparison = comparison
-        self._core: DriverHandle | None = None
+        self._driver: DriverHandle | None = None
         self._verdicts: dict[int, Verdict] = {}
         self._start: int | None = None
         """The index after which this run applies entries. None before `begin`, and without a data directory."""
@@ -216,10 +268,16 @@ class ApplyFailures:
         self._timer: asyncio.TimerHandle | None = None
 
     def attach(self, driver: DriverHandle) -> None:
-        self._core = driver
+        """Receive the driver, through which the memo is stored."""
+        self._driver = driver
 
     def begin(self, memos: Mapping[str, bytes], snapshot: int, source: int) -> None:
-        """Continue the history of the last run. With a `source`, this run begins with that node's state instead."""
+        """At startup: load the history and the verdicts of the previous run from `memos`, and show any divergence
+        again.
+
+        `snapshot` is the index of the snapshot with which this run begins. If `source` is not 0, the run begins with
+        that node's state instead.
+        """
         self._start = start = max(snapshot, self._durable_index)
         self._own_snapshot = 0 if source else snapshot
         if _MEMO not in memos:
@@ -234,24 +292,32 @@ class ApplyFailures:
         for peer, verdict in self._verdicts.items():
             if (part := verdict.describe()) is not None:
                 self._comparison.show_difference(peer, part, verdict.compared_at)
-        self._remind()
+        self._schedule_comparison()
 
     def add(self, index: int, error: BaseException | None) -> None:
-        """`apply` has raised for this entry. Without `error`, it is an upgrade that has failed."""
+        """Record that `apply` has raised for the entry at `index`. With None for `error`, a version upgrade
+        has failed.
+        """
         if self._start is not None and plain_index(index) <= self._start:
             return  # it is in the tail of a restored backup, and so a part of the snapshot
         self.history = self.history.with_raised(plain_index(index))
         if self.readiness is not None and error is not None:
             self.readiness.add(plain_index(index), error)
-        self._remind()
+        self._schedule_comparison()
 
     def on_capture(self, _: int) -> None:
-        """The next run may begin with this snapshot, and then needs the history up to here."""
+        """Store the history when a snapshot is taken: the next run may begin with it, and needs the history
+        up to here.
+        """
         self.store()
 
     def on_restore(self, index: int, source: int) -> None:
-        """`source` is the peer that has sent the snapshot, or 0."""
-        own_snapshot, self._own_snapshot = self._own_snapshot, 0
+        """Begin a new history after a restore, unless the snapshot is this node's own one at startup.
+
+        `source` is the peer that has sent the snapshot, or 0 if that is unknown.
+        """
+        own_snapshot = self._own_snapshot
+        self._own_snapshot = 0
         if index == own_snapshot:
             return
         differing = self.differing()
@@ -266,21 +332,25 @@ class ApplyFailures:
             self._comparison.request()
 
     def differing(self) -> list[int]:
+        """Return the peers for which an entry is known at which only one of the two nodes has raised."""
         return [peer for peer, verdict in self._verdicts.items() if verdict.differs_through]
 
     def compare(
         self, peer: int, index: int, ours: History, theirs: History | None, *, has_equal_digest: bool
     ) -> str | None:
-        """Return what differs between this node and `peer`, as of the entry at `index`.
+        """Update the verdict about `peer` from both histories as of the entry at `index`. Return what differs, or None.
 
         `theirs` is None if the peer reports no history: it has no state machine, or runs an older release.
         """
-        index, before = plain_index(index), self._verdicts.get(peer, Verdict())
-        # A replay meets old reports again, and a report can come after a repair that has followed it.
+        index = plain_index(index)
+        before = self._verdicts.get(peer, Verdict())
+        # A replay applies old reports again, and a report can come after a repair that has followed it.
         if index <= max(before.compared_at, self.history.replaced_at):
             return before.describe()
         if theirs is not None:
-            verdict = judge(before, index, ours, theirs, has_equal_digest=has_equal_digest, differing=self.differing())
+            verdict = compare_histories(
+                before, index, ours, theirs, has_equal_digest=has_equal_digest, differing=self.differing()
+            )
         elif has_equal_digest:
             verdict = before._replace(compared_at=index, equal_at=index, differs_after=0, differs_through=0)
         else:
@@ -291,13 +361,19 @@ class ApplyFailures:
         return verdict.describe()
 
     def note_equal_state(self, peer: int, index: int) -> None:
-        """All data was equal on `peer`, each part at `index` or later. So the earlier entries no longer matter."""
+        """End the divergence from `peer`, because the check of a database's rows has found all of them equal.
+
+        Each range of rows was compared at `index` or later, so only failures through that index no longer matter.
+        """
         before = self._verdicts.get(peer, Verdict())
         if before.differs_through and max(before.differs_through, self._drifted_at) <= index:
             self._set_verdict(peer, before, before._replace(equal_at=index, differs_after=0, differs_through=0), None)
             asyncio.get_running_loop().call_soon(self._comparison.request)  # which updates the status
 
     def _set_verdict(self, peer: int, before: Verdict, verdict: Verdict, theirs: History | None) -> None:
+        """Replace the verdict about `peer`, notify `readiness`, and store the memo if either has changed in
+        substance.
+        """
         self._verdicts[peer] = verdict
         affects_readiness = self.readiness is not None and self.readiness.on_verdict(peer, before, verdict, theirs)
         if affects_readiness or verdict.describe() != before.describe():
@@ -309,29 +385,38 @@ class ApplyFailures:
         return all(self._verdicts.get(peer, Verdict()).compared_at >= index for peer in connected)
 
     def store(self) -> None:
-        """Store what the next run needs."""
-        if self._core is None or self._start is None:
+        """Write the history, the verdicts and the state of `readiness` into the memo, for the next run."""
+        if self._driver is None or self._start is None:
             return
         memo: dict[str, object] = {
-            "through": max(self._start, plain_index(self._core.applied)),
+            "through": max(self._start, plain_index(self._driver.applied)),
             "history": self.history.as_numbers(),
             "verdicts": self._verdicts,
             "compared": self._compared_through,
         }
         if self.readiness is not None:
             memo["readiness"] = self.readiness.save()
-        self._core.store_memo(_MEMO, json.dumps(memo, separators=(",", ":")).encode())
+        self._driver.store_memo(_MEMO, json.dumps(memo, separators=(",", ":")).encode())
 
-    def _remind(self) -> None:
-        """Comparisons follow commands, so the last ones before a silence would never be compared. Ask for it then."""
+    def _schedule_comparison(self) -> None:
+        """Start a timer that requests a comparison, if the latest failure has not been compared by then.
+
+        Only a later command triggers a comparison, so the last commands before an idle period would never be compared.
+        """
         if self._timer is not None or not self.history.recent or self.history.recent[-1] <= self._compared_through:
             return
-        self._timer = call_later_weakly(self._comparison.overdue_s, self._ask_unless_compared, self.history.recent[-1])
+        self._timer = call_later_weakly(
+            self._comparison.overdue_s, self._request_unless_compared, self.history.recent[-1]
+        )
 
-    def _ask_unless_compared(self, index: int) -> None:
+    def _request_unless_compared(self, index: int) -> None:
+        """The timer's callback: request a comparison unless one has covered the failure at `index`.
+
+        It also drops the verdicts about removed members, and restarts the timer for any later failure.
+        """
         self._timer = None
         with contextlib.suppress(WrongLoopError):  # this is a forked child
-            if self._core is None or self._core.stopped is not None:
+            if self._driver is None or self._driver.stopped is not None:
                 return
             peers = self._comparison.peers()
             self._verdicts = {peer: verdict for peer, verdict in self._verdicts.items() if peer in peers}
@@ -339,4 +424,4 @@ class ApplyFailures:
                 self._comparison.request()
             self._compared_through = index
             self.store()
-            self._remind()
+            self._schedule_comparison()

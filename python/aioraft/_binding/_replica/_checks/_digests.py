@@ -1,4 +1,7 @@
-"""The parts of a report: how a value is digested, and what the reports of two nodes say about each other."""
+"""Computes and compares the digests in a *report*, which each node sends the others to detect divergence.
+
+A report maps the name of each *part* of the state to a few numbers: see `Digests`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from ..._wire._digest_reports import DigestReport
 from ..._wire._entries import plain_index
-from ._apply_failures import History, Verdict, judge
+from ._apply_failures import History, Verdict, compare_histories
 
 Digests: TypeAlias = Mapping[str, tuple[int, ...]]
 """For each part of the state, a digest of its declared type and one of its content. A part is compared only if both
@@ -16,10 +19,12 @@ nodes have it, with the same type. A `Table` of a replicated object has a third 
 second and third numbers together identify that row."""
 
 RAISED_PART: Final = "raised"
-"""The part of a report that has the node's `History`. It follows two zeros, so it never differs as a digest."""
+"""The part of a report that lists the entries for which `apply` has raised: the numbers of the node's `History`. They
+follow two zeros, so this part never differs as a digest."""
 
 DIFFERING_PART: Final = "differs from"
-"""The part of a report or an announcement that has `differing_peers`. No node has it among its own digests."""
+"""The part of a report or an announcement that lists the peers from which its sender has diverged. It is added when the
+report is sent, and so is never compared as a digest."""
 
 STATE_DIGEST_PART: Final = "state_digest()"
 
@@ -30,15 +35,18 @@ _ELEMENTS_MAX: Final = 1000
 bytes of a string count as one element."""
 
 
-def differs(ours: Sequence[int], theirs: Any) -> bool:
+def differs(ours: Sequence[int], theirs: Sequence[int] | None) -> bool:
+    """Whether a peer has this part too, with the same declared type, but with other content."""
     return theirs is not None and theirs[0] == ours[0] and theirs[1] != ours[1]
 
 
 def history_in(digests: Mapping[str, Sequence[int]]) -> History | None:
+    """Return the history of `apply`'s exceptions in a report; None if its sender has included none."""
     return History.from_numbers(digests[RAISED_PART][2:]) if RAISED_PART in digests else None
 
 
 def has_equal_digest(ours: Mapping[str, Sequence[int]], theirs: Mapping[str, Sequence[int]]) -> bool:
+    """Whether both reports have a digest of the state machine's `state_digest()`, and these are equal."""
     return STATE_DIGEST_PART in ours and theirs.get(STATE_DIGEST_PART) == [*ours[STATE_DIGEST_PART]]
 
 
@@ -46,15 +54,16 @@ def are_in_conflict(one: DigestReport, other: DigestReport) -> bool:
     """Whether the reports of two peers on the same entry show a difference between them."""
     if any(differs(digest, other.digests.get(part)) for part, digest in one.digests.items()):
         return True
-    first, second = history_in(one.digests), history_in(other.digests)
+    first = history_in(one.digests)
+    second = history_in(other.digests)
     if first is None or second is None:
         return False
     is_equal = has_equal_digest(one.digests, other.digests)
-    verdict = judge(Verdict(), plain_index(one.at), first, second, has_equal_digest=is_equal, differing=())
+    verdict = compare_histories(Verdict(), plain_index(one.at), first, second, has_equal_digest=is_equal, differing=())
     return verdict.differs_through != 0
 
 
-def value_digest(value: Any) -> int | None:
+def value_digest(value: object) -> int | None:
     """Return a digest of a value. None if it is too large, or if equal values of its type could differ in digest."""
     form = _canonical_text(value, [_ELEMENTS_MAX])
     return None if form is None else zlib.crc32(form.encode(errors="replace"))
@@ -64,6 +73,8 @@ def _canonical_text(value: Any, budget: list[int]) -> str | None:
     """Return the same text for equal values of builtin types; None for other types, or more than `budget` elements.
 
     The order of a dict does not matter, because a snapshot can change it.
+
+    `budget` is a list of one number, so that the recursive calls can count it down together.
     """
     kind: Any = value.__class__
     budget[0] -= 1 + len(value) // 64 if kind in (bytes, str) else 1

@@ -1,4 +1,4 @@
-"""`IdleCheck`: asks for a comparison of the copies when no command has caused the one that was due."""
+"""`IdleCheck`: requests a comparison of the replicas when one is due, but no command has come to trigger it."""
 
 from __future__ import annotations
 
@@ -7,35 +7,44 @@ import weakref
 from collections.abc import Callable
 from typing import Final
 
-_PAUSE_S: Final = 2.0
-"""How long a comparison is overdue when the leader asks. A follower asks only after the next pause."""
+_BACKOFF_FIRST_S: Final = 2.0
+"""How long a comparison is overdue at the first request, which only the leader sends. Also the first backoff."""
 
-_PAUSE_MAX_S: Final = 60.0
+_BACKOFF_MAX_S: Final = 60.0
 
 
 class IdleCheck:
-    """The first command of each period is compared, so the last commands before a silence never would be."""
+    """A timer that fires, with a growing backoff, for as long as a comparison is overdue.
 
-    __slots__ = ("_ask", "_pause_s", "_timer")
+    Replicas compare their states at the first command of each period. Without this, the last commands before the log
+    goes idle would never be compared.
+    """
 
-    def __init__(self, ask: Callable[[bool], None]) -> None:
-        """`ask` is a method, and gets whether this is its first call. The timer does not keep its object alive."""
-        self._ask = weakref.WeakMethod(ask)
-        self._pause_s = _PAUSE_S
+    __slots__ = ("_backoff_s", "_request", "_timer")
+
+    def __init__(self, request: Callable[[bool], None]) -> None:
+        """`request` is the bound method that requests a comparison. It gets True at its first call after `expect`.
+
+        The timer does not keep that method's object alive.
+        """
+        self._request = weakref.WeakMethod(request)
+        self._backoff_s = _BACKOFF_FIRST_S
         self._timer: asyncio.TimerHandle | None = None
 
     def expect(self, seconds: float) -> None:
-        """A comparison is due in `seconds`. From then on, ask for it until the next `expect` or `rest`."""
-        self.rest()
-        self._pause_s = _PAUSE_S
-        self._timer = asyncio.get_running_loop().call_later(seconds + _PAUSE_S, self._fire, True)
+        """Restart the timer for a comparison that is due in `seconds`. It fires until the next `expect` or `cancel`."""
+        self.cancel()
+        self._backoff_s = _BACKOFF_FIRST_S
+        self._timer = asyncio.get_running_loop().call_later(seconds + _BACKOFF_FIRST_S, self._fire, True)
 
-    def rest(self) -> None:
+    def cancel(self) -> None:
+        """Stop the timer, until the next `expect`."""
         if self._timer is not None:
             self._timer.cancel()
 
     def _fire(self, is_first: bool) -> None:
-        if (ask := self._ask()) is not None:
-            self._timer = asyncio.get_running_loop().call_later(self._pause_s, self._fire, False)
-            self._pause_s = min(2 * self._pause_s, _PAUSE_MAX_S)
-            ask(is_first)
+        """Request a comparison, and schedule the next request with twice the backoff."""
+        if (request := self._request()) is not None:
+            self._timer = asyncio.get_running_loop().call_later(self._backoff_s, self._fire, False)
+            self._backoff_s = min(2 * self._backoff_s, _BACKOFF_MAX_S)
+            request(is_first)

@@ -1,4 +1,6 @@
-"""`PacedScan`: runs a `RowScanner` on the event loop, in short slices, and accounts for its cost.
+"""`PacedScan`: hashes a range of a database's rows for the divergence check, on the event loop, in short slices.
+
+It also computes the *cooldown* that must follow this work, so that the check takes only a small share of the CPU.
 
 A thread would not do: `sqlite3` releases the GIL for each row, so beside a busy loop it reads a hundred times slower.
 """
@@ -26,37 +28,45 @@ _SLICE_SHARE: Final = 0.25
 _DURATION_MAX_S: Final = 1.5
 """A scan keeps the WAL from being reset, and has to end before the next one begins."""
 
-_REST_PER_CPU_S: Final = 37
+_COOLDOWN_PER_CPU_S: Final = 37
 """Keeps the check below 3 % of a core, with a margin for its log entries."""
-_REST_PER_BLOCKED_S: Final = 10
+_COOLDOWN_PER_BLOCKED_S: Final = 10
 """Applies instead if the slices mostly wait, for the disk or the GIL."""
 
 _log: Final = logging.getLogger("aioraft.copies")
 
 
 class PacedScan:
+    """Runs one scan of a `RowScanner` at a time, and abandons a large one that takes too long."""
+
     def __init__(self, scanner: RowScanner, on_end: Callable[[RangeDigests | None, Position | None], None]) -> None:
         """`on_end` gets the digests and the start of the next range, or None for both if the scan was given up."""
-        self._scanner, self._on_end = scanner, on_end
+        self._scanner = scanner
+        self._on_end = on_end
         self._next_slice: asyncio.Handle | None = None
         self._may_give_up = False
-        self._began_s = self._slice_ended_s = self._rested_at_s = 0.0
+        self._began_s = self._slice_ended_s = self._cooldown_ends_s = 0.0
         self._last_failure = ""
 
     @property
-    def rest_s(self) -> float:
-        """How long this replica has yet to pause for the work that it has done."""
-        return max(0.0, self._rested_at_s - runtime.monotonic())
+    def cooldown_s(self) -> float:
+        """The seconds of cooldown that remain for the work done so far, before the next scan should begin."""
+        return max(0.0, self._cooldown_ends_s - runtime.monotonic())
 
     def begin(self, request: RangeRequest) -> None:
-        """Pin the current state. Raises nothing, because it is called while an entry is applied."""
+        """Start scanning the requested range of the current state, in place of any running scan.
+
+        Raises nothing, because it is called while an entry is applied.
+        """
         self.cancel()
-        self._began_s, self._may_give_up = runtime.monotonic(), request.budget_bytes > BUDGET_MIN_BYTES
-        with self._working():
+        self._began_s = runtime.monotonic()
+        self._may_give_up = request.budget_bytes > BUDGET_MIN_BYTES
+        with self._measured_work():
             self._scanner.begin(request.start, request.budget_bytes)
             self._next_slice = asyncio.get_running_loop().call_soon(self._run_slice)
 
     def cancel(self) -> None:
+        """Stop the running scan, if any, and release its state, without calling `on_end`."""
         if self._next_slice is not None:
             self._next_slice.cancel()
             self._next_slice = None
@@ -64,28 +74,33 @@ class PacedScan:
 
     @property
     def can_be_given_up(self) -> bool:
+        """Whether a scan is running, and its range is large enough to be retried as a smaller one."""
         return self._next_slice is not None and self._may_give_up
 
     def give_up(self) -> None:
+        """Stop the running scan, and report to `on_end` that it has no result."""
         self.cancel()
         self._on_end(None, None)
 
     def _run_slice(self) -> None:
+        """Scan for a few milliseconds, and schedule the next slice, or pass the result to `on_end`."""
         now_s = runtime.monotonic()
         if self.can_be_given_up and now_s > self._began_s + _DURATION_MAX_S:
             self.give_up()
             return
         slice_s = min(max(_SLICE_SHARE * (now_s - self._slice_ended_s), _SLICE_MIN_S), _SLICE_MAX_S)
         result = self._next_slice = None
-        with self._working():
+        with self._measured_work():
             if (result := self._scanner.proceed(now_s + slice_s)) is None:
                 self._next_slice = asyncio.get_running_loop().call_soon(self._run_slice)
         if result is not None:
             self._on_end(*result)
 
     @contextlib.contextmanager
-    def _working(self) -> Generator[None]:
-        began_s, cpu_before_s = runtime.monotonic(), runtime.work_time()
+    def _measured_work(self) -> Generator[None]:
+        """Surround work of the scanner: add its cost to the cooldown, and log and suppress its exception."""
+        began_s = runtime.monotonic()
+        cpu_before_s = runtime.work_time()
         try:
             yield
         except Exception as error:
@@ -94,5 +109,7 @@ class PacedScan:
                 _log.exception("the consistency check cannot read this node's database, and will try again")
         self._slice_ended_s = runtime.monotonic()
         blocked_s = min(self._slice_ended_s - began_s, _DURATION_MAX_S)  # the process may have been suspended
-        rest_s = max(_REST_PER_CPU_S * (runtime.work_time() - cpu_before_s), _REST_PER_BLOCKED_S * blocked_s)
-        self._rested_at_s = max(self._rested_at_s, began_s) + rest_s
+        cooldown_s = max(
+            _COOLDOWN_PER_CPU_S * (runtime.work_time() - cpu_before_s), _COOLDOWN_PER_BLOCKED_S * blocked_s
+        )
+        self._cooldown_ends_s = max(self._cooldown_ends_s, began_s) + cooldown_s

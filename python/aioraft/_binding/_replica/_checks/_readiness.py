@@ -6,6 +6,9 @@ while a majority of the voters are connected witnesses, no two of which differ.
 Each node announces in the log from which peers it differs, and counts only the witnesses that it has announced. So no
 member of that majority is unready too: its own majority would overlap this one, in a node from which it has announced
 that it differs.
+
+A peer's `History` lists the entries for which its `apply` has raised, and a `Verdict` is the result of comparing that
+with this node's. A *probe* is a request for `/readyz`.
 """
 
 from __future__ import annotations
@@ -53,14 +56,21 @@ class _Failure(NamedTuple):
 
 
 class Readiness:
-    """Exists for a state machine in the cluster's own log. All indexes are plain ones."""
+    """Decides whether this node has diverged from a majority. Exists only for a state machine in the main log.
+
+    All indexes are plain ones, without the epoch in their upper bits.
+    """
 
     def __init__(
         self, comparison: StateComparison, raised: ApplyFailures, is_declared: Callable[[BaseException], bool]
     ) -> None:
-        self._comparison, self._raised, self._is_declared = comparison, raised, is_declared
+        """`is_declared` says whether the state machine names an exception in `raises=`, which makes it no failure."""
+        self._comparison = comparison
+        self._raised = raised
+        self._is_declared = is_declared
         self._failures: deque[_Failure] = deque(maxlen=_FAILURES_MAX)
         self._witnesses: dict[int, _Failure] = {}
+        """For each witness, a failure of this node at an entry which that peer has applied successfully."""
         self._announced: dict[int, list[int]] = {}
         """For each node, including this one, the peers from which it has last said that it differs."""
         self._legacy_reports: dict[int, DigestReport] = {}
@@ -68,22 +78,29 @@ class Readiness:
         """Release 0.3.0 announces nothing, so this node compares the reports of such peers with each other."""
         self._needs_comparison = False
         self._requested_s = -math.inf
-        self._announcement: asyncio.Future[Any] | None = None
+        self._announcement: asyncio.Future[object] | None = None
         self._first_probe_s: float | None = None
-        self._transfer_at_s, self._transfer_backoff_s = -math.inf, _TRANSFER_BACKOFF_S
+        self._transfer_at_s = -math.inf
+        self._transfer_backoff_s = _TRANSFER_BACKOFF_S
         self._logged_reason: str | None = None
 
     # What `ApplyFailures` calls
 
     def load(self, stored: Mapping[str, Any], start: int) -> None:
-        """The entries after `start` will be applied again, perhaps by another build."""
-        self._failures.extend(_Failure(*failure) for failure in stored["failures"] if failure[0] <= start)
+        """Continue from what `save` returned in the previous run.
+
+        Failures after `start` are dropped: those entries will be applied again, perhaps by another build.
+        """
+        self._failures.extend(
+            _Failure(*failure) for failure in stored["failures"] if failure[0] <= start
+        )  # by its index
         witnesses = {int(peer): _Failure(*failure) for peer, failure in stored["witnesses"].items()}
         self._witnesses = {peer: failure for peer, failure in witnesses.items() if failure.at <= start}
         self._announced = {int(node): peers for node, peers in stored["announced"].items()}
         self._needs_comparison = bool(witnesses) or stored["needs_comparison"]
 
     def save(self) -> dict[str, Any]:
+        """Return the recent failures, the witnesses and the announcements for JSON, so that they survive a restart."""
         return {
             "failures": list(self._failures)[-_STORED_FAILURES_MAX:],
             "witnesses": self._witnesses,
@@ -92,16 +109,24 @@ class Readiness:
         }
 
     def add(self, index: int, error: BaseException) -> None:
+        """Record that `apply` has raised for the entry at `index`, unless the exception is declared. A comparison is
+        then due.
+        """
         if not self._is_declared(error):
             self._failures.append(_Failure(index, type(error).__name__))
             self._needs_comparison = True
 
     def on_restore(self, still_differing: Container[int]) -> None:
+        """Forget the failures after a peer's snapshot has replaced the state. Only `still_differing` peers stay
+        witnesses.
+        """
         self._failures.clear()
         self._witnesses = {peer: failure for peer, failure in self._witnesses.items() if peer in still_differing}
 
     def on_verdict(self, peer: int, before: Verdict, verdict: Verdict, theirs: History | None) -> bool:
-        """Decide whether `peer` is a witness, and return whether that has changed."""
+        """Decide from a new verdict whether `peer` is a witness, and return whether that, or its failure,
+        has changed.
+        """
         known = witnessed = self._witnesses.pop(peer, None)
         if not verdict.differs_through:
             witnessed = None
@@ -112,6 +137,9 @@ class Readiness:
         return witnessed != known
 
     def _applied_by_peer(self, before: Verdict, verdict: Verdict, theirs: History) -> Iterator[_Failure]:
+        """Yield this node's failures at entries that the peer, whose history is `theirs`, has applied
+        without raising.
+        """
         failures = [failure for failure in self._failures if verdict.equal_at < failure.at <= verdict.compared_at]
         yield from (failure for failure in failures if theirs.knows(failure.at) and failure.at not in theirs.recent)
 
@@ -129,7 +157,10 @@ class Readiness:
     # What `StateComparison` calls
 
     def receive(self, node: int, report: DigestReport) -> None:
-        """Called inside `apply`, for each report and announcement."""
+        """Record from which peers `node` differs, given its digest report or announcement. Called inside `apply`.
+
+        If it runs a release that does not announce that, compare its report with those of other such nodes instead.
+        """
         if DIFFERING_PART in report.digests:
             self._legacy_reports.pop(node, None)
         else:
@@ -145,16 +176,23 @@ class Readiness:
     # The decision
 
     def review(self, driver: DriverHandle) -> str | None:
-        """Do what is due, and return why the node is not ready. Called about once a second, and after each probe."""
-        now_s, (_, _, leader, _) = runtime.monotonic(), driver.leadership
+        """Return why the node is not ready, or None. Called about once a second, and after each probe.
+
+        It also does what is due: requests a comparison after a failure, announces from which peers this node differs,
+        and transfers the leadership away from a diverged leader.
+        """
+        now_s = runtime.monotonic()
+        _, _, leader, _ = driver.leadership
         if self._needs_comparison and leader is not None and now_s >= self._requested_s + _REQUEST_INTERVAL_S:
-            self._needs_comparison, self._requested_s = False, now_s
+            self._needs_comparison = False
+            self._requested_s = now_s
             if self._has_uncompared_failure() or self._raised.differing():
                 self._comparison.request_once()  # if this is lost, `ApplyFailures` asks again later
         if self._must_announce() and (self._announcement is None or self._announcement.done()):
             self._announcement = self._comparison.announce({})
         if not self._witnesses:
-            self._transfer_at_s, self._transfer_backoff_s = -math.inf, _TRANSFER_BACKOFF_S
+            self._transfer_at_s = -math.inf
+            self._transfer_backoff_s = _TRANSFER_BACKOFF_S
         elif driver.leads and now_s >= self._transfer_at_s:
             self._transfer_leadership(driver)
         reason = self._why_unready(driver)
@@ -164,20 +202,29 @@ class Readiness:
         return reason
 
     def answer_probe(self, driver: DriverHandle) -> tuple[str | None, bool]:
-        """Return why the node is not ready, and whether the probe should ask again before it reports success."""
+        """Return why the node is not ready, or None; and whether the probe should ask again before it reports success.
+
+        It should for a few seconds after the first probe, while a failure has yet to be compared or announced.
+        """
         if self._first_probe_s is None:
-            self._first_probe_s, self._requested_s = runtime.monotonic(), -math.inf
-        asyncio.get_running_loop().call_soon(self.review, driver)  # the answer to a worker's question must not propose
+            self._first_probe_s = runtime.monotonic()
+            self._requested_s = -math.inf
+        asyncio.get_running_loop().call_soon(self.review, driver)  # answering a worker's query must not propose
         is_starting = runtime.monotonic() < self._first_probe_s + _STARTUP_S
         return self._why_unready(driver), is_starting and (self._has_uncompared_failure() or self._must_announce())
 
     def _has_uncompared_failure(self) -> bool:
+        """Whether this node's latest failure has yet to be compared with some connected peer."""
         return bool(self._failures) and not self._raised.is_compared(self._failures[-1].at)
 
     def _must_announce(self) -> bool:
+        """Whether the peers from which this node differs have changed since its last announcement in the log."""
         return self._comparison.differing_peers() != self._announced.get(self._comparison.node, [])
 
     def _why_unready(self, driver: DriverHandle) -> str | None:
+        """Return the reason for `/readyz` if healthy witnesses that agree are a majority of the voters;
+        otherwise None.
+        """
         if not self._witnesses:
             return None
         status = from_driver(driver.status())
@@ -191,7 +238,11 @@ class Readiness:
         )
 
     def _transfer_leadership(self, driver: DriverHandle) -> None:
-        """A leader sends its state to each member that needs a snapshot, such as a witness that is down now."""
+        """Hand the leadership to a healthy witness, if the witnesses are a majority that agrees, and back off.
+
+        A leader sends its state to each member that needs a snapshot, such as a witness that is down now. So a diverged
+        leader would spread its state.
+        """
         status = from_driver(driver.status())
         if successors := _working_peers(status).intersection(self._agreeing_majority(status, self._witnesses)):
             self._transfer_at_s = runtime.monotonic() + self._transfer_backoff_s
@@ -209,10 +260,14 @@ class Readiness:
         return ()
 
     def _differs(self, one: int, other: int) -> bool:
+        """Whether node `one` is known to differ from node `other`: by its announcement, or else by the
+        reports of both.
+        """
         if one in self._legacy_reports and other in self._legacy_reports:
             return self._legacy_conflicts.get(frozenset({one, other}), False)
         return other in self._announced.get(one, ())
 
 
 def _working_peers(status: Status) -> set[int]:
+    """Return the IDs of the peers that are connected and healthy."""
     return {peer.id for peer in status.peers if peer.connected and not peer.impairment}

@@ -4,6 +4,9 @@ After a restart a node *replays*: it applies the entries after its snapshot agai
 keeps that stretch short, by snapshots of small states. It also stores *checks*: digests of the state after an entry.
 `ReplayCheck` compares the replay with the last one. Results are compared, not code, so it does not matter where an edit
 is, and one that changes no result passes.
+
+The *driver* is the Rust side of a replica. A *checkpoint* here is a snapshot that is taken only to shorten the replay,
+and compacts no log. `aioraft replay` is the command with which an operator resolves a failed check.
 """
 
 from __future__ import annotations
@@ -65,10 +68,14 @@ class CheckedState(Protocol):
     """What a check needs of an `Applier`, whose module imports this one."""
 
     @property
-    def copies(self) -> StateComparison: ...
+    def copies(self) -> StateComparison:
+        """The comparison of this replica with the others."""
+        ...
 
     @property
-    def is_midway(self) -> bool: ...
+    def is_midway(self) -> bool:
+        """Whether an entry or a snapshot is applied only in part, so that the state cannot be digested."""
+        ...
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         """Return digests of the parts of the state, and whether these are all parts."""
@@ -76,21 +83,21 @@ class CheckedState(Protocol):
 
 
 class ReplayCheck:
-    """Checks the replay of one log. The core calls `begin`, `verify` and the methods `on_*` (`replay_check.rs`).
+    """Checks the replay of one log. The driver calls `begin`, `verify` and the methods `on_*` (`replay_check.rs`).
 
     Their argument `results` is the sum of a digest of each result that `apply` has given in this run. It stands in for
     the parts of the state that have no digest.
     """
 
     __slots__ = (
+        "_applier",
         "_changed_at_s",
-        "_core",
         "_digests_at_s",
+        "_driver",
         "_expected",
         "_first_changes",
         "_group",
         "_is_passed",
-        "_machine",
         "_must_compare",
         "_schedule",
         "_snapshot_check",
@@ -102,14 +109,14 @@ class ReplayCheck:
     )
 
     def __init__(
-        self, schedule: CheckSchedule, machine: CheckedState, group: str | None, snapshot_check: SnapshotCheck | None
+        self, schedule: CheckSchedule, applier: CheckedState, group: str | None, snapshot_check: SnapshotCheck | None
     ) -> None:
-        """`group` is "kind/name", or None for the node's own log."""
+        """`applier` is the applier whose state is checked. `group` is "kind/name", or None for the main log."""
         self._schedule = schedule
-        self._machine = machine
+        self._applier = applier
         self._group = group
         self._snapshot_check = snapshot_check
-        self._core: DriverHandle | None = None
+        self._driver: DriverHandle | None = None
         self._expected: tuple[int, bytes] | None = None
         """The index and the content of the check that the replay has yet to reach."""
         self._starts = {0: 0}
@@ -118,56 +125,67 @@ class ReplayCheck:
         """For these indexes, when the state has first changed afterwards."""
         self._is_passed = False
         self._must_compare = False
+        """Whether the next stored check also requests a comparison with the other replicas."""
         self._waiters: tuple[asyncio.Future[None], ...] = ()
         self._digests_at_s = 0.0
+        """The monotonic time before which checks omit the digests of the state, because these are slow."""
         self.covers_results = True
         """False once a command was rejected for lack of a state machine: a replay with one has other results."""
         self.has_failed = False
+        """Whether the replay or the restored snapshot has given another state than before."""
         self.is_complete = False
         """Whether the last check has covered the whole state."""
         self._changed_at_s = 0.0
         """When a command or a restore has last changed the state; 0 before the first one."""
 
     def attach(self, driver: DriverHandle) -> None:
-        self._core = driver
-        self._machine.copies.on_doubt = self._schedule_check
+        """Receive the driver, and have a new check stored whenever the need for a comparison with the peers changes."""
+        self._driver = driver
+        self._applier.copies.on_doubt_changed = self._schedule_check
 
     def _schedule_check(self) -> None:
+        """Ask the schedule to store a new check of this state soon."""
         self._schedule.add(self)
 
     @property
     def is_passed(self) -> bool:
-        """Whether the state may be shown."""
+        """Whether the replay has passed its check, or needs none, so that reads may see the state."""
         return self._is_passed
 
     async def wait(self) -> None:
-        """Wait until the state may be shown. Raises `FatalError` if the replay has given another one."""
-        while not self._is_passed and self._core is not None:
-            ended = self._core.wait_applied(UNREACHABLE_INDEX)  # fails when the node ends; `_pass` resolves it
+        """Wait until reads may see the state. Raises `FatalError` if the replay has given a different one."""
+        while not self._is_passed and self._driver is not None:
+            ended = self._driver.wait_applied(UNREACHABLE_INDEX)  # fails when the node ends; `_mark_passed` resolves it
             self._waiters += (ended,)
             await ended
 
     def on_restoring(self) -> None:
-        """A restore in steps begins. If it brings the first state of this run, hide the empty one until then."""
+        """Called when a restore in steps begins. If it brings this run's first state, hide the empty one until it has
+        ended.
+        """
         self._is_passed &= self._changed_at_s > 0
 
-    def _pass(self) -> None:
-        self._is_passed, self._expected = True, None
+    def _mark_passed(self) -> None:
+        """Mark the replay as checked, and wake the reads that wait for that."""
+        self._is_passed = True
+        self._expected = None
         for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_result(None)
         self._waiters = ()
 
-    # What the core calls
+    # What the driver calls
 
     def begin(
         self, index: int, check: bytes, source: int, is_in_doubt: bool, memos: Mapping[str, bytes], snapshot: int
     ) -> None:
-        """The replay begins with the snapshot at the index `snapshot`, and must reach `check` at `index`; each is 0 if
+        """At startup: take the check that the previous run has stored last. Without one, the replay passes unchecked.
+
+        The replay begins with the snapshot at the index `snapshot`, and must reach `check` at `index`; each is 0 if
         there is none. With `source`, it takes that node's state. `is_in_doubt` is `StateComparison.is_in_doubt` of the
         last run, and `memos` are what that run gave to `DriverHandle.store_memo`.
         """
-        self._machine.copies.begins_after = snapshot
+        self._applier.copies.begins_after = snapshot
         if self._snapshot_check is not None and not source:
             self._snapshot_check.begin(memos)
         if is_in_doubt:
@@ -175,9 +193,10 @@ class ReplayCheck:
             self._schedule.add(self)
         if index == 0:
             if snapshot == 0:  # otherwise there is no state to show before `on_restore`, and `restore` may raise
-                self._pass()
+                self._mark_passed()
             return
-        self._expected, self._must_compare = (index, check), True
+        self._expected = (index, check)
+        self._must_compare = True
         if source:
             _log.warning(
                 "%s waits for the state of node %d, as requested by `aioraft replay --from`",
@@ -187,37 +206,47 @@ class ReplayCheck:
             )
 
     def on_restore(self, index: int, results: int) -> str | None:
-        """Return why the restored state must not be used, or None."""
-        if self._snapshot_check is not None and self._core is not None:
-            problem = self._snapshot_check.on_restore(self._core, index)
+        """Called after the snapshot at `index` was restored. Return why that state must not be used, or None.
+
+        A snapshot at or after the expected check leaves nothing to replay, so the check passes.
+        """
+        if self._snapshot_check is not None and self._driver is not None:
+            problem = self._snapshot_check.on_restore(self._driver, index)
             if problem is not None:
                 self.has_failed = True
                 return problem
         # Any snapshot but the one with which the node starts is from another node, perhaps for a repair.
         is_received = self._is_passed and self._changed_at_s > 0
-        self._starts, self._must_compare, self._changed_at_s = {index: results}, True, runtime.monotonic()
+        self._starts = {index: results}
+        self._must_compare = True
+        self._changed_at_s = runtime.monotonic()
         self._first_changes = {}
         if self._expected is None:
-            self._pass()
+            self._mark_passed()
         elif index >= self._expected[0]:
             is_received = True
-            self._pass()
-        if is_received or self._machine.copies.has_just_migrated:
+            self._mark_passed()
+        if is_received or self._applier.copies.has_just_migrated:
             self._schedule.add(self)
         return None
 
     def on_capture(self, index: int, results: int) -> None:
+        """Called when a snapshot is taken at `index`: remember it as a point at which the next replay may begin."""
         self._starts[index] = results
-        if self._snapshot_check is not None and self._core is not None:
-            self._snapshot_check.on_capture(self._core, index)
+        if self._snapshot_check is not None and self._driver is not None:
+            self._snapshot_check.on_capture(self._driver, index)
 
     def on_change(self) -> None:
+        """Called after commands have changed the state: record the time, and schedule a new check."""
         self._changed_at_s = runtime.monotonic()
-        self._first_changes = {it: self._first_changes.get(it, self._changed_at_s) for it in self._starts}
+        self._first_changes = {start: self._first_changes.get(start, self._changed_at_s) for start in self._starts}
         self._schedule.add(self)
 
     def verify(self, results: int) -> tuple[str, str] | None:
-        """The replay has reached the check. Return what differs and what to do, or None."""
+        """Compare the state with the stored check, whose index the replay has reached. Return None if it passes.
+
+        Otherwise return two texts for the error that stops the node: what differs, and what to do about it.
+        """
         index, stored = self._expected or (0, b"{}")
         check = json.loads(stored)
         start = min(self._starts)
@@ -225,15 +254,18 @@ class ReplayCheck:
         theirs = parts_in_check(check, ours)
         # The digest of a part changes with its declared type.
         comparable = [part for part in sorted(theirs) if part in ours and ours[part][0] == theirs[part][0]]
-        describe = self._machine.copies.describe_part
-        differing = [describe(it, ours[it], theirs[it]) for it in comparable if ours[it][1] != theirs[it][1]]
+        describe = self._applier.copies.describe_part
+
+        differing = [
+            describe(part, ours[part], theirs[part]) for part in comparable if ours[part][1] != theirs[part][1]
+        ]
         if not differing and not (check.get("complete") and len(comparable) == len(theirs)):
             expected = check.get("results", {}).get(str(start))
             if expected not in (None, self._results_since(start, results)):
-                differing = [f"what {self._machine.copies.subject} returned or raised"]
+                differing = [f"what {self._applier.copies.subject} returned or raised"]
         entries = f"the entries after {start}, through {index}" if start else f"the entries through {index}"
         if differing:
-            return self._refuse(
+            return self._fail(
                 differing,
                 f"is not what it was before this node stopped: replaying {entries} gives a different result",
                 "The code has changed since then, or does not depend only on the log and the state, or the snapshot "
@@ -241,17 +273,18 @@ class ReplayCheck:
             )
         span_s: float = check.get("spans", {}).get(str(start), 0.0)
         if len(comparable) < len(theirs) and span_s > _UNCHECKED_S_MAX:
-            return self._refuse(
+            return self._fail(
                 sorted(theirs.keys() - comparable),
                 f"has a different type than before this node stopped, so the result of applying {entries} cannot be "
                 "checked",
                 "The previous build stopped without taking a snapshot of them",
             )
         self._first_changes[start] = self._changed_at_s - span_s
-        self._pass()
+        self._mark_passed()
         return None
 
-    def _refuse(self, parts: list[str], problem: str, cause: str) -> tuple[str, str]:
+    def _fail(self, parts: list[str], problem: str, cause: str) -> tuple[str, str]:
+        """Mark the replay as failed, and return the two texts of `verify` for these `parts` of the state."""
         self.has_failed = True
         what = ", ".join(parts[:3]) + (f" and {len(parts) - 3} more" if parts[3:] else "")
         where = "" if self._group is None else f" in group {self._group!r}"
@@ -264,29 +297,44 @@ class ReplayCheck:
         )
 
     def _results_since(self, start: int, results: int) -> int:
+        """Return the sum of the result digests of the entries after `start`, given the current sum `results`."""
         return (results - self._starts[start]) % 2**64
 
     def _digests(self) -> tuple[Digests, bool]:
+        """Return the digests of the state's parts, and whether they cover all of it. Return none if that raises."""
         try:
-            return self._machine.digests_for_check()
+            return self._applier.digests_for_check()
         except Exception:  # `state_digest` has raised, which `StateComparison` logs
             return {}, False
 
-    # What the schedule calls
+    # What `CheckSchedule` calls
 
     def store(self) -> None:
-        """Store a check of the present state."""
-        if self._core is None or not self._is_passed or self._machine.is_midway or self._core.has_unconfirmed_upgrade:
+        """Store a check of the present state in the log. If the state cannot be checked now, schedule
+        another attempt.
+        """
+        if (
+            self._driver is None
+            or not self._is_passed
+            or self._applier.is_midway
+            or self._driver.has_unconfirmed_upgrade
+        ):
             if not self.has_ended:
                 self._schedule.add(self)
             return
         if self._must_compare:
             # This node has applied entries that it had missed, and the others may have applied them with other code.
             self._must_compare = False
-            self._machine.copies.request()
-        self._core.store_check(self._encode, self._machine.copies.is_in_doubt)
+            self._applier.copies.request()
+        self._driver.store_check(self._encode, self._applier.copies.is_in_doubt)
 
     def _encode(self, results: int) -> bytes:
+        """Return a check of the present state as JSON. Called by the driver, with the current sum of the result
+        digests.
+
+        For each index at which the next replay may begin, the check has the results since then, and for how many
+        seconds the state has been changing.
+        """
         began_s = runtime.monotonic()
         parts: Digests = {}
         if began_s >= self._digests_at_s:
@@ -296,7 +344,7 @@ class ReplayCheck:
         else:  # the digests are slow: meanwhile only the results are checked
             self._schedule.add(self)
         if len(self._starts) > 1:
-            durable = self._status("snapshot_index")
+            durable = self._status_number("snapshot_index")
             # The newest snapshot may not be durable yet, so the one before it stays.
             keep = [start for start in sorted(self._starts) if start < durable][-1:]
             self._starts = {start: at for start, at in self._starts.items() if start >= durable or start in keep}
@@ -310,17 +358,21 @@ class ReplayCheck:
 
     @property
     def has_ended(self) -> bool:
-        return self._core is not None and self._core.stopped is not None
+        """Whether this replica has stopped, so that it needs no more checks or snapshots."""
+        return self._driver is not None and self._driver.stopped is not None
 
     def snapshot_bytes(self) -> int:
-        return self._status("snapshot_bytes")
+        """Return the size of this replica's newest snapshot, which stands in for the size of its state."""
+        return self._status_number("snapshot_bytes")
 
-    def _status(self, key: str) -> int:
-        return 0 if self._core is None else int(self._core.status()[key])
+    def _status_number(self, key: str) -> int:
+        """Return one number from the driver's status; 0 before `attach`."""
+        return 0 if self._driver is None else int(self._driver.status()[key])
 
     def checkpoint(self) -> None:
-        if self._core is not None:
-            self._core.checkpoint()
+        """Have the driver take a snapshot without compacting the log, so that the next replay is short."""
+        if self._driver is not None:
+            self._driver.checkpoint()
 
 
 class CheckSchedule:
@@ -331,18 +383,20 @@ class CheckSchedule:
         self._loop = asyncio.get_running_loop()
         self._jobs = JobQueue(self._loop)
         self._changed: dict[ReplayCheck, None] = {}
+        """The states that have changed since their last check, as an ordered set."""
         self._check_timer: asyncio.TimerHandle | None = None
         self._worked_s = 0.0
         """How long the last round of checks has taken."""
         self._unsaved: dict[ReplayCheck, float] = {}
         """The states that have changed since their last snapshot, each with the time of its first check since then."""
-        self._turns: deque[ReplayCheck] = deque()
+        self._snapshot_queue: deque[ReplayCheck] = deque()
+        """The keys of `_unsaved`, in the order in which they are considered for a snapshot."""
         self._checkpoint_timer: asyncio.TimerHandle | None = None
         self._sweep_at_s = 0.0
         self._is_closed = False
 
     def add(self, check: ReplayCheck) -> None:
-        """A state has changed."""
+        """Schedule a check of a state that has changed. The longer the last checks have taken, the later it comes."""
         if self._is_closed:
             return
         self._changed[check] = None
@@ -351,7 +405,10 @@ class CheckSchedule:
             self._check_timer = self._call_later(pause_s, CheckSchedule._store_checks)
 
     def close(self, seconds: float) -> None:
-        """Store the outstanding checks, for `seconds` at most: the last snapshots may fail, or take too long."""
+        """Stop the timers, and store the outstanding checks, for `seconds` at most.
+
+        The node takes snapshots when it closes, but these may fail, or take too long.
+        """
         if self._is_closed or asyncio.get_running_loop() is not self._loop:
             return
         self._is_closed = True
@@ -362,13 +419,18 @@ class CheckSchedule:
         for check in list(self._changed):
             if runtime.monotonic() < until_s:
                 self._store(check)
-        self._changed, self._unsaved, self._turns = {}, {}, deque()
+        self._changed = {}
+        self._unsaved = {}
+        self._snapshot_queue = deque()
 
     def _call_later(self, seconds: float, method: Callable[[CheckSchedule], None]) -> asyncio.TimerHandle:
-        """The timer does not keep a node alive that the program has dropped."""
+        """Call `method` on this schedule after `seconds`. The timer does not keep a node alive that the program has
+        dropped.
+        """
         this = weakref.ref(self)
 
         def call() -> None:
+            """Call the method, unless the schedule has been garbage-collected."""
             if (schedule := this()) is not None:
                 with contextlib.suppress(WrongLoopError):  # this is a forked child
                     method(schedule)
@@ -376,10 +438,13 @@ class CheckSchedule:
         return self._loop.call_later(seconds, call)
 
     def _store_checks(self) -> None:
-        self._check_timer, self._worked_s = None, 0.0
+        """The timer's callback: store a check of each changed state, spread over iterations of the event loop."""
+        self._check_timer = None
+        self._worked_s = 0.0
         self._jobs.add(functools.partial(self._store, check) for check in list(self._changed))
 
     def _store(self, check: ReplayCheck) -> None:
+        """Store the check of one state, unless that was done meanwhile, and queue the state for a snapshot."""
         if self._changed.pop(check, False) is False:
             return
         began_s = runtime.monotonic()
@@ -388,32 +453,36 @@ class CheckSchedule:
         self._worked_s += runtime.monotonic() - began_s
         if check not in self._unsaved and check.is_passed and not self._is_closed:
             self._unsaved[check] = began_s
-            self._turns.append(check)
+            self._snapshot_queue.append(check)
             if self._checkpoint_timer is None:
                 self._checkpoint_timer = self._call_later(
                     _CHECKPOINT_PAUSE_S - _CHECK_PAUSE_S, CheckSchedule._checkpoint
                 )
 
     def _checkpoint(self) -> None:
-        """Take the next snapshot that is due, and pause according to its size."""
-        pause_s, now_s = _CHECK_PAUSE_S, runtime.monotonic()
+        """The timer's callback: take the next snapshot of a small state that is due, and pause according to its size.
+
+        Large states leave the queue without a snapshot.
+        """
+        pause_s = _CHECK_PAUSE_S
+        now_s = runtime.monotonic()
         if now_s >= self._sweep_at_s:
-            # Groups can be removed much faster than they get their turns, and each check holds a whole state.
-            self._sweep_at_s = now_s + len(self._turns) / _SWEPT_PER_S
-            self._turns = deque(check for check in self._turns if not check.has_ended)
-            self._unsaved = {check: self._unsaved[check] for check in self._turns}
-        for _ in range(min(len(self._turns), 16)):
-            check = self._turns.popleft()
+            # Groups can be removed much faster than they get their snapshots, and each check holds a whole state.
+            self._sweep_at_s = now_s + len(self._snapshot_queue) / _SWEPT_PER_S
+            self._snapshot_queue = deque(check for check in self._snapshot_queue if not check.has_ended)
+            self._unsaved = {check: self._unsaved[check] for check in self._snapshot_queue}
+        for _ in range(min(len(self._snapshot_queue), 16)):
+            check = self._snapshot_queue.popleft()
             size = check.snapshot_bytes()
             wait_s = max(_CHECKPOINT_PAUSE_S, size / _COMPLETE_BYTES_PER_S if check.is_complete else 0.0)
             due_s = self._unsaved[check] + wait_s - _CHECK_PAUSE_S
             if size <= _SMALL_BYTES and now_s < due_s:
-                self._turns.append(check)
+                self._snapshot_queue.append(check)
                 continue
             del self._unsaved[check]
             if size <= _SMALL_BYTES:
                 check.checkpoint()
                 pause_s = max(size, _CHECKPOINT_BYTES_MIN) / _CHECKPOINT_BYTES_PER_S
                 break
-        has_work = bool(self._turns) or pause_s > _CHECKPOINT_PAUSE_S
+        has_work = bool(self._snapshot_queue) or pause_s > _CHECKPOINT_PAUSE_S
         self._checkpoint_timer = self._call_later(pause_s, CheckSchedule._checkpoint) if has_work else None

@@ -1,9 +1,16 @@
-"""`StateComparison`, which detects that the nodes' copies of an application's state differ.
+"""`StateComparison`: detects divergence between the replicas of an application's state.
 
 Replicas that apply the same log reach the same state, unless `apply` or a command of an object is not deterministic, or
 its code differs between nodes. Raft cannot detect that. So all nodes compute digests of their state at the same entry:
-the first one in each period of replicated time, which is the time that the log's entries carry. Each node sends its
-digests to the others through the log, as a *report*. If a period begins without a command, an entry asks for that.
+the first one in each period of cluster time, which is the time that the log's entries carry.
+
+The nodes send each other three kinds of entries, all encoded as a `DigestReport`:
+
+- A *report* has a node's digests at some index, by the name of each *part* of the state.
+- A *request* is a report for index 0. It makes all nodes report, as when a period begins without a command.
+- An *announcement* has other data, for the row checks of a database or for `/readyz`.
+
+The *driver* is the Rust side of the replica.
 """
 
 from __future__ import annotations
@@ -24,7 +31,7 @@ from ..._runtime._background_proposals import BackgroundProposals
 from ..._runtime._futures import has_succeeded, ignore_failure
 from ..._wire._digest_reports import ANNOUNCEMENT, DigestReport
 from ..._wire._entries import NOTE, plain_index
-from ..._wire._status import describe_doubt, is_only_doubt
+from ..._wire._status import describe_missing_report, is_only_doubt
 from ._apply_failures import ApplyFailures, History
 from ._digests import DIFFERING_PART, RAISED_PART, Digests, differs, has_equal_digest, history_in
 from ._idle_check import IdleCheck
@@ -60,10 +67,15 @@ _log = logging.getLogger("aioraft.copies")
 
 
 class RowObserver(Protocol):
-    """What `StateComparison` tells the `RowChecks` of a database."""
+    """The methods through which `StateComparison` notifies the `RowChecks` of a database."""
 
-    def receive(self, index: int, node: int, parts: Mapping[str, Any]) -> None: ...
-    def handle_history(self, peer: int, history: History) -> None: ...
+    def receive(self, index: int, node: int, parts: Mapping[str, object]) -> None:
+        """Handle the announcement of `node` in the entry at `index`."""
+        ...
+
+    def handle_history(self, peer: int, history: History) -> None:
+        """Handle the history in a peer's report, which names the last snapshot that it has received."""
+        ...
 
 
 class StateComparison:
@@ -91,105 +103,123 @@ class StateComparison:
         """The number of migrations that the state has had, and the index at which they ran; None without any.
 
         A node runs them on its snapshot, and the nodes' snapshots differ in index. If that makes a difference, the
-        highest index counts: up to there, the former code has applied the log. The other nodes take that state.
+        highest index counts: up to there, the previous code has applied the log. The other nodes take that state.
         """
         self.has_just_migrated = False
         """Whether the last restore has run migrations. The nodes should then compare their states."""
-        self.on_doubt: Callable[[], None] = lambda: None
-        """Called when `is_in_doubt` may have changed."""
+        self.on_doubt_changed: Callable[[], None] = lambda: None
+        """Called when `is_in_doubt` may have changed, so that it is stored for the next run."""
         self.background_proposals = BackgroundProposals()
         """All groups of a node share them."""
         self.raised: ApplyFailures | None = None
-        """Set if the application has a state machine of its own."""
+        """Records the entries for which `apply` has raised. Set if the application has a state machine."""
         self.rows: RowObserver | None = None
+        """Compares the rows of the state machine's database, if it has one."""
         self.on_report: Callable[[int, DigestReport], None] | None = None
         """Set if the node has a `Readiness`. It gets each report and announcement, with its sender."""
         self._is_requested = False
+        """Whether this node has requested a comparison, and no peer's report has arrived since."""
         self._election: asyncio.Future[None] | None = None
         self._repair: asyncio.Future[int] | None = None
-        self._doubt: PostMigrationCheck | None = None
-        """Only for a state with migrations."""
-        self._quiet: IdleCheck | None = None
+        self._migration_check: PostMigrationCheck | None = None
+        """Tracks the reports that are missing after a migration. Only for a state with migrations."""
+        self._idle_check: IdleCheck | None = None
+        """Requests a comparison when the log is idle. Only in the main log, for a state with digests."""
         self._encode_note = encode_note
         self._find_key = find_key
-        self._core: DriverHandle | None = None
+        self._driver: DriverHandle | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._digests_by_index: OrderedDict[int, Digests] = OrderedDict()
-        self._pending_report: asyncio.Future[Any] | None = None
+        self._pending_report: asyncio.Future[object] | None = None
         self._differences: dict[int, str] = {}
+        """For each diverged peer, the sentence that the status shows."""
         self._table_differences: dict[int, str] = {}
-        """Those that `rows` has found. Equal digests do not end them."""
+        """The same for the tables in which `rows` has found differences. Equal digests do not end these."""
         self._group: str | None = None
-        self._of_node: StateComparison | None = None
-        """For a group: the comparison of the node's own state, which shows all differences in the node's status."""
+        self._main_comparison: StateComparison | None = None
+        """For a group: the comparison of the main log, which shows all differences in the node's status."""
         self._group_differences: dict[int, dict[str, str]] = {}
         """The differences in this node's groups, by the other node and the group."""
 
     def attach(self, driver: DriverHandle) -> None:
-        """Called by the node once it runs."""
-        self._core, self._loop = driver, asyncio.get_running_loop()
+        """Receive the running driver, and show in its status the differences that are known from the previous run."""
+        self._driver, self._loop = driver, asyncio.get_running_loop()
         for node in self.differing_peers():
             self._update_status(node)
 
     def differing_peers(self) -> list[int]:
+        """Return the IDs of the peers from which this replica is known to have diverged."""
         return sorted({*self._differences, *self._table_differences})
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether a peer's copy differs, or no peer has answered a `request` yet. The next run must then compare."""
-        return self._is_requested or bool(self._differences or (self._doubt and self._doubt.unsettled))
+        """Whether a peer has diverged, or a `request` is still unanswered. If the node stops now, its next run must
+        compare.
+        """
+        return self._is_requested or bool(
+            self._differences or (self._migration_check and self._migration_check.unsettled)
+        )
 
     @property
     def overdue_s(self) -> float:
-        """Within this time after a command, a comparison covers it if further commands follow."""
+        """The seconds after a command within which a comparison covers it, if further commands follow."""
         return PERIOD_NS / 1e9 + _OVERDUE_S
 
     def note_raised(self, entry: Entry, error: Exception) -> None:
-        """The state machine's `apply` has raised for this entry."""
+        """Record that the state machine's `apply` has raised for this entry, which the next report then includes."""
         if self.raised is not None:
             self.raised.add(entry.index, error)
 
-    def begin_group(self, group: str, of_node: StateComparison) -> None:
-        """This is the state of `group`, "kind/name", on the node whose own state has the comparison `of_node`."""
-        self.node, self._group, self._of_node = of_node.node, group, of_node
-        self.background_proposals = of_node.background_proposals
+    def begin_group(self, group: str, main_comparison: StateComparison) -> None:
+        """Make this the comparison of `group`, "kind/name". `main_comparison` is that of the same node's main log."""
+        self.node = main_comparison.node
+        self._group = group
+        self._main_comparison = main_comparison
+        self.background_proposals = main_comparison.background_proposals
 
-    def compare_when_quiet(self) -> None:
-        """Not for groups: each of thousands would wake again after its last command."""
-        self._quiet = IdleCheck(self._ask_when_quiet)
+    def compare_when_idle(self) -> None:
+        """Turn on the requests for a comparison when the log is idle.
 
-    def _ask_when_quiet(self, is_first: bool) -> None:
-        if (driver := self._core) is None or self._quiet is None:
+        This is not for groups: each of thousands would wake from hibernation after its last command.
+        """
+        self._idle_check = IdleCheck(self._request_when_idle)
+
+    def _request_when_idle(self, is_first: bool) -> None:
+        """Request the comparison that is overdue because the log is idle. At the first call only the leader does so."""
+        if (driver := self._driver) is None or self._idle_check is None:
             return
         with contextlib.suppress(NodeClosedError, FatalError, WrongLoopError):
-            if driver.stopped is not None or not self.peers():  # a node that joins asks by itself
-                self._quiet.rest()
-            elif driver.leads or (not is_first and driver.leadership[2] is not None):
+            if driver.stopped is not None or not self.peers():  # a node that joins sends its own request
+                self._idle_check.cancel()
+            elif driver.leads or (not is_first and _knows_leader(driver)):
                 _ = self._propose(driver, 0, {})
 
     def forget_group(self, group: str) -> None:
-        """This node has no copy of `group` any more."""
+        """Remove the differences in `group` from the status, because this node no longer has a replica of it."""
         for node, differences in self._group_differences.items():
             if differences.pop(group, None) is not None:
                 self._update_status(node)
 
     def _update_status(self, node: int) -> None:
-        """Update the status, which has one text for each other node."""
+        """Recompute the one text that the status has about divergence from the peer `node`.
+
+        A group passes its text to the comparison of the main log, which shows one difference and counts the others.
+        """
         difference = "; ".join(filter(None, [self._differences.get(node), self._table_differences.get(node)])) or None
-        if difference is None and self._doubt is not None and node in self._doubt.shown:
-            difference = describe_doubt(node, self._group)
-        if self._of_node is not None and self._group is not None:
-            differences = self._of_node._group_differences.setdefault(node, {})
+        if difference is None and self._migration_check is not None and node in self._migration_check.shown:
+            difference = describe_missing_report(node, self._group)
+        if self._main_comparison is not None and self._group is not None:
+            differences = self._main_comparison._group_differences.setdefault(node, {})
             if difference is None:
                 differences.pop(self._group, None)
             else:
                 differences[self._group] = difference
-            self._of_node._update_status(node)
-        elif self._core is not None:
+            self._main_comparison._update_status(node)
+        elif self._driver is not None:
             in_groups = self._group_differences.get(node, {})
-            first = _most_certain(itertools.chain([difference] if difference else [], in_groups.values()))
+            first = _most_certain_difference(itertools.chain([difference] if difference else [], in_groups.values()))
             more = len(in_groups) - (first != difference)
-            self._core.set_difference(node, f"{first}, and in {more} more of the groups" if more > 0 else first)
+            self._driver.set_difference(node, f"{first}, and in {more} more of the groups" if more > 0 else first)
 
     def compare(self, entry: Entry, digests: Callable[[], Digests]) -> None:
         """Compute the digests at this entry, which has reached `due_ns`, and report them.
@@ -200,28 +230,29 @@ class StateComparison:
         # an earlier entry, so this one is skipped.
         is_first = self.due_ns == 0
         self.due_ns = (entry.timestamp_ns // PERIOD_NS + 1) * PERIOD_NS
-        if self._quiet is not None:
-            self._quiet.expect((self.due_ns - entry.timestamp_ns) / 1e9)
-        block, self._block = self._block, entry.index // GROUP_ENTRIES
+        if self._idle_check is not None:
+            self._idle_check.expect((self.due_ns - entry.timestamp_ns) / 1e9)
+        block = self._block
+        self._block = entry.index // GROUP_ENTRIES
         if not is_first and (self._group is None or block != self._block):
             self._compare_at(entry, digests)
 
     def request(self) -> None:
-        """Have all nodes compare their states now, or once there is a leader. The request is a report for index 0,
-        which older releases ignore.
+        """Have all nodes compare their states now, or once there is a leader. Older releases ignore the request.
+
+        After a migration, it is sent again until every member has reported.
         """
-        if self._core is None:
+        if self._driver is None:
             return
         self._is_requested = True
         if self.migrated is not None and (peers := self.peers()):
-            self._doubt = (
-                PostMigrationCheck(self._ask_again) if self._doubt is None or not self._doubt.unsettled else self._doubt
-            )
-            self._doubt.add([self.node, *peers])
-        self.background_proposals.add(functools.partial(self._propose_request, self._core))
+            if self._migration_check is None or not self._migration_check.unsettled:
+                self._migration_check = PostMigrationCheck(self._request_missing_reports)
+            self._migration_check.add([self.node, *peers])
+        self.background_proposals.add(functools.partial(self._propose_request, self._driver))
 
     def request_once(self) -> None:
-        """As `request`, without further attempts."""
+        """Propose one request for a comparison, if there is a leader now. Unlike `request`, this never retries."""
         _ = self._try_to_propose(0, {})
 
     def announce(self, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any] | None:
@@ -229,17 +260,22 @@ class StateComparison:
         return self._try_to_propose(ANNOUNCEMENT, parts)
 
     def _try_to_propose(self, index: int, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any] | None:
+        """Propose as `_propose` does. Return None instead if this node has no leader, or has ended."""
         with contextlib.suppress(NodeClosedError, FatalError):
-            if self._core is not None and self._core.leadership[2] is not None:
-                return self._propose(self._core, index, parts)
+            if self._driver is not None and _knows_leader(self._driver):
+                return self._propose(self._driver, index, parts)
         return None
 
     def _propose_request(self, driver: DriverHandle) -> asyncio.Future[Any] | None:
+        """The background proposal of `request`: propose the request and return its future, or return None.
+
+        Without a leader, wait for an election and request again. Without peers, there is nothing to compare.
+        """
         with contextlib.suppress(NodeClosedError, FatalError):
             version, _, leader, _ = driver.leadership
             self._is_requested = leader is None or bool(driver.status()["peers"])
-            if self._doubt is not None:
-                self._doubt.remind(asyncio.get_running_loop())
+            if self._migration_check is not None:
+                self._migration_check.schedule_retry(asyncio.get_running_loop())
             if leader is not None:
                 return self._propose(driver, 0, {}) if self._is_requested else None
             if self._election is None or self._election.done():
@@ -248,38 +284,47 @@ class StateComparison:
         return None
 
     def _request_after(self, election: asyncio.Future[None]) -> None:
+        """Request a comparison again after the leadership has changed, unless the wait for that has failed."""
         if has_succeeded(election):
             self.request()
 
     def peers(self) -> dict[int, bool]:
         """Return the other members of this log, and whether each is connected."""
-        own, of_node = (it._core.status()["peers"] if it._core else () for it in (self, self._of_node or self))
-        connected = {peer["id"] for peer in of_node if peer["connected"]}
+        node_driver = (self._main_comparison or self)._driver  # only the main log's status has the connections
+        own = self._driver.status()["peers"] if self._driver else ()
+        of_main_log = node_driver.status()["peers"] if node_driver else ()
+        connected = {peer["id"] for peer in of_main_log if peer["connected"]}
         return {peer["id"]: peer["id"] in connected for peer in own}
 
-    def _ask_again(self) -> None:
-        doubt, driver = self._doubt, self._core
-        if doubt is None or driver is None or driver.stopped is not None:
+    def _request_missing_reports(self) -> None:
+        """The callback of the post-migration timer: request the missing reports again, and show overdue ones in the
+        status.
+        """
+        check = self._migration_check
+        driver = self._driver
+        if check is None or driver is None or driver.stopped is not None:
             return
         with contextlib.suppress(WrongLoopError):  # this is a forked child
-            before = doubt.unsettled - {self.node}
-            if doubt.review(self.node, self.peers()):
+            before = check.unsettled - {self.node}
+            if check.review(self.node, self.peers()):
                 self.background_proposals.add(functools.partial(self._propose_request, driver))
             else:
-                doubt.remind(asyncio.get_running_loop())
+                check.schedule_retry(asyncio.get_running_loop())
             for node in before:
                 self._update_status(node)
             if not self.is_in_doubt:
-                self.on_doubt()
+                self.on_doubt_changed()
 
-    def _settle(self, node: int) -> None:
-        if self._doubt is not None:
-            was_shown = node in self._doubt.shown
-            self._doubt.settle(node, is_peer=node != self.node)
+    def _stop_waiting_for(self, node: int) -> None:
+        """Stop waiting for the report of `node` after a migration, and remove it from the status if it was overdue."""
+        if self._migration_check is not None:
+            was_shown = node in self._migration_check.shown
+            self._migration_check.settle(node, is_peer=node != self.node)
             if was_shown:
                 self._update_status(node)
 
     def _compare_at(self, entry: Entry, digests: Callable[[], Digests]) -> None:
+        """Compute the digests at this entry, and report them. Log any exception, because this runs inside `apply`."""
         if plain_index(entry.index) <= self.begins_after:
             return
         try:
@@ -291,13 +336,14 @@ class StateComparison:
     def restart(self) -> None:
         """Forget when the next comparison is due, because a snapshot was restored."""
         self.due_ns = 0
-        if self._quiet is not None:
-            self._quiet.expect(0)
+        if self._idle_check is not None:
+            self._idle_check.expect(0)
 
     def _record_digests(self, index: int, digests: Digests) -> None:
         """Keep the digests of the state at an entry, and report them to the other nodes."""
         if self.migrated is not None:
-            digests = {**digests, _MIGRATION_PART: (self.migrated[0], 0, self.migrated[1])}
+            migration_count, migrated_at = self.migrated
+            digests = {**digests, _MIGRATION_PART: (migration_count, 0, migrated_at)}
         if self.raised is not None:
             digests = {**digests, RAISED_PART: (0, 0, *self.raised.history.as_numbers())}
         self._digests_by_index[index] = digests
@@ -313,21 +359,27 @@ class StateComparison:
         applied.
         """
         if (
-            self._core is None
-            or self._core.leadership[2] is None
+            self._driver is None
+            or not _knows_leader(self._driver)
             or not (self._pending_report is None or self._pending_report.done())
         ):
             return
         index, digests = next(reversed(self._digests_by_index.items()))
         with contextlib.suppress(NodeClosedError, FatalError):
-            self._pending_report = self._propose(self._core, index, digests)
+            self._pending_report = self._propose(self._driver, index, digests)
             self._pending_report.add_done_callback(lambda _: self._report_after(index))
 
     def _report_after(self, index: int) -> None:
+        """After the report for `index` has ended: send the next one, if newer digests were computed meanwhile."""
         if max(self._digests_by_index) > index:
             self._report()
 
     def _propose(self, driver: DriverHandle, index: int, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any]:
+        """Propose an entry with `parts`, and return its future, whose failure may be ignored.
+
+        `index` is that of the digests for a report, 0 for a request, or `ANNOUNCEMENT`. If the node has a `Readiness`,
+        reports and announcements also list the peers from which it differs.
+        """
         if self.on_report is not None and index != 0:
             parts = {**parts, DIFFERING_PART: self.differing_peers()}
         report = json.dumps(DigestReport(index, parts), separators=(",", ":")).encode()
@@ -336,11 +388,14 @@ class StateComparison:
         return proposed
 
     def receive(self, entry: Entry, node: int, report: bytes, digests: Callable[[], Digests]) -> None:
-        """Compare the report of another node with this node's digests, or answer a `request`. Called inside `apply`."""
+        """Handle a report, request or announcement that `node` has sent in `entry`. Called inside `apply`.
+
+        A report is compared with this node's digests for the same index. A request is answered with `digests()`.
+        """
         index, theirs = decoded = DigestReport(*json.loads(report))
         if index == 0:
-            if self._quiet is not None and entry.timestamp_ns >= self.due_ns:  # the next command reaches `compare`
-                self._quiet.rest()
+            if self._idle_check is not None and entry.timestamp_ns >= self.due_ns:  # the next command reaches `compare`
+                self._idle_check.cancel()
             return self._compare_at(entry, digests)
         if self.on_report is not None:
             self.on_report(node, decoded)
@@ -353,22 +408,26 @@ class StateComparison:
         if node != self.node:
             self._is_requested = False
             self._compare_reports(node, index, ours, theirs)
-        elif theirs.get(_MIGRATION_PART) == [*ours.get(_MIGRATION_PART, ())]:  # not one of the former build
-            self._settle(node)
+        elif theirs.get(_MIGRATION_PART) == [*ours.get(_MIGRATION_PART, ())]:  # not one of the previous build
+            self._stop_waiting_for(node)
         if self.is_in_doubt != was_in_doubt:
-            self.on_doubt()
+            self.on_doubt_changed()
 
     def _compare_reports(self, node: int, index: int, ours: Digests, theirs: Mapping[str, Any]) -> None:
+        """Compare our digests at `index` with those of the peer `node`, and show or clear the divergence in the status.
+
+        If they differ and the peer has run the same migrations at a later index, adopt its state.
+        """
         part = next((part for part, digest in sorted(ours.items()) if differs(digest, theirs.get(part))), None)
         match self.migrated, theirs.get(_MIGRATION_PART):
             case (count, at), [their_count, _, their_index] if their_count == count and their_index != at:
                 if part is None:
                     self.migrated = count, max(at, their_index)
-                    self._settle(node)
+                    self._stop_waiting_for(node)
                 elif self._loop is not None and their_index > at:
-                    self._loop.call_soon(self._take_state, node, their_index)
+                    self._loop.call_soon(self._adopt_state, node, their_index)
             case _:
-                self._settle(node)
+                self._stop_waiting_for(node)
         # An entry that only one node has applied is the cause of whatever else differs.
         described = self._compare_raised(node, index, ours, theirs)
         if described is None and part is not None:
@@ -379,6 +438,9 @@ class StateComparison:
             self._end_difference(node, index=index)
 
     def _end_difference(self, node: int, **fields: int) -> None:
+        """Update the status after a difference from `node` has ended, and log it if it was the last. `fields` go into
+        that record.
+        """
         self._update_status(node)
         if node not in self.differing_peers():
             _log.warning(
@@ -391,9 +453,11 @@ class StateComparison:
 
     @property
     def _where(self) -> str:
+        """The words that name the group in a message; empty for the main log."""
         return "" if self._group is None else f" in group {self._group!r}"
 
     def _compare_raised(self, node: int, index: int, ours: Digests, theirs: Mapping[str, Any]) -> str | None:
+        """Compare for which entries `apply` has raised, given both reports. Return what differs, or None."""
         if self.raised is None:
             return None
         our_history = History.from_numbers(ours[RAISED_PART][2:])
@@ -415,6 +479,7 @@ class StateComparison:
         self._show(self._differences, node, part + self._where, index)
 
     def _show(self, differences: dict[int, str], node: int, part: str, index: int) -> None:
+        """Record in `differences` that `part` differs on `node`, and update the status. Log an error if that is new."""
         if node not in differences:
             _log.error(
                 "the replicas have diverged: %s is not the same on node %d and node %d, as of entry %d; do all nodes "
@@ -430,12 +495,15 @@ class StateComparison:
         differences[node] = f"{part} differs on node {node}, as of entry {index}"
         self._update_status(node)
 
-    def _take_state(self, node: int, index: int) -> None:
-        """If this fails, the difference stays reported, and the next comparison tries again."""
-        self._doubt = self._doubt or PostMigrationCheck(self._ask_again)
-        self._doubt.add([node])
-        self._doubt.remind(asyncio.get_running_loop())
-        if self._core is None or not (self._repair is None or self._repair.done()):
+    def _adopt_state(self, node: int, index: int) -> None:
+        """Start a repair from `node`, which has run the migrations later than this node, after the entry at `index`.
+
+        If this fails, the difference stays reported, and the next comparison tries again.
+        """
+        self._migration_check = self._migration_check or PostMigrationCheck(self._request_missing_reports)
+        self._migration_check.add([node])
+        self._migration_check.schedule_retry(asyncio.get_running_loop())
+        if self._driver is None or not (self._repair is None or self._repair.done()):
             return
         _log.warning(
             "node %d adopts the state of node %d, which ran the migrations later, after entry %d",
@@ -445,23 +513,35 @@ class StateComparison:
             extra={"aioraft": {"node": self.node, "peer": node, "index": index}},
         )
         with contextlib.suppress(NodeClosedError, FatalError):
-            self._repair = self._core.repair(node, _REPAIR_TIMEOUT_S)
+            self._repair = self._driver.repair(node, _REPAIR_TIMEOUT_S)
             ignore_failure(self._repair)
 
     def describe_part(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
-        """Return the name of the part, with the key of the row if exactly one row of a table differs."""
+        """Return the name of the part, with the key of the row if exactly one row of a table differs.
+
+        A table has two sums in its digests: of the rows' hashes, and of these weighted by a number for each key. If one
+        row differs, the quotient of the two differences is that row's number.
+        """
         if self._find_key is None or len(ours) < 3 or len(theirs) < 3:
             return part
-        row, rest = divmod(ours[2] - theirs[2], ours[1] - theirs[1])
-        key = None if rest else self._find_key(part, row)
+        row, remainder = divmod(ours[2] - theirs[2], ours[1] - theirs[1])
+        key = None if remainder else self._find_key(part, row)
         return part if key is None else f"{part}[{key!r}]"
 
 
-def _most_certain(differences: Iterable[str]) -> str | None:
-    """The status has room for one difference with each node. A doubt must not hide a confirmed one."""
-    first_doubt = None
+def _knows_leader(driver: DriverHandle) -> bool:
+    _, _, leader, _ = driver.leadership
+    return leader is not None
+
+
+def _most_certain_difference(differences: Iterable[str]) -> str | None:
+    """Return the first confirmed difference, or else the first that only says that a report is missing; or None.
+
+    The status can show only one difference for each node, and an unconfirmed one must not hide a confirmed one.
+    """
+    first_unconfirmed = None
     for difference in differences:
         if not is_only_doubt(difference):
             return difference
-        first_doubt = first_doubt or difference
-    return first_doubt
+        first_unconfirmed = first_unconfirmed or difference
+    return first_unconfirmed

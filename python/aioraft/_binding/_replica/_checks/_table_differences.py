@@ -1,4 +1,8 @@
-"""`TableDifferences`: which tables differ from each peer's, given the digests of single ranges (rule E24)."""
+"""`TableDifferences`: remembers which tables of a database differ from each peer's (rule E24).
+
+Replicas compare their rows one *range* at a time, which may cover several tables or a part of one. A *pass* is a series
+of ranges that covers the whole database. A node's `History` names the last snapshot that it has received.
+"""
 
 from __future__ import annotations
 
@@ -22,35 +26,50 @@ class ScannedRange(NamedTuple):
 
 
 class _EqualUpTo(NamedTuple):
-    """What is known about the rows before a position. There is none if its table has differed, or has a gap."""
+    """Says that the rows of a table before some position were equal. A position has none if they differed, or if some
+    were skipped.
+    """
 
     pass_began_at: int | None
     """The index of the pass's first range, if all earlier tables were equal too."""
 
 
 class TableDifferences:
-    """A table differs until all its ranges in a row are equal, or until one of the two replicas is replaced."""
+    """A table differs until a series of ranges finds all its rows equal, or until one of the two replicas
+    is replaced.
+    """
 
     def __init__(self, stored: bytes = b"{}") -> None:
+        """`stored` is what `encode` has returned in the previous run."""
         self._found_at: dict[int, dict[str, int]] = {int(peer): tables for peer, tables in json.loads(stored).items()}
         """For each peer, the tables that differ, each with the last index at which it did."""
         self._progress: dict[int, dict[Position, _EqualUpTo]] = {}
         """For each peer, the start and the end of its last range. The next one repeats it, or follows it."""
 
     def encode(self) -> bytes:
+        """Return the known differences as JSON, for the next run."""
         return json.dumps(self._found_at, separators=(",", ":")).encode()
 
     def describe(self, spellings: Mapping[str, str]) -> dict[int, tuple[str, int]]:
-        """Return what differs on each peer, and as of which entry."""
+        """Return for each diverged peer a phrase that names the tables, and the last index at which one differed.
+
+        `spellings` has the name of each table as the user writes it.
+        """
         return {
-            peer: (_name([spellings.get(table, table) for table in sorted(found)]), max(found.values()))
+            peer: (_name_tables([spellings.get(table, table) for table in sorted(found)]), max(found.values()))
             for peer, found in self._found_at.items()
             if found
         }
 
     def compare(self, peer: int, scanned: ScannedRange, theirs: RangeDigests) -> int | None:
-        """If this range ends a pass in which everything was equal, return the index at which that pass began."""
-        start, end, ours = scanned.start, scanned.end, scanned.digests
+        """Compare our digests of a range with the peer's, and update which tables differ.
+
+        If this range ends a pass in which everything was equal, return the index at which that pass began; otherwise
+        None.
+        """
+        start = scanned.start
+        end = scanned.end
+        ours = scanned.digests
         found = self._found_at.setdefault(peer, {})
         before = _EqualUpTo(scanned.at) if start == START else self._progress.get(peer, {}).get(start)
         tables = {*ours.tables, *theirs.tables, *(table for table in found if table >= start.table)}
@@ -74,26 +93,34 @@ class TableDifferences:
         return None
 
     def handle_peer_snapshot(self, peer: int, history: History) -> None:
-        """A peer no longer differs if it has taken the state of this node, or of one that agrees with it."""
+        """Forget the differences from `peer` if it has since received the state of this node, or of one that agrees
+        with it.
+        """
         if history.source and not self._found_at.get(history.source):
             self._forget_through(peer, history.replaced_at)
 
     def handle_own_snapshot(self, history: History) -> None:
-        """The rows that differed are gone if this node has taken the state of a peer from which it differed."""
+        """After a restore: forget the earlier differences if the snapshot came from a peer from which this node
+        differed.
+
+        The rows that differed are gone then. In any case, the progress of the current pass no longer counts.
+        """
         self._progress.clear()
         if any(index <= history.replaced_at for index in self._found_at.get(history.source, {}).values()):
             for peer in self._found_at:
                 self._forget_through(peer, history.replaced_at)
 
     def keep_members(self, members: Container[int]) -> None:
+        """Forget the differences from nodes that are no longer members."""
         self._found_at = {peer: found for peer, found in self._found_at.items() if peer in members}
 
     def _forget_through(self, peer: int, index: int) -> None:
+        """Forget the differences from `peer` that were last found at `index` or before."""
         self._found_at[peer] = {table: at for table, at in self._found_at.get(peer, {}).items() if at > index}
 
 
 def _is_equal(table: str, ours: RangeDigests, theirs: RangeDigests) -> bool | None:
-    """Compare the part of a table that is in a range. Return None if one of the replicas has not read it."""
+    """Return whether the rows of a table in one range are equal on both replicas; None if one has not read them."""
     if not (ours.reaches(table) and theirs.reaches(table)):
         return None
     if table not in ours.tables or table not in theirs.tables:
@@ -104,7 +131,8 @@ def _is_equal(table: str, ours: RangeDigests, theirs: RangeDigests) -> bool | No
     return None if None in digests else len(digests) == 1
 
 
-def _name(tables: list[str]) -> str:
+def _name_tables(tables: list[str]) -> str:
+    """Return a phrase that names the first few of these tables, for the status."""
     if len(tables) == 1:
         return f"table {tables[0]!r}"
     more = f" and {len(tables) - _NAMED_TABLES_MAX} more" if len(tables) > _NAMED_TABLES_MAX else ""

@@ -1,12 +1,18 @@
-"""`DatabaseMachine`: the `Applier` of a state machine with an `EmbeddedDatabase` (rules C10, C12)."""
+"""`DatabaseApplier`: applies entries to a state machine with an `EmbeddedDatabase`, without blocking the event loop.
+
+Entries are applied in short steps on the loop. A *checkpoint*, which copies the write-ahead log (WAL) into the database
+file, and a *slow write*, an entry that takes too long for a step, run in a thread. Meanwhile the driver (the Rust side
+of the replica) holds back later entries (rules C10, C12). The *row checks* compare the database's rows with the other
+replicas in the background.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import functools
 import logging
-from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
 
 from ..._core import DriverHandle, Entry, TrackedEntries
 from .._database import SlowWrite
@@ -29,28 +35,34 @@ _FIRST_WAIT_S: Final = 0.01
 _log: Final = logging.getLogger("aioraft.sqlite")
 
 
-class DatabaseMachine(ComparedMachine):
+class DatabaseApplier(ComparedMachine):
     """Applies entries in short steps, and runs slow writes and checkpoints between them in a thread."""
 
-    # The core looks for this, and for `_restore_in_steps`, only in an object's own class.
+    # Makes the driver call `_apply_step`. It looks for this, and for `_restore_in_steps`, not in base classes.
     _APPLIES_IN_STEPS = True
 
     checkpoint: asyncio.Future[object] | None = None
     """Exists while a checkpoint runs."""
 
     _row_checks: RowChecks | None = None
-    """Also used by the core."""
+    """None if `Config.consistency_checks` is off. The driver looks this attribute up by name."""
 
     _has_slow_write = False
-    """Whether the next entry was given to a thread, and the core has yet to take its outcome."""
+    """Whether the next entry was given to a thread, and the driver has yet to take its outcome."""
     _is_paused_for_write = False
+    """Whether the driver holds back entries until the thread of a slow write has ended."""
     _is_committing = False
+    """Whether a slow write may have committed, although its entry does not count as applied yet."""
 
     @property
     def is_midway(self) -> bool:
+        """Whether reads must wait, because a slow write is committing or a snapshot is being restored."""
         return self._is_committing or self.restored is not None
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> ComparedMachine:
+        """Get the state machine's database, set up the row checks if they are on, and return this wrapper for the
+        driver.
+        """
         self._database = self._machine._aioraft_database()
         self._checkpoint_warning = ShortageWarning("a checkpoint of the database")
         self.make_durable = self._make_durable
@@ -60,32 +72,41 @@ class DatabaseMachine(ComparedMachine):
         return super().open(route, replay, raised)
 
     def connect(self, driver: DriverHandle) -> None:
-        """Call this before the core starts."""
-        self._core = driver
+        """Receive the driver, before it starts. Register this event loop as a user of SQLite, so that it pauses for a
+        fork.
+        """
+        self._driver = driver
         if runtime.has_threads:
             fork_gate.add_running_loop()
 
     def attach(self, context: ReplicaContext) -> None:
+        """Start the row checks, now that the driver runs."""
         if self._row_checks is not None:
             self._row_checks.attach(context.driver)
 
     def pause_checks(self) -> None:
-        """The database is about to be replaced or closed."""
+        """Stop the row checks, because the database is about to be replaced or closed."""
         if self._row_checks is not None:
             self._row_checks.pause()
 
-    def _make_durable(self) -> Any:
-        self._core.report_durable_size(self._database.size_bytes())
+    def _make_durable(self) -> Callable[[], object] | None:
+        """Report the database's size to the driver, and call the state machine's `make_durable`."""
+        self._driver.report_durable_size(self._database.size_bytes())
         return self._machine.make_durable()
 
-    def _restore_in_steps(self, data: Any) -> Iterator[asyncio.Future[object]]:
+    def _restore_in_steps(self, data: bytes | Iterator[bytes]) -> Iterator[asyncio.Future[object]]:
+        """Restore a snapshot as the base class does, after stopping the row checks, which read the old database."""
         self.pause_checks()
         return super()._restore_in_steps(data)
 
-    def _apply_step(self, entries: Sequence[Entry]) -> list[Any]:
-        """Called by the core. Return the outcomes of the first entries."""
+    def _apply_step(self, entries: Sequence[Entry]) -> list[object]:
+        """Apply as many of the first entries as fit into one step, and return their results or exceptions.
+
+        The driver calls this, and passes the remaining entries again. An empty list means that the first entry waits,
+        for its thread or for file descriptors.
+        """
         if entries[0].kind != APPLICATION:
-            self._receive(entries[0])
+            self._handle_other_entry(entries[0])
             return [None]
         try:
             if self._has_slow_write:
@@ -99,7 +120,7 @@ class DatabaseMachine(ComparedMachine):
         if not outcomes:
             return []
         try:
-            self._note_raised(entries, outcomes)
+            self._record_failures(entries, outcomes)
             if (last := entries[len(outcomes) - 1]).timestamp_ns >= self.copies.due_ns:
                 self._compare(last, outcomes[-1])
             self._after_write()
@@ -108,27 +129,36 @@ class DatabaseMachine(ComparedMachine):
         return outcomes
 
     def wait_for_descriptors(self, shortage: DescriptorShortage) -> None:
-        """Entries wait as for a checkpoint. The event loop keeps running, because it has to close the sockets."""
+        """Pause the entries until file descriptors are free. The event loop keeps running, because it has to close the
+        sockets.
+        """
         loop = asyncio.get_running_loop()
 
         def poll() -> None:
-            if self._core.is_applying and is_out_of_descriptors():
+            """Resume the entries once descriptors are free or the node is closing; otherwise check again later."""
+            if self._driver.is_applying and is_out_of_descriptors():
                 loop.call_later(RETRY_S, poll)
             else:
-                self._core.resume_entries()
+                self._driver.resume_entries()
 
         ShortageWarning("a write to the database").log(shortage)
-        self._core.pause_entries()
+        self._driver.pause_entries()
         loop.call_later(RETRY_S, poll)
 
     def after_upgrade(self) -> None:
-        """Each of several migrations in a row may rewrite the whole database."""
+        """Begin a checkpoint if one is due, because each of several migrations in a row may rewrite the
+        whole database.
+        """
         try:
             self._after_write()
         except Exception as error:  # it must stop the node, and not count as the upgrade's failure
             raise FailedAfterCommit("a checkpoint could not begin", error) from error
 
     def _after_write(self) -> None:
+        """Schedule a pass of the row checks over the changed database, and begin a checkpoint if one is due.
+
+        A running scan keeps the WAL from being reset, so it is abandoned if the checkpoint is urgent.
+        """
         checks = self._row_checks
         if checks is not None and not checks.schedule.needs_pass:
             checks.require_pass()
@@ -152,6 +182,7 @@ class DatabaseMachine(ComparedMachine):
     # Checkpoints
 
     def _begin_checkpoint(self) -> None:
+        """Start a checkpoint in a thread, and pause the entries until it has ended."""
         ended: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         thread = WriterThread(on_end=functools.partial(self._end_checkpoint, ended))
         try:
@@ -161,20 +192,26 @@ class DatabaseMachine(ComparedMachine):
             return
         self._checkpoint_warning.reset()
         self.checkpoint = ended
-        self._core.pause_entries()
+        self._driver.pause_entries()
 
     def _end_checkpoint(self, ended: asyncio.Future[object]) -> None:
+        """Wake the reads that wait for the checkpoint, and resume the entries."""
         self.checkpoint = None
         ended.set_result(None)
-        self._core.resume_entries()
+        self._driver.resume_entries()
 
     # Slow writes
 
     def _begin_slow_write(self, entry: Entry) -> list[object]:
-        """Return its outcome if it ends soon. Otherwise the core passes the entry again once the thread has ended."""
+        """Apply an entry in a thread. Return a list with its outcome if it ends soon.
+
+        Otherwise return an empty list: the driver passes the entry again once the thread has ended.
+        """
         write = self._database.begin_slow_write(entry)
         self._has_slow_write = True
-        thread = WriterThread(on_end=self._resume, on_tick=functools.partial(self._interrupt_if_closing, write))
+        thread = WriterThread(
+            on_end=self._resume_after_slow_write, on_tick=functools.partial(self._interrupt_if_closing, write)
+        )
         request_commit = functools.partial(thread.call_on_loop, functools.partial(self._allow_commit, write))
         try:
             thread.start("aioraft-write", functools.partial(write.run, request_commit))
@@ -187,28 +224,33 @@ class DatabaseMachine(ComparedMachine):
         if thread.has_ended:
             return self._finish_slow_write(entry)
         self._is_paused_for_write = True
-        self._core.pause_entries(entry)
+        self._driver.pause_entries(entry)
         return []
 
     def _interrupt_if_closing(self, write: SlowWrite) -> None:
-        if not self._core.is_applying:
+        """Abort a slow write if the driver no longer applies entries, so that a closing node need not wait for it."""
+        if not self._driver.is_applying:
             write.interrupt()
 
     def _allow_commit(self, write: SlowWrite) -> None:
-        """Reads wait from now until the entry counts as applied. Otherwise the statements of one read could see
-        different states, and an answer could be newer than its index.
+        """Pause the queries, and let the thread of a slow write commit.
+
+        Reads wait from now until the entry counts as applied. Otherwise the statements of one read could see different
+        states, and an answer could be newer than its index.
         """
         self._is_committing = True
-        self._core.pause_queries()
+        self._driver.pause_queries()
         write.allow_commit()
 
-    def _resume(self) -> None:
-        self._core.resume_entries()
+    def _resume_after_slow_write(self) -> None:
+        """Let the driver apply entries again, because the thread of a slow write has ended."""
+        self._driver.resume_entries()
         if self._is_paused_for_write:
             self._is_paused_for_write = False
-            self._core._dispatch()  # reads are waiting, and the next turn of a busy loop may be far away
+            self._driver._dispatch()  # reads are waiting, and the next turn of a busy loop may be far away
 
     def _finish_slow_write(self, entry: Entry) -> list[object]:
+        """Return a list with the outcome of the slow write for `entry`, whose thread has ended."""
         self._has_slow_write = False
         self._is_committing = False
         _mark_as_running(entry)
@@ -216,5 +258,5 @@ class DatabaseMachine(ComparedMachine):
 
 
 def _mark_as_running(entry: Entry) -> None:
-    """Have the core attribute an exception or a stall to this entry, and not to its whole batch."""
+    """Have the driver attribute an exception or a stall to this entry, and not to its whole batch."""
     next(TrackedEntries([entry]))
