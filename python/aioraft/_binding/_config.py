@@ -211,6 +211,7 @@ class Config:
         ) -> None: ...
 
     def __post_init__(self) -> None:
+        """Check each field and their combinations, and convert durations to seconds. Raises `ConfigError`."""
         _check_seconds_field(self, "election_timeout", least=0.01, most=3600, usual_max=60)
         _check_seconds_field(self, "heartbeat_interval", least=0.001, most=1200, usual_max=20)
         _check_seconds_field(self, "propose_timeout", least=0.001, most=1e9, optional=True)

@@ -132,10 +132,10 @@ class EmbeddedDatabase(Protocol):
         ...
 
     def apply_step(self, entries: Sequence[Entry]) -> list[object]:
-        """Apply the first of these entries, for about 10 ms, without an fsync. Return an outcome for each that was
-        applied.
+        """Apply the first of these entries, for about 10 ms, without an fsync.
 
-        If there are none, the first entry needs `begin_slow_write`. Raises `DescriptorShortage` after a rollback.
+        Return an outcome for each that was applied. If there are none, the first entry needs `begin_slow_write`. Raises
+        `DescriptorShortage` after a rollback.
         """
         ...
 

@@ -28,8 +28,9 @@ class ThreadShortage(RuntimeError):
 
 
 class DescriptorShortage(BlockingIOError):
-    """Work has failed for lack of file descriptors, and can safely run again. The Rust side checks for the
-    base class.
+    """Work has failed for lack of file descriptors, and can safely run again.
+
+    The Rust side checks for the base class.
     """
 
 

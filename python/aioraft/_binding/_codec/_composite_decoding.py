@@ -60,8 +60,9 @@ def placed(error: ValueError, step: str) -> ValueError:
 
 
 class Reading:
-    """Builds the decoder for a type. Decoders reject a value that lacks a field whose default would differ between
-    nodes.
+    """Builds the decoder for a type.
+
+    Decoders reject a value that lacks a field whose default would differ between nodes.
     """
 
     def __init__(self, *, sets_defaults: bool = False) -> None:
@@ -186,8 +187,9 @@ class Reading:
         return lambda value: encode(lower(value)), self.of(schema)
 
     def _record_decoder(self, schema: Schema) -> Read:
-        """Return the decoder for a record. It is cached before those of the fields are built, because a type may
-        contain itself.
+        """Return the decoder for a record.
+
+        It is cached before those of the fields are built, because a type may contain itself.
         """
         fields: list[tuple[Any, Read, str, bool]] = []
         keys = [*schema.detail.get("tag", ())[:1], *schema.parts]
@@ -235,8 +237,9 @@ class Reading:
         return read_record
 
     def _union_decoder(self, schema: Schema) -> Read:
-        """Return the decoder for a union. Raises TypeError if its members cannot be told apart once they
-        are encoded.
+        """Return the decoder for a union.
+
+        Raises TypeError if its members cannot be told apart once they are encoded.
         """
         maps = [member for member in schema.members if member.kind in ("record", "dict")]
         arrays = [member for member in schema.members if member.kind in ("list", "tuple", "row")]

@@ -81,8 +81,9 @@ def unchanged(value: Any) -> Any:
 
 
 class Lowering:
-    """Builds the lowerer for a type. A lowerer passes a value of a wrong type on as it is, for the decoder
-    to reject.
+    """Builds the lowerer for a type.
+
+    A lowerer passes a value of a wrong type on as it is, for the decoder to reject.
     """
 
     def __init__(self, *, keeps_unset: bool) -> None:
@@ -122,8 +123,9 @@ class Lowering:
         )
 
     def _part_lowerer(self, schema: Schema, key: str) -> Lower:
-        """Return the lowerer for the field or item type under `key`. The subclass that validates arguments overrides
-        this.
+        """Return the lowerer for the field or item type under `key`.
+
+        The subclass that validates arguments overrides this.
         """
         return self.of(schema.parts[key])
 
@@ -164,8 +166,9 @@ class Lowering:
         lower = self._part_lowerer(schema, "1")
 
         def lower_dict(value: Any) -> Any:
-            """Lower the values, and the keys if they need it. A lowered key is wrapped, because it may not
-            be hashable.
+            """Lower the values, and the keys if they need it.
+
+            A lowered key is wrapped, because it may not be hashable.
             """
             if not issubclass(value.__class__, dict):
                 return value
@@ -194,8 +197,9 @@ class Lowering:
         return self._records[schema, as_builtin]
 
     def _model_lowerer(self, schema: Schema, field_lowerers: dict[str, Lower]) -> Lower:
-        """Return the lowerer that turns a model into a dict. `field_lowerers` has the lowerers of the fields that need
-        one.
+        """Return the lowerer that turns a model into a dict.
+
+        `field_lowerers` has the lowerers of the fields that need one.
         """
         names = [*schema.parts]
         classes = classes_of(schema)
@@ -258,8 +262,9 @@ class Lowering:
         return lower_union
 
     def _member_lowerer(self, union: Schema, member: Schema) -> Lower:
-        """Return the lowerer for one member of a union. It adds a tag or label if the decoder needs one to identify the
-        member.
+        """Return the lowerer for one member of a union.
+
+        It adds a tag or label if the decoder needs one to identify the member.
         """
         if union.is_tagged and member.kind == "record":
             lower_record = self._record_lowerer(member, as_builtin=True)
@@ -269,8 +274,9 @@ class Lowering:
         return lower if label is None else lambda value: {TAG: label, VALUE_KEY: lower(value)}
 
     def _non_member_lowerer(self, union: Schema) -> Lower:
-        """Return the lowerer for a value whose class is not in the union. The subclass that validates arguments
-        overrides this.
+        """Return the lowerer for a value whose class is not in the union.
+
+        The subclass that validates arguments overrides this.
         """
         return unchanged
 
@@ -359,6 +365,7 @@ class _MapKey(dict[Any, Any]):
     """The fields of a record as the key of a dict."""
 
     def __hash__(self) -> int:  # type: ignore[override]
+        """Hash by identity, so that this dict can be the key of another one."""
         return id(self)
 
 

@@ -70,8 +70,9 @@ class _Mirror:
 
 
 class _MirrorBuilder(Reading):
-    """Builds mirrors. A type that has none stays encoded, and the base class splits it. Its parts have
-    mirrors again.
+    """Builds mirrors. A type that has none stays encoded, and the base class splits it.
+
+    Its parts have mirrors again.
     """
 
     def __init__(self) -> None:
@@ -94,8 +95,9 @@ class _MirrorBuilder(Reading):
         return lambda data: build(decode(data))
 
     def mirror(self, schema: Schema) -> _Mirror:
-        """Return the mirror of a type. If it has none, return one that leaves the value encoded, for the base class to
-        decode.
+        """Return the mirror of a type.
+
+        If it has none, return one that leaves the value encoded, for the base class to decode.
         """
         if schema.scalar is not None:
             return _Mirror(schema.scalar.stored, schema.scalar.make)
@@ -159,8 +161,9 @@ class _MirrorBuilder(Reading):
         return _Mirror(union[*builds, *none], lambda value: None if value is None else builds[value.__class__](value))
 
     def _record_mirror(self, schema: Schema) -> _Mirror | None:
-        """Build the mirror of a record: a Struct with the same fields. Return None if a key cannot be a
-        Struct's field.
+        """Build the mirror of a record: a Struct with the same fields.
+
+        Return None if a key cannot be a Struct's field.
         """
         if UNSET_KEY in schema.parts or not all(key.isidentifier() for key in schema.parts):
             return None

@@ -130,8 +130,9 @@ def model_setters() -> list[Callable[[Any, Any], None]]:
 
 
 def _model_maker(cls: Any) -> Make:
-    """Return the function that creates a model as unpickling does. `model_construct` would look fields up by their
-    aliases.
+    """Return the function that creates a model as unpickling does.
+
+    `model_construct` would look fields up by their aliases.
     """
     set_fields, set_names, set_extra, set_private = model_setters()
     has_enum_values = cls.model_config.get("use_enum_values")

@@ -334,8 +334,9 @@ def _cached_schema_of(hint: Any) -> Schema:
 
 
 class _SchemaBuilder:
-    """Builds the schema of one annotation. It remembers the records that it has met, so that a type can
-    contain itself.
+    """Builds the schema of one annotation.
+
+    It remembers the records that it has met, so that a type can contain itself.
     """
 
     def __init__(self) -> None:
@@ -407,8 +408,9 @@ class _SchemaBuilder:
         return union
 
     def _read_container(self, hint: Any, kind: str, arguments: tuple[Any, ...]) -> Schema:
-        """Return the schema of a list, set, tuple or dict. A tuple of any length counts as a list, and missing
-        arguments as `Any`.
+        """Return the schema of a list, set, tuple or dict.
+
+        A tuple of any length counts as a list, and missing arguments as `Any`.
         """
         if kind == "tuple" and (... in arguments or not hasattr(hint, "__args__")):
             kind = "list"
@@ -422,8 +424,9 @@ class _SchemaBuilder:
         )
 
     def _read_class(self, hint: Any, cls: Any) -> Schema:
-        """Return the schema of an enum, a class that is stored as a scalar, or a record. Any other class has the kind
-        "other".
+        """Return the schema of an enum, a class that is stored as a scalar, or a record.
+
+        Any other class has the kind "other".
         """
         if enum.Enum in cls.__mro__:
             values = {member.name: repr(member.value) for member in cls}
@@ -443,8 +446,9 @@ class _SchemaBuilder:
         )
 
     def _read_record(self, hint: Any, cls: Any, style: Style) -> Schema:
-        """Return the schema of a record, with its fields. It is registered before these are read, which may refer back
-        to it.
+        """Return the schema of a record, with its fields.
+
+        It is registered before these are read, which may refer back to it.
         """
         config = cls.__struct_config__ if style == "struct" else None
         is_row = style == "named tuple" or (config is not None and config.array_like)
@@ -488,8 +492,9 @@ def _reprs(schema: Schema) -> list[str]:
 
 
 def _label(member: Schema) -> str:
-    """Return the name that tells a union's member from those that are encoded alike. It is empty for the builtin type
-    itself.
+    """Return the name that tells a union's member from those that are encoded alike.
+
+    It is empty for the builtin type itself.
     """
     if member.scalar is not None and member.scalar.classes:
         return str((member.scalar.classes[0] if member.kind == "literal" else member.cls).__name__)

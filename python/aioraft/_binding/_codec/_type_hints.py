@@ -20,8 +20,9 @@ from .._errors import ConfigError
 
 @functools.cache
 def msgspec() -> types.ModuleType:
-    """Return the module `msgspec`. It is imported at its first use, which a node without objects or clients never
-    makes.
+    """Return the module `msgspec`.
+
+    It is imported at its first use, which a node without objects or clients never makes.
     """
     import msgspec
 
@@ -38,8 +39,9 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
 
 
 def hints_of(what: Any, name: str) -> dict[str, Any]:
-    """Return the annotations of a function or class. Raises `ConfigError`, which mentions `name`, if one cannot be
-    resolved.
+    """Return the annotations of a function or class.
+
+    Raises `ConfigError`, which mentions `name`, if one cannot be resolved.
     """
     try:
         if inspect.isfunction(what) and str(what.__module__).startswith("aioraft."):
@@ -62,8 +64,9 @@ def _own_hints(function: Any) -> dict[str, Any]:
 
 
 def parameters(kind: Any) -> dict[Any, Any]:
-    """Return the types that replace the type parameters of `kind` and of its bases. `kind` is for example `Dict[int]`,
-    or a subclass of it.
+    """Return the types that replace the type parameters of `kind` and of its bases.
+
+    `kind` is for example `Dict[int]`, or a subclass of it.
     """
     origin = cast("type[Any]", typing.get_origin(kind) or kind)
     found: dict[Any, Any] = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(kind), strict=False))
@@ -207,8 +210,9 @@ def fields_of(hint: Any) -> list[Field]:
 
 
 def _declared_fields(cls: Any, style: Style | None, hints: dict[str, Any]) -> Iterator[tuple[str, str, Any]]:
-    """Yield the name, the key and the default factory of each field of a record that is no model. A required field has
-    None.
+    """Yield the name, the key and the default factory of each field of a record that is no model.
+
+    A required field has None.
     """
     if style == "struct":
         for field in msgspec().structs.fields(cls):

@@ -35,8 +35,9 @@ _RESERVED_KEYS: Final = frozenset({TAG, UNSET_KEY})
 
 
 def looks_up(key: str = "", *, expected: str = "", stored: str = "") -> Callable[[F], F]:
-    """Return a decorator that names the parameters of a method that have each `Role`. Put it below `@command` or
-    `@query`.
+    """Return a decorator that names the parameters of a method that have each `Role`.
+
+    Put it below `@command` or `@query`.
     """
 
     def mark(function: F) -> F:
@@ -83,8 +84,9 @@ class Validation(Lowering):
         )
 
         def validate_and_lower(value: Any) -> Any:
-            """Validate a value, unless it is an instance already, and lower it. A key that fails validation is taken as
-            it is.
+            """Validate a value, unless it is an instance already, and lower it.
+
+            A key that fails validation is taken as it is.
             """
             try:
                 value = value if isinstance(value, instances) else validate(value)
@@ -196,8 +198,9 @@ class Validation(Lowering):
         return create
 
     def _member_lowerer(self, union: Schema, member: Schema) -> Lower:
-        """Return the lowerer for one member of a union. For a dict, it rejects one that looks like a
-        labelled member.
+        """Return the lowerer for one member of a union.
+
+        For a dict, it rejects one that looks like a labelled member.
         """
         lower = super()._member_lowerer(union, member)
         if not union.labels or classes_of(member) != (dict,):
@@ -318,8 +321,9 @@ def _validator(hint: Any) -> Callable[[Any], Any]:
     options = {"by_name": True} if "by_name" in inspect.signature(run).parameters else {}
 
     def validate(value: object) -> Any:
-        """Return the validated value. Raise pydantic's first error as a ValueError, outside the handler, so it has no
-        context.
+        """Return the validated value.
+
+        Raise pydantic's first error as a ValueError, outside the handler, so it has no context.
         """
         try:
             return run(value, **options)

@@ -51,8 +51,9 @@ PLAIN: Final[frozenset[type]] = frozenset({bool, bytes, float, int, str, type(No
 
 
 def decoder(hint: Any) -> Callable[[bytes], Any]:
-    """Return the function that decodes a value of the type `hint`. It raises ValueError if the value has another
-    type.
+    """Return the function that decodes a value of the type `hint`.
+
+    It raises ValueError if the value has another type.
     """
     schema = schema_of(hint)
     return native_decoder(hint) if schema.is_native and not schema.has_hooks else _mirrored_decoder(schema)
@@ -176,8 +177,9 @@ def _native_parts(hint: Any) -> Iterator[Any]:
 
 
 def _type_parts(root: Any, inspect: Any) -> Iterator[Any]:
-    """Yield msgspec's description of a type, and of all types that it contains, each once. `inspect` is
-    `msgspec.inspect`.
+    """Yield msgspec's description of a type, and of all types that it contains, each once.
+
+    `inspect` is `msgspec.inspect`.
     """
     stack = [root]
     seen = set[int]()
@@ -236,10 +238,10 @@ def trusting_writer(hint: Any) -> Callable[[object], bytes]:
 def argument_writer(
     hint: Any, roles: Sequence[Role | None] = (), *, keeps_unset: bool = True
 ) -> Callable[[object], bytes]:
-    """Return a `writer` for what the application passes to a call. It also validates the values, and allows fewer
-    levels.
+    """Return a `writer` for what the application passes to a call.
 
-    If `hint` is a tuple of arguments, `roles` marks those that only look up a stored value, and are validated less.
+    It also validates the values, and allows fewer levels. If `hint` is a tuple of arguments, `roles` marks those that
+    only look up a stored value, and are validated less.
     """
     schema = schema_of(hint)
     return _writer(hint, Validation(schema, roles, keeps_unset=keeps_unset).of(schema), ARGUMENT_LEVELS_MAX)

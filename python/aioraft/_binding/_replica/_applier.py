@@ -60,8 +60,9 @@ class Applier(abc.ABC):
         """Called after the state machine's `upgrade` has returned, for work that must follow a write."""
 
     def wait_for_descriptors(self, shortage: DescriptorShortage) -> None:  # noqa: B027
-        """Called after an entry was rolled back for lack of file descriptors. Have the driver apply it again once some
-        are free.
+        """Called after an entry was rolled back for lack of file descriptors.
+
+        Have the driver apply it again once some are free.
         """
 
     @abc.abstractmethod
@@ -134,8 +135,9 @@ class Applier(abc.ABC):
         raise ConfigError(NO_OBJECTS)
 
     async def describe(self, collector: Collector, place: InGroup) -> None:  # noqa: B027
-        """Add the state's objects to the inventory that the node shows to operators. `place` names this replica's
-        group.
+        """Add the state's objects to the inventory that the node shows to operators.
+
+        `place` names this replica's group.
         """
 
 

@@ -19,13 +19,13 @@ from .._wire._outcomes import Encoded, of_error, of_result
 class ClientWaits:
     """The pending waits at one replica, by the tokens with which the driver (the Rust side) identifies them."""
 
-    __slots__ = ("_driver", "_early_requests", "_tasks", "_wait_for_news")
+    __slots__ = ("_answer_long_poll", "_driver", "_early_requests", "_tasks")
 
     def __init__(self, wait_for_news: Callable[[bytes, QueryCaller], Awaitable[tuple[bytes, int | None]]]) -> None:
         """`wait_for_news` waits for the answer to a request, and returns it encoded. It also returns the log index of
         the answer, or None for the current applied index.
         """
-        self._wait_for_news = wait_for_news
+        self._answer_long_poll = wait_for_news
         self._driver: DriverHandle | None = None
         self._early_requests: dict[int, tuple[QueryCaller, bytes | None]] = {}
         """The requests that have arrived before `attach`, by token."""
@@ -39,8 +39,9 @@ class ClientWaits:
             self.handle(caller, question)
 
     def handle(self, caller: QueryCaller, question: bytes | None) -> None:
-        """Begin a wait for the encoded request `question`. With None, end it: the client has cancelled it,
-        or is gone.
+        """Begin a wait for the encoded request `question`.
+
+        With None, end it: the client has cancelled it, or is gone.
         """
         token = caller.token
         if self._driver is None:
@@ -57,7 +58,7 @@ class ClientWaits:
         token = caller.token
         index = None
         try:
-            encoded_answer, index = await self._wait_for_news(question, caller)
+            encoded_answer, index = await self._answer_long_poll(question, caller)
             answer = of_result(Encoded(None, encoded_answer))
         except (NodeClosedError, FatalError):
             return  # the client retries the wait at its next node

@@ -68,6 +68,7 @@ class _TrackedBatch(list[Entry]):
     __slots__ = ()
 
     def __iter__(self) -> Iterator[Entry]:
+        """Iterate over the entries, and report each step to the driver as progress."""
         return TrackedEntries(super().__iter__(), is_exact=False)
 
     def __reduce__(self) -> tuple[type[list[Entry]], tuple[list[Entry]]]:
@@ -173,17 +174,17 @@ class ComparedMachine(Applier):
                 self.copies.note_raised(entry, result)
 
     def _is_refusal(self, _: Entry, error: BaseException) -> bool:
-        """Return whether the state machine has declared `error` with `raises=`. The driver does not log such an
-        exception.
+        """Return whether the state machine has declared `error` with `raises=`.
+
+        The driver does not log such an exception.
         """
         return is_refusal(self._machine, error)
 
     def _restore_in_steps(self, data: Any) -> Iterator[asyncio.Future[object]]:
-        """Restore a snapshot, given as bytes or as an iterator of chunks. Yield the futures for which the driver must
-        wait.
+        """Restore a snapshot, given as bytes or as an iterator of chunks.
 
-        If the state machine's `restore` returns a function, that runs in a thread, and `restored` makes reads wait for
-        it.
+        Yield the futures for which the driver must wait. If the state machine's `restore` returns a function, that runs
+        in a thread, and `restored` makes reads wait for it.
         """
         self.copies.restart()
         if type(data) is not bytes:

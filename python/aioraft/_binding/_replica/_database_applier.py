@@ -72,8 +72,9 @@ class DatabaseApplier(ComparedMachine):
         return super().open(route, replay, raised)
 
     def connect(self, driver: DriverHandle) -> None:
-        """Receive the driver, before it starts. Register this event loop as a user of SQLite, so that it pauses for a
-        fork.
+        """Receive the driver, before it starts.
+
+        Register this event loop as a user of SQLite, so that it pauses for a fork.
         """
         self._driver = driver
         if runtime.has_threads:
@@ -129,8 +130,9 @@ class DatabaseApplier(ComparedMachine):
         return outcomes
 
     def wait_for_descriptors(self, shortage: DescriptorShortage) -> None:
-        """Pause the entries until file descriptors are free. The event loop keeps running, because it has to close the
-        sockets.
+        """Pause the entries until file descriptors are free.
+
+        The event loop keeps running, because it has to close the sockets.
         """
         loop = asyncio.get_running_loop()
 

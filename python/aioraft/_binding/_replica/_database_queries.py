@@ -114,10 +114,10 @@ class DatabaseQueries:
     # On the event loop
 
     def begin(self, question: bytes, has_given_up: Callable[[], bool] = lambda: False) -> object:
-        """Run a query on the event loop, and return its answer. With threads, return `UNFINISHED` if it is slow: then
-        call `finish`.
+        """Run a query on the event loop, and return its answer.
 
-        Without threads, raise `ReadTimeoutError` once the caller `has_given_up`.
+        With threads, return `UNFINISHED` if it is slow: then call `finish`. Without threads, raise `ReadTimeoutError`
+        once the caller `has_given_up`.
         """
         if self.has_threads:
             return self._try_on_loop(question) if self._overruns_in_turn < _OVERRUNS_PER_TURN else UNFINISHED
@@ -126,8 +126,9 @@ class DatabaseQueries:
         return answer
 
     def _try_on_loop(self, question: bytes) -> object:
-        """Run a query on the event loop for a few milliseconds. Return its answer, or `UNFINISHED` if it needs a
-        thread.
+        """Run a query on the event loop for a few milliseconds.
+
+        Return its answer, or `UNFINISHED` if it needs a thread.
         """
         if hash(question) in self._slow_queries:
             return UNFINISHED
@@ -311,8 +312,9 @@ class DatabaseQueries:
         return answer
 
     async def _finish_for_client(self, question: bytes, caller: QueryCaller) -> None:
-        """Complete a client's slow query in a thread, and send the client its answer or error. Stop if the client gives
-        up.
+        """Complete a client's slow query in a thread, and send the client its answer or error.
+
+        Stop if the client gives up.
         """
         query = start_task(self.finish(question, None))
         try:

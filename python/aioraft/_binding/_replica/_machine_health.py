@@ -87,8 +87,9 @@ class MachineHealth:
             self._last_exception_ns = wall_ns
 
     def set_schedule_trouble(self, schedule: object, trouble: str | None) -> None:
-        """Record why the scheduled commands of one replica fail, or with None that they work. `schedule` is
-        only a key.
+        """Record why the scheduled commands of one replica fail, or with None that they work.
+
+        `schedule` is only a key.
         """
         if trouble is None:
             self._schedule_troubles.pop(schedule, None)

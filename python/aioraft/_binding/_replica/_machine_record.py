@@ -38,10 +38,10 @@ class MachineRecord(enum.Enum):
 
     @classmethod
     def read(cls, data_dir: str) -> MachineRecord | None:
-        """Return the record of a data directory, or None if it has no readable one. Unknown content counts as
-        `REQUIRED`, which loses no data.
+        """Return the record of a data directory, or None if it has no readable one.
 
-        Raises OSError if no file descriptor is free: a caller would replace a record that it takes for missing.
+        Unknown content counts as `REQUIRED`, which loses no data. Raises OSError if no file descriptor is free: a
+        caller would replace a record that it takes for missing.
         """
         try:
             content = pathlib.Path(data_dir, FILE_NAME).read_bytes()

@@ -62,16 +62,17 @@ class MissingMachineGuard:
         """Whether each node's last digest report came from a state machine. Needed for releases before 0.5.0."""
 
     def connect(self, driver: DriverHandle) -> None:
-        """Receive the driver (the Rust side of the replica), which knows the peers' handshakes. Call this before it
-        starts.
+        """Receive the driver (the Rust side of the replica), which knows the peers' handshakes.
+
+        Call this before it starts.
         """
         self._driver = driver
 
     def check_command(self, entry: Entry) -> None:
-        """Check that this node may reject a command for a state machine. Raises `MachineMissing` if a peer can apply
-        it.
+        """Check that this node may reject a command for a state machine.
 
-        At the first such command, try to confirm that the cluster has no state machine, or else ask the peers.
+        Raises `MachineMissing` if a peer can apply it. At the first such command, try to confirm that the cluster has
+        no state machine, or else ask the peers.
         """
         self._stop_if_peer_has_machine(entry.index)
         if self._is_confirmed or self._first_rejected is not None:
@@ -82,10 +83,10 @@ class MissingMachineGuard:
             asyncio.get_running_loop().call_soon(self._request_reports)
 
     def receive_note(self, node: int, report: bytes | None) -> None:
-        """Learn from a node's digest report whether it has a state machine. With None, that node has restarted: forget
-        it.
+        """Learn from a node's digest report whether it has a state machine.
 
-        Raises `MachineMissing` if it has one, and this node has already rejected a command.
+        With None, that node has restarted: forget it. Raises `MachineMissing` if it has one, and this node has already
+        rejected a command.
         """
         if self._is_confirmed or node == self._node_id:
             return
@@ -146,8 +147,9 @@ class MissingMachineGuard:
         return sorted(uncertain_peers)
 
     def _request_reports(self) -> None:
-        """Request digest reports if a peer has stated nothing in its handshake. If this fails, the next snapshot asks
-        again.
+        """Request digest reports if a peer has stated nothing in its handshake.
+
+        If this fails, the next snapshot asks again.
         """
         with contextlib.suppress(RaftError):
             if any(stated == MachinePresence.UNSTATED for _, stated in self._driver.stated_machines()):

@@ -301,8 +301,9 @@ class Replica(Route):
 
     @functools.cached_property
     def state_machine(self) -> StateMachine[Any]:
-        """The application's state machine, which may run beside replicated objects. Without one, the objects
-        themselves.
+        """The application's state machine, which may run beside replicated objects.
+
+        Without one, the objects themselves.
         """
         return self.machine if self.applier.own is None else self.applier.own
 
@@ -363,13 +364,14 @@ class Replica(Route):
         elif self.replay is not None:
             await self.replay.wait()
         if self.applier.is_midway or (self.driver is not None and self.driver.has_unconfirmed_upgrade):
-            await self._wait_until_fully_applied(seconds)
+            await self._wait_for_whole_state(seconds)
         if self._is_replaced:  # the wait has ended just before the replica
             raise CopyMovedError(f"this node's replica of {self.name} was replaced", False)
 
-    async def _wait_until_fully_applied(self, seconds: float | None) -> None:
-        """Wait until nothing is applied only in part. After `seconds`, raise a `ReadTimeoutError` that
-        names the cause.
+    async def _wait_for_whole_state(self, seconds: float | None) -> None:
+        """Wait until nothing is applied only in part.
+
+        After `seconds`, raise a `ReadTimeoutError` that names the cause.
         """
         if self.started_driver().has_unconfirmed_upgrade:
             cause = "waiting for the outcome of an upgrade"

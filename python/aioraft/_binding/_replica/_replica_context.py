@@ -49,8 +49,9 @@ class ReplicaContext:
         return from_driver(self.node_driver.status())
 
     def members(self) -> dict[int, MemberInfo]:
-        """Return the members of this log by ID. In a group, the vote is the group's, and all else is from
-        the main log.
+        """Return the members of this log by ID.
+
+        In a group, the vote is the group's, and all else is from the main log.
         """
         cluster = members_from_status(self.node_status())
         if not self.is_group:

@@ -30,8 +30,9 @@ class ResultCopies:
         """For each entry, the copy for its caller, and the one for retries with the same idempotency key."""
 
     def make(self, index: int, result: object) -> None:
-        """Copy the result of the entry at `index` into `made`, if it is `wanted`. Immutable results need no
-        such call.
+        """Copy the result of the entry at `index` into `made`, if it is `wanted`.
+
+        Immutable results need no such call.
         """
         if not (wants := self.wanted.get(index)):
             return

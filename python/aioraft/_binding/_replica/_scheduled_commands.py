@@ -109,8 +109,9 @@ class CommandScheduler:
 
     @property
     def is_settled(self) -> bool:
-        """On the leader: whether all due commands are applied, or cannot proceed for now. `aioraft.testing` waits for
-        that.
+        """On the leader: whether all due commands are applied, or cannot proceed for now.
+
+        `aioraft.testing` waits for that.
         """
         return self._is_blocked or self._idle_at == self._replica.started_driver().applied
 
@@ -190,16 +191,18 @@ class CommandScheduler:
             )
 
     def _set_alarm(self, driver: DriverHandle, at: float | None) -> None:
-        """Have the driver append an entry at the cluster time `at`, which wakes the scheduler. None cancels
-        the alarm.
+        """Have the driver append an entry at the cluster time `at`, which wakes the scheduler.
+
+        None cancels the alarm.
         """
         if at != self._alarm:
             self._alarm = at
             driver.set_alarm(at, of_schedule=True)
 
     async def _wait_for_version(self, needed: int) -> None:
-        """Wait a short time for the upgrade to the version that the due command needs. Report it if that
-        does not come.
+        """Wait a short time for the upgrade to the version that the due command needs.
+
+        Report it if that does not come.
         """
         self._is_blocked = self._has_warned_of_version
         try:
@@ -234,8 +237,9 @@ class CommandScheduler:
         return retry_delay_s(rounds, _REPEAT_BACKOFF_FIRST_S, _REPEAT_BACKOFF_MAX_S)
 
     def _back_off(self, what: str, error: BaseException) -> float:
-        """Count and report a failure, which `what` describes. Return the seconds to back off, which grow with each
-        failure.
+        """Count and report a failure, which `what` describes.
+
+        Return the seconds to back off, which grow with each failure.
         """
         self._failures += 1
         self._set_trouble(f"{what} ({type(error).__name__})")
@@ -246,8 +250,9 @@ class CommandScheduler:
 
 
 def as_scheduled(returned: Any) -> Scheduled | None:
-    """Validate and normalize what `scheduled_command` has returned. Raises TypeError or `ConfigError` if it
-    is invalid.
+    """Validate and normalize what `scheduled_command` has returned.
+
+    Raises TypeError or `ConfigError` if it is invalid.
     """
     if returned is None:
         return None

@@ -189,8 +189,9 @@ def _write_value(capture: Capture, value: Chunk) -> None:
 
 
 def _as_iterator(returned: Any) -> Iterator[object]:
-    """Return an iterator over the chunks that `snapshot` has returned. Raises TypeError for what is surely
-    a mistake.
+    """Return an iterator over the chunks that `snapshot` has returned.
+
+    Raises TypeError for what is surely a mistake.
     """
     if _is(returned, Iterable) and not _is(returned, str, Mapping):
         iterator: Iterator[object] = iter(returned)
@@ -237,8 +238,9 @@ def _fail(capture: Capture, error: BaseException) -> None:
 
 
 def _close(chunks: Iterator[object]) -> None:
-    """Close an abandoned iterator of chunks, so that a generator's `finally` runs now. An error there has no effect any
-    more.
+    """Close an abandoned iterator of chunks, so that a generator's `finally` runs now.
+
+    An error there has no effect any more.
     """
     close = getattr(chunks, "close", None)
     if close is not None:

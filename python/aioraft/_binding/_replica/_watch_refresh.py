@@ -45,6 +45,7 @@ class RefreshRounds(Generic[T]):
         self._refresh = refresh
         self._is_scheduled = False
         self._paused: asyncio.Task[None] | None = None
+        """The task that resumes a round after a long entry. This reference keeps it from being garbage-collected."""
 
     def schedule(self) -> None:
         """Start a round soon, unless rounds are running already. Call this when some queries may be outdated."""

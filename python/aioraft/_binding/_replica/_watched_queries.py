@@ -258,8 +258,9 @@ class WatchedQueries:
             self._is_subscribed = True
 
     def _on_applied(self, applied: asyncio.Future[None]) -> None:
-        """After a batch of entries: schedule a refresh if any watcher waits. If the replica has ended, wake
-        them all.
+        """After a batch of entries: schedule a refresh if any watcher waits.
+
+        If the replica has ended, wake them all.
         """
         self._is_subscribed = False
         try:

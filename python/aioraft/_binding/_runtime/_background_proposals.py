@@ -36,8 +36,9 @@ class BackgroundProposals:
         self._start_waiting()
 
     def _start_waiting(self) -> None:
-        """Start waiting proposals up to the limit. If some still wait, set the timer that stops counting the pending
-        ones.
+        """Start waiting proposals up to the limit.
+
+        If some still wait, set the timer that stops counting the pending ones.
         """
         while self._waiting and len(self._pending) < AT_ONCE:
             if (proposed := self._waiting.pop()()) is not None:

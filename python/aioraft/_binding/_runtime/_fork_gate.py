@@ -34,8 +34,9 @@ class ForkGate:
         self.reset()
 
     def reset(self) -> None:
-        """Start with no threads and no forks. Also called in a forked child, which has none of its parent's other
-        threads.
+        """Start with no threads and no forks.
+
+        Also called in a forked child, which has none of its parent's other threads.
         """
         self.has_interrupted = False
         """Whether a fork has ever had to interrupt a query. From then on, queries get a progress handler, in which they
@@ -97,8 +98,9 @@ class ForkGate:
             self._inside[threading.get_ident()] = interrupt
 
     def _leave(self) -> Callable[[], None] | None:
-        """Mark the current thread as no longer using SQLite, and wake any fork. Return the thread's `interrupt`
-        function.
+        """Mark the current thread as no longer using SQLite, and wake any fork.
+
+        Return the thread's `interrupt` function.
         """
         with self._changed:
             self._changed.notify_all()

@@ -56,6 +56,7 @@ class Runtime(threading.local):
         return time.time_ns()
 
     def pid(self) -> int:
+        """Return the ID of this process. A simulation gives each of its processes its own."""
         return os.getpid()
 
     def program(self) -> object:
@@ -91,11 +92,13 @@ class Runtime(threading.local):
         return self._host
 
     def environment(self) -> Mapping[str, str]:
+        """Return the environment variables. A simulation gives each of its processes its own."""
         return os.environ
 
     def open_file(self, path: str, flags: int, mode: int) -> int:
-        """Open a file for a lock that must end with this process, and return its descriptor. Forked
-        children close it.
+        """Open a file for a lock that must end with this process, and return its descriptor.
+
+        Forked children close it.
         """
         return self.own_file(os.open(path, flags, mode))
 
@@ -176,14 +179,16 @@ class Runtime(threading.local):
         """A hook for tests: this process's state machine has completed `make_durable`."""
 
     def given_memory(self) -> tuple[int, int] | None:
-        """A hook for tests: return a simulated memory limit and usage in bytes. None lets the operating
-        system decide.
+        """A hook for tests: return a simulated memory limit and usage in bytes.
+
+        None lets the operating system decide.
         """
         return None
 
     def given_socket(self, node: object) -> socket.socket | None:
-        """A hook for tests: return the socket on which a starting `Node` is to listen. None lets it bind
-        its address.
+        """A hook for tests: return the socket on which a starting `Node` is to listen.
+
+        None lets it bind its address.
         """
         return None
 

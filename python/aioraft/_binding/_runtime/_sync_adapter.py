@@ -28,8 +28,9 @@ class HasReadinessChecks:
 
     @functools.cached_property
     def _aioraft_readiness_checks(self) -> dict[object, Callable[[Any], Awaitable[str | None]]]:
-        """The added checks, each under a key of its owner's choice. A check gets the asynchronous node, and returns why
-        it is not ready, or None.
+        """The added checks, each under a key of its owner's choice.
+
+        A check gets the asynchronous node, and returns why it is not ready, or None.
         """
         return {}
 
@@ -42,8 +43,9 @@ class SyncCalls(HasReadinessChecks):
         raise NotImplementedError
 
     async def _await(self, action: Callable[[Any], Awaitable[T]], *, connects: bool) -> T:
-        """Await `action` with the asynchronous node, on that node's loop. With `connects`, a client or worker starts
-        first.
+        """Await `action` with the asynchronous node, on that node's loop.
+
+        With `connects`, a client or worker starts first.
         """
         raise NotImplementedError
 

@@ -78,6 +78,8 @@ class WaitingCommand(InGroup):
 
 
 class ListedMember(TypedDict):
+    """A member of the cluster, and whether the listing node is connected to it."""
+
     id: int
     address: str
     connected: bool

@@ -184,17 +184,23 @@ def too_long_error(size_bytes: int, max_bytes: int) -> ValueError:
 
 
 class _DatabaseQueries(Protocol):
+    """Runs the queries of a state machine that has a database."""
+
     def begin_for_client(self, question: bytes, caller: QueryCaller) -> object:
         """Return the answer to a query, or `UNFINISHED` if the client gets its outcome separately."""
 
 
 class _Applier(Protocol):
+    """Applies the entries of a replica."""
+
     def admits(self, commands: list[bytes]) -> bool:
         """Return whether all these unchecked commands for replicated objects may be proposed."""
         ...
 
 
 class _ClientWaits(Protocol):
+    """Serves the long polls of a replica's clients."""
+
     def handle(self, caller: QueryCaller, question: bytes | None) -> None:
         """Begin a client's long poll, or with None, end it."""
 
@@ -252,8 +258,9 @@ def ask(machine: _AppliedState, kind: int, question: bytes, caller: QueryCaller)
 
 
 def admits(machine: _AppliedState, commands: list[bytes]) -> bool:
-    """Return whether all these commands of a client may be proposed unchecked. If not, the client asks for
-    the reason.
+    """Return whether all these commands of a client may be proposed unchecked.
+
+    If not, the client asks for the reason.
     """
     try:
         return bool(machine.route.applier.admits(commands))

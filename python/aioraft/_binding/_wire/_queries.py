@@ -92,8 +92,9 @@ ABOUT_NODE: Final = b"\xc1"
 
 
 def encode_query(query: NodeQuery | ReplicaQuery) -> bytes:
-    """Encode a query as `ABOUT_NODE`, a character for its kind, and its arguments as text. `WhyStopped` has only
-    digits.
+    """Encode a query as `ABOUT_NODE`, a character for its kind, and its arguments as text.
+
+    `WhyStopped` has only digits.
     """
     match query:
         case WhyStopped(group):

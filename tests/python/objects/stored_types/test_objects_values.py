@@ -298,7 +298,9 @@ def test_a_restored_copy_does_not_differ():
 
 
 def test_whole_models_are_not_split_in_python(monkeypatch):
-    monkeypatch.setattr(Reading, "_record", lambda *_: lambda _: pytest.fail("the mirror has refused the value"))
+    monkeypatch.setattr(
+        Reading, "_record_decoder", lambda *_: lambda _: pytest.fail("the mirror has refused the value")
+    )
     hint, value = (
         tuple[list[Payment | Parcel | None], dict[str, Event]],
         ([Parcel(), None], {"a": Event(userId=1, b=2)}),

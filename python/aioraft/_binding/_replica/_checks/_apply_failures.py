@@ -295,8 +295,9 @@ class ApplyFailures:
         self._schedule_comparison()
 
     def add(self, index: int, error: BaseException | None) -> None:
-        """Record that `apply` has raised for the entry at `index`. With None for `error`, a version upgrade
-        has failed.
+        """Record that `apply` has raised for the entry at `index`.
+
+        With None for `error`, a version upgrade has failed.
         """
         if self._start is not None and plain_index(index) <= self._start:
             return  # it is in the tail of a restored backup, and so a part of the snapshot

@@ -109,16 +109,18 @@ class Readiness:
         }
 
     def add(self, index: int, error: BaseException) -> None:
-        """Record that `apply` has raised for the entry at `index`, unless the exception is declared. A comparison is
-        then due.
+        """Record that `apply` has raised for the entry at `index`, unless the exception is declared.
+
+        A comparison is then due.
         """
         if not self._is_declared(error):
             self._failures.append(_Failure(index, type(error).__name__))
             self._needs_comparison = True
 
     def on_restore(self, still_differing: Container[int]) -> None:
-        """Forget the failures after a peer's snapshot has replaced the state. Only `still_differing` peers stay
-        witnesses.
+        """Forget the failures after a peer's snapshot has replaced the state.
+
+        Only `still_differing` peers stay witnesses.
         """
         self._failures.clear()
         self._witnesses = {peer: failure for peer, failure in self._witnesses.items() if peer in still_differing}

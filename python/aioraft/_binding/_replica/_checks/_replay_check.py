@@ -160,8 +160,9 @@ class ReplayCheck:
             await ended
 
     def on_restoring(self) -> None:
-        """Called when a restore in steps begins. If it brings this run's first state, hide the empty one until it has
-        ended.
+        """Called when a restore in steps begins.
+
+        If it brings this run's first state, hide the empty one until it has ended.
         """
         self._is_passed &= self._changed_at_s > 0
 
@@ -310,8 +311,9 @@ class ReplayCheck:
     # What `CheckSchedule` calls
 
     def store(self) -> None:
-        """Store a check of the present state in the log. If the state cannot be checked now, schedule
-        another attempt.
+        """Store a check of the present state in the log.
+
+        If the state cannot be checked now, schedule another attempt.
         """
         if (
             self._driver is None
@@ -329,11 +331,10 @@ class ReplayCheck:
         self._driver.store_check(self._encode, self._applier.copies.is_in_doubt)
 
     def _encode(self, results: int) -> bytes:
-        """Return a check of the present state as JSON. Called by the driver, with the current sum of the result
-        digests.
+        """Return a check of the present state as JSON.
 
-        For each index at which the next replay may begin, the check has the results since then, and for how many
-        seconds the state has been changing.
+        Called by the driver, with the current sum of the result digests. For each index at which the next replay may
+        begin, the check has the results since then, and for how many seconds the state has been changing.
         """
         began_s = runtime.monotonic()
         parts: Digests = {}
@@ -424,8 +425,9 @@ class CheckSchedule:
         self._snapshot_queue = deque()
 
     def _call_later(self, seconds: float, method: Callable[[CheckSchedule], None]) -> asyncio.TimerHandle:
-        """Call `method` on this schedule after `seconds`. The timer does not keep a node alive that the program has
-        dropped.
+        """Call `method` on this schedule after `seconds`.
+
+        The timer does not keep a node alive that the program has dropped.
         """
         this = weakref.ref(self)
 

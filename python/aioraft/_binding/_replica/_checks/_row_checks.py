@@ -141,8 +141,9 @@ class RowChecks:
             self._set_timer()
 
     def receive(self, index: int, node: int, parts: Mapping[str, object]) -> None:
-        """Handle the announcement of `node` in the entry at `index`, if it is a request or a report. Called inside
-        `apply`.
+        """Handle the announcement of `node` in the entry at `index`, if it is a request or a report.
+
+        Called inside `apply`.
         """
         if self._driver is None or self._is_paused or index <= self._replays_through:
             return
@@ -221,8 +222,9 @@ class RowChecks:
             proposed.add_done_callback(retry_if_lost)
 
     def _receive_report(self, node: int, report: RangeReport) -> None:
-        """Handle a node's report: respect its cooldown, and compare its digests. If it has none, retry a
-        smaller range.
+        """Handle a node's report: respect its cooldown, and compare its digests.
+
+        If it has none, retry a smaller range.
         """
         self.schedule.pause_until(runtime.monotonic() + report.pause_ms / 1000)
         answered = self._rounds.get(report.at)

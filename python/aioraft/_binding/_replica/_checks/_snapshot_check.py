@@ -44,6 +44,8 @@ def state_digest_of(machine: StateMachine[Any]) -> int | None:
 
 
 class _SnapshotDigest(NamedTuple):
+    """The digest of the state from which a snapshot was taken."""
+
     snapshot_index: int
     digest: int
 

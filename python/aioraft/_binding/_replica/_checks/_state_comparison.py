@@ -153,8 +153,9 @@ class StateComparison:
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether a peer has diverged, or a `request` is still unanswered. If the node stops now, its next run must
-        compare.
+        """Whether a peer has diverged, or a `request` is still unanswered.
+
+        If the node stops now, its next run must compare.
         """
         return self._is_requested or bool(
             self._differences or (self._migration_check and self._migration_check.unsettled)
@@ -438,8 +439,9 @@ class StateComparison:
             self._end_difference(node, index=index)
 
     def _end_difference(self, node: int, **fields: int) -> None:
-        """Update the status after a difference from `node` has ended, and log it if it was the last. `fields` go into
-        that record.
+        """Update the status after a difference from `node` has ended, and log it if it was the last.
+
+        `fields` go into that record.
         """
         self._update_status(node)
         if node not in self.differing_peers():
@@ -475,7 +477,7 @@ class StateComparison:
             self._end_difference(node)
 
     def show_difference(self, node: int, part: str, index: int) -> None:
-        """Put into the status that `part` differs on `node`, as of the entry at `index`. Log it if it is news."""
+        """Put into the status that `part` differs on `node`, as of the entry at `index`. Log it if it is new."""
         self._show(self._differences, node, part + self._where, index)
 
     def _show(self, differences: dict[int, str], node: int, part: str, index: int) -> None:
@@ -530,6 +532,7 @@ class StateComparison:
 
 
 def _knows_leader(driver: DriverHandle) -> bool:
+    """Whether this replica knows a leader, so that a proposal would not have to wait for an election."""
     _, _, leader, _ = driver.leadership
     return leader is not None
 

@@ -26,8 +26,9 @@ class ScannedRange(NamedTuple):
 
 
 class _EqualUpTo(NamedTuple):
-    """Says that the rows of a table before some position were equal. A position has none if they differed, or if some
-    were skipped.
+    """Says that the rows of a table before some position were equal.
+
+    A position has none if they differed, or if some were skipped.
     """
 
     pass_began_at: int | None
