@@ -142,7 +142,7 @@ async def test_a_client_does_not_go_back_at_a_host_that_lags():
         cluster.isolate(lagging.id)
         await leader.propose(b"a nut")
         assert await anext(watch) == Shelf(["bolt", "nut"])
-        asked = asyncio.ensure_future(watch._ask(lagging._log.route))
+        asked = asyncio.ensure_future(watch._next_answer(lagging._log.route))
         await asyncio.sleep(1)
         assert not asked.done()
         cluster.heal()
