@@ -1,8 +1,10 @@
 """Background loops, such as `Queue.consume`, and how they run the application's handlers.
 
-| module | what |
+| module | what it does |
 |---|---|
-| `_loops`, `_supervisor`, `_django_connections` | the loops; how they run a handler; Django's connections around it |
-| `_rejoining` | the task in which a removed node joins anew, for which its loops and logs wait |
-| `_skipped_time` | what `aioraft.testing.advance` needs of them |
+| `_loops` | repeats each loop's step, and stops the loops when their node or client closes |
+| `_supervisor` | runs one call of a handler, and cancels it when its time or lease ends |
+| `_django_connections` | cleans up Django's database connections around a handler |
+| `_rejoining` | lets a removed node join as a new member, while its loops and watches wait |
+| `_skipped_time` | lets `aioraft.testing.advance` find timers and consumers, and move their clock |
 """

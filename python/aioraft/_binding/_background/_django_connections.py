@@ -10,12 +10,16 @@ from collections.abc import Generator
 
 
 def has_databases() -> bool:
+    """Return whether this process has loaded Django, and configured a real database. This never imports Django."""
     if "django.db" not in sys.modules or not (settings := sys.modules["django.conf"].settings).configured:
         return False
-    return any(not it.get("ENGINE", "dummy").endswith("dummy") for it in settings.DATABASES.values())
+    return any(not database.get("ENGINE", "dummy").endswith("dummy") for database in settings.DATABASES.values())
 
 
 def _close_old_connections() -> None:
+    """Close this thread's broken or expired Django connections, except those in a transaction, and clear their query
+    logs.
+    """
     for connection in sys.modules["django.db"].connections.all() if has_databases() else ():
         if not connection.in_atomic_block:  # such as that of a test
             with contextlib.suppress(Exception):  # it must not fail a handler that has done its work
@@ -25,7 +29,7 @@ def _close_old_connections() -> None:
 
 @contextlib.contextmanager
 def clean_up() -> Generator[None]:
-    """For the connections of this thread."""
+    """Close this thread's broken or expired Django connections before and after the body, which calls a handler."""
     _close_old_connections()
     try:
         yield

@@ -1,4 +1,7 @@
-"""`Rejoining`: a node that is removed while it runs becomes a new member, and its loops and watches wait for that."""
+"""Lets a node that is removed while it runs *rejoin* its cluster as a new member, with a new driver.
+
+Its background loops and watches do not end at the removal: they wait for the rejoin, and continue.
+"""
 
 from __future__ import annotations
 
@@ -21,21 +24,28 @@ _log: Final = logging.getLogger("aioraft.node")
 
 
 class Rejoining:
-    """Every node and client has one. It does nothing before `watch`."""
+    """Detects a node's removal, and runs its rejoin. Every node and client has one, which does nothing
+    before `watch`.
+    """
 
     def __init__(self) -> None:
         self.count = 0
-        """How often the node has joined anew."""
+        """How often the node has rejoined."""
         self.failure: Exception | None = None
+        """The error with which a rejoin has failed. There is no further attempt."""
         self._watched: tuple[DriverHandle, Callable[[], Awaitable[DriverHandle]]] | None = None
+        """The current driver, and the function that rejoins. None if the node does not rejoin, or no longer does."""
         self._task: asyncio.Task[None] | None = None
 
     @property
     def is_under_way(self) -> bool:
+        """Whether the node is rejoining right now."""
         return self._task is not None and not self._task.done()
 
     def watch(self, driver: DriverHandle, join: Callable[[], Awaitable[DriverHandle]]) -> None:
-        """Call `join` when `driver` is removed. It returns the next core, which has caught up."""
+        """Call `join` when `driver` stops because its node was removed. `join` returns the next driver, which has
+        caught up.
+        """
         self._watched = driver, join
         try:
             driver.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._on_end)
@@ -43,25 +53,31 @@ class Rejoining:
             self._begin_if_removed()
 
     async def outlast(self, action: Callable[[], Awaitable[T]], gives_up: Callable[[], bool] = lambda: False) -> T:
-        """Return the result of `action`. If the node's removal ends it, call it again once the node has joined anew."""
+        """Return the result of `action`. If the node's removal interrupts it, call it again once the node has rejoined.
+
+        If `gives_up` returns True at the interruption, raise that error instead.
+        """
         while True:
             if self._task is not None:
-                await self._mends(self.count)
+                await self._wait_for_rejoin(self.count)
             count = self.count
             try:
                 return await action()
             except (FatalError, NodeClosedError):
-                if gives_up() or not await self._mends(count):
+                if gives_up() or not await self._wait_for_rejoin(count):
                     raise
 
-    async def _mends(self, count: int) -> bool:
-        """Return whether a call that has found its node or group ended may be repeated, and wait until it may.
+    async def _wait_for_rejoin(self, count: int) -> bool:
+        """Wait for any rejoin, and return whether the node has rejoined since `self.count` was `count`.
 
-        `count` is that from before the call. Raises `NodeClosedError` if the node is closed before it has joined.
+        If so, a call that has found its node or group stopped may be retried. Raises `NodeClosedError` if the node is
+        closed while it rejoins.
         """
         if self._watched is not None and self._task is None and self.count == count:
-            with contextlib.suppress(RaftError):  # a group may learn of the node's end before the node does
-                await self._watched[0].locks(1, None)
+            # A group may learn of the node's end before the node does. A round trip to the driver settles that.
+            driver, _ = self._watched
+            with contextlib.suppress(RaftError):
+                await driver.locks(1, None)
             self._begin_if_removed()
         if (task := self._task) is not None:
             await asyncio.wait([task])
@@ -72,25 +88,36 @@ class Rejoining:
     async def close(self) -> None:
         """Stop watching and joining. This yields only if the node is joining."""
         if self._watched is not None:
-            _ = self._watched[0].stopped  # raises in another event loop, before anything changes
+            driver, _ = self._watched
+            _ = driver.stopped  # raises in another event loop, before anything changes
         self._watched = None
         if self._task is not None and self._task.cancel():
             await asyncio.wait([self._task])
 
     def _on_end(self, ended: asyncio.Future[None]) -> None:
+        """Start a rejoin if the driver has stopped because of a removal. `ended` is a wait that only the driver's end
+        completes.
+        """
         if failure_of(ended) is not None:
             self._begin_if_removed()
 
     def _begin_if_removed(self) -> None:
-        if self._watched is not None and self._task is None and isinstance(self._watched[0].stopped, RemovedError):
-            self._task = start_task(self._run(self._watched[1]), context=contextvars.Context())
+        """Start the rejoin task if the watched driver has stopped with `RemovedError`, and no such task exists."""
+        if self._watched is None or self._task is not None:
+            return
+        driver, join = self._watched
+        if isinstance(driver.stopped, RemovedError):
+            self._task = start_task(self._run(join), context=contextvars.Context())
 
     async def _run(self, join: Callable[[], Awaitable[DriverHandle]]) -> None:
+        """Rejoin, and watch the new driver. If that fails, log the error and keep it in `failure`."""
         try:
             driver = await join()
         except Exception as error:
             _log.exception("this node was removed, and cannot join as a new member: restart its process")
-            self._watched, self.failure = None, error
+            self._watched = None
+            self.failure = error
         else:
-            self._task, self.count = None, self.count + 1
+            self._task = None
+            self.count = self.count + 1
             self.watch(driver, join)

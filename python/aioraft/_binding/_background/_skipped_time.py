@@ -1,4 +1,7 @@
-"""What `aioraft.testing.advance` needs of timers and consumers, which may belong to any thread of this process."""
+"""Lets `aioraft.testing.advance`, which skips time in tests, find the timers and consumers of this process.
+
+They may belong to any thread. `cron` timers also add the skipped time to their wall clock.
+"""
 
 from __future__ import annotations
 
@@ -9,21 +12,23 @@ from ._loops import Loops
 
 
 class Calendar(Protocol):
-    """The time of a cluster under test."""
+    """The wall clock of a cluster under test, which is `skipped_ns` ahead of the real one."""
 
     skipped_ns: int
 
-    def covers(self, home: Loops) -> bool: ...
+    def covers(self, loops: Loops) -> bool:
+        """Return whether the node or client that owns these loops belongs to this calendar's cluster."""
+        ...
 
 
 # Dictionaries, because `keyrefs` is safe while another thread adds a key. Iterating over a WeakSet is not.
 calendars: Final = WeakKeyDictionary[Calendar, None]()
-"""Empty outside of tests."""
+"""The calendars of the clusters under test. Empty outside of tests."""
 followers: Final = WeakKeyDictionary[object, None]()
-"""All timers and consumers."""
+"""All timers and consumers, which `advance` must wake."""
 
 
-def skipped_ns(home: Loops) -> int:
-    """Return how far tests have moved the calendar of this node's or client's cluster."""
+def skipped_ns(loops: Loops) -> int:
+    """Return how much time tests have skipped in the cluster of the node or client that owns `loops`."""
     found = (reference() for reference in calendars.keyrefs())
-    return sum(calendar.skipped_ns for calendar in found if calendar is not None and calendar.covers(home))
+    return sum(calendar.skipped_ns for calendar in found if calendar is not None and calendar.covers(loops))

@@ -29,12 +29,15 @@ from .._runtime._tracing import Delivery, tracing
 from ._django_connections import has_databases, own_connections
 
 _GRACE_S: Final = 1.0
-"""From the first cancellation of lost work to the second. It may run beside its successor meanwhile."""
+"""The time from the first cancellation of a handler whose lease is lost to the second. Meanwhile it may run beside its
+successor.
+"""
 
 _CLEAN_GRACE_S: Final = 5.0
-"""The same while this process still has the lock or lease."""
+"""The time between those cancellations while this process still has the lock or lease."""
 
 _REPEAT_S: Final = 0.1
+"""The time between all further cancellations."""
 
 _log: Final = logging.getLogger("aioraft.tasks")
 
@@ -53,7 +56,11 @@ def refuse_unrun(result: object) -> None:
 
 
 def warn_if_sigterm_kills(remedy: str, thread: int | None = None) -> None:
-    """Only for the main thread: others may run in a server that handles signals where Python cannot see it."""
+    """Warn if SIGTERM would kill this process in the middle of a handler. `remedy` names the call that prevents that.
+
+    This applies only if `thread`, by default the current one, is the main thread. Others may run in a server that
+    handles signals where Python cannot see it.
+    """
     is_main = (thread or threading.get_ident()) == threading.main_thread().ident
     if (
         is_main
@@ -78,7 +85,10 @@ class Handler:
         time_limit: Duration | None,
         hangs_after: float | None = None,
     ) -> None:
-        """Raises `ConfigError`. Without a `time_limit`, a call is reported once it has run for `hangs_after`."""
+        """Check the function and its time limit. Raises `ConfigError`, whose message describes the argument as `takes`.
+
+        Without a `time_limit`, a call is reported as hung, but not cancelled, once it has run for `hangs_after`.
+        """
         if not takes_arguments(function, 1):
             raise ConfigError(f"handler = {describe_type(function)}: it must be a function that takes {takes}")
         time_limit = as_seconds(time_limit)
@@ -101,12 +111,18 @@ class HandlerCounts:
 
 
 class HandlerCall:
+    """One call of a handler, in a task of its own. Enforces its time limit, and logs and counts its failures."""
+
     def __init__(
         self, counts: HandlerCounts, timeouts: Timeouts, what: str, handler: Handler, is_lost: Callable[[], bool]
     ) -> None:
-        """`is_lost` says whether another process may have the work by now."""
-        self._counts, self._what, self._handler, self._is_lost = counts, what, handler, is_lost
-        self._timeouts, self._loop = timeouts, timeouts.loop
+        """`what` names the loop in logs. `is_lost` says whether another process may have the work by now."""
+        self._counts = counts
+        self._what = what
+        self._handler = handler
+        self._is_lost = is_lost
+        self._timeouts = timeouts
+        self._loop = timeouts.loop
         self._ended: asyncio.Future[None] = self._loop.create_future()
         self._body: CancelScope | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -122,9 +138,10 @@ class HandlerCall:
         """Says whether an exception is the usual way in which lost work ends, and so no failure."""
 
     async def run(self, argument: object) -> bool:
-        """Return whether the handler has returned, once it has ended. A failure is logged and counted.
+        """Call the handler with `argument`, wait until it has ended, and return whether it returned normally.
 
-        If this call is cancelled, so is the handler. Should that return all the same, its work counts as done.
+        A failure is logged and counted. If this call is cancelled, so is the handler. Should that return all the same,
+        its work counts as done.
         """
         guarded = self._guard(argument, asyncio.current_task(self._loop))
         task = start_task(guarded, loop=self._loop, name=f"handler of {self._what}")
@@ -155,7 +172,11 @@ class HandlerCall:
         self._stop(reason)
 
     async def _guard(self, argument: object, supervisor: asyncio.Task[Any] | None) -> BaseException | None:
-        """Return what the handler has raised. A SystemExit that left this task would end the event loop."""
+        """The handler's task: call the handler, and return what it has raised, or None. `supervisor` is the loop's
+        task.
+
+        Exceptions are returned because a SystemExit that left this task would end the event loop.
+        """
         if self._stopped_at is not None:
             return asyncio.CancelledError()
         act_for([supervisor], self._loop)
@@ -183,10 +204,17 @@ class HandlerCall:
         return None
 
     def _on_end(self, _: object = None) -> None:
+        """Wake `run`, because the handler has ended. Also serves as the done callback of its task."""
         if not self._ended.done():
             self._ended.set_result(None)
 
     def _fail(self, error: BaseException, cancelled: asyncio.CancelledError | None) -> bool:
+        """Log and count the handler's `error`, unless it is expected, or a cancellation that we caused. Return False,
+        for `run`.
+
+        A `HandlerError` is raised instead, to end the loop. `cancelled`, a cancellation of `run` itself, is raised
+        last.
+        """
         if isinstance(error, HandlerError):
             raise error
         was_stopped = isinstance(error, asyncio.CancelledError) and (cancelled or self._is_interrupted)
@@ -198,6 +226,7 @@ class HandlerCall:
         return False
 
     def _on_overdue(self) -> None:
+        """Report a handler that has run for `hangs_after`, and cancel it if that is its `time_limit`."""
         if self._handler.time_limit is None:
             self._count_hang(f"has run for {self._handler.hangs_after:g} s: if it may hang, give it a time_limit")
         else:
@@ -206,6 +235,11 @@ class HandlerCall:
             self._stop("the handler has reached its time_limit")
 
     def _stop(self, reason: str, *, is_cancelled: bool = False) -> None:
+        """Cancel the handler, once, and schedule `_insist` in case it does not exit. If it has not begun, it never
+        will.
+
+        `is_cancelled` says that something else has already cancelled its task.
+        """
         if self._stopped_at is None:
             self._stopped_at = self._loop.time()
             self._timeouts.cancel(self._on_overdue)
@@ -215,7 +249,10 @@ class HandlerCall:
                 self._timer = self._loop.call_later(_GRACE_S, self._insist, self._body, self._stopped_at)
 
     def _insist(self, body: CancelScope, stopped_at: float) -> None:
-        """Cancel the handler again and again. It may have caught its cancellation, or an error may have replaced it."""
+        """Keep cancelling a handler that has not exited after its grace period, and report it if it outlives its lease.
+
+        It may have caught its cancellation, or an error may have replaced it.
+        """
         if body.task.done():
             return
         self._timer = self._loop.call_later(_REPEAT_S, self._insist, body, stopped_at)
@@ -234,19 +271,25 @@ class HandlerCall:
         body.insist()
 
     def _count_hang(self, problem: str) -> None:
+        """Log `problem` as a warning, and count this call as hung, unless it was counted before."""
         self._counts.hangs += not self._hangs
         self._hangs = True
         self._report(logging.WARNING, problem)
 
     def _report(self, level: int, problem: str, error: BaseException | None = None) -> None:
+        """Log `problem` as a sentence about this loop's handler, with the traceback of `error` if there is one."""
         fields = {"aioraft": {"task": self._what}}
         _log.log(level, "the handler of %s %s", self._what, problem, exc_info=error, extra=fields)
 
 
 def _ends_the_process(error: BaseException) -> bool:
-    """Whether this is no failure of the handler: a signal's handler raises its exception in whatever code runs."""
+    """Return whether `error` is meant to end the process, and so must propagate instead of counting as a failure.
+
+    That holds for KeyboardInterrupt and GeneratorExit. It holds for a SystemExit only if a signal handler raised it,
+    which happens in whatever code is running.
+    """
     if not isinstance(error, SystemExit):
         return isinstance(error, KeyboardInterrupt | GeneratorExit)
     installed = [signal.getsignal(number) for number in signal.valid_signals()]
-    codes = {getattr(getattr(it, "func", it), "__code__", None) for it in installed}
+    codes = {getattr(getattr(handler, "func", handler), "__code__", None) for handler in installed}
     return any(frame.f_code in codes for frame, _ in traceback.walk_tb(error.__traceback__))

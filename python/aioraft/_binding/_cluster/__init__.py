@@ -1,19 +1,24 @@
-"""Nodes, clients, groups and workers: how they start, find their members, and close.
+"""Nodes, clients, groups and workers: how they start, find their cluster, and close.
 
-| module | what |
+| module | what it does |
 |---|---|
-| `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
-| `_workers` | `Node.from_env`: one node for all processes of an application on a machine |
-| `_endpoint_file` | what that node publishes in its data directory, for other workers and the command line |
-| `_inventory` | lists the timers of a node, and what its appliers describe, for operators |
-| `_env_settings` | the environment variables of `Node.from_env` and `aioraft serve` |
-| `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
-| `_startup`, `_split_brain_guard` | how a node binds its address, gets its id, and avoids a second cluster |
-| `_restored_directory`, `_moved_directory` | the checks of a directory that was restored; of one that was copied or moved |
-| `_state_machine_check` | refuses a node without a state machine in the directory of one |
-| `_state_folder` | the folder that a state machine gets for its database |
-| `_backup_replay` | opens a backup in a state machine, without a node |
-| `_build_acceptance` | when the members begin to count a node that has started |
-| `_failure_log` | logs a failure once, however often the node starts again |
-| `_voter_policy`, `_removed_node` | `voters=`, and how a node hands its votes over; how a removed node sets its files aside |
+| `_node` | defines `Node`, a member of a cluster |
+| `_client` | defines `Client`, which uses a cluster without being a member |
+| `_groups` | runs groups, which are further Raft logs on the same nodes |
+| `_workers` | implements `Node.from_env`: one node for all processes of an application on a machine |
+| `_calls` | has the methods that `Node`, `Client` and `Group` share |
+| `_changes` | has the methods and classes for membership changes |
+| `_env_settings` | parses the environment variables of `Node.from_env` and `aioraft serve` |
+| `_endpoint_file` | publishes the addresses of a worker's node in its data directory |
+| `_startup` | binds a node's address, and gets its ID from the seed nodes |
+| `_split_brain_guard` | asks other nodes whether they have a cluster, so that no second one forms |
+| `_restored_directory` | checks the first start of a directory that was restored from a backup |
+| `_moved_directory` | detects a data directory that was copied or moved |
+| `_state_machine_check` | refuses to start a node that lacks its directory's state machine |
+| `_state_folder` | creates and locks the folder for a state machine's database |
+| `_voter_policy` | checks `voters=` and related settings, and hands a closing node's votes over |
+| `_removed_node` | moves a removed node's files away, so that it can rejoin |
+| `_failure_log` | logs a repeated failure of a worker's node only once |
+| `_inventory` | lists a node's objects, timers and builds for operators |
+| `_backup_replay` | restores a backup into a state machine, without a node |
 """

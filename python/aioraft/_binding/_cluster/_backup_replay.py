@@ -1,4 +1,4 @@
-"""`replay_backup`: opens a backup in a state machine, without a node."""
+"""Restores a backup into a state machine and replays its commands, without a node, for debugging and tests."""
 
 from __future__ import annotations
 
@@ -47,10 +47,15 @@ class BackupReplay(Iterator[ReplayedEntry[R]]):
 
     def __init__(self, machine: StateMachine[R], entries: Iterator[Entry], folder: StateFolder | None) -> None:
         """Private: see `replay_backup`."""
-        self._machine, self._entries, self._folder = machine, entries, folder
+        self._machine = machine
+        self._entries = entries
+        self._folder = folder
 
     def __next__(self) -> ReplayedEntry[R]:
-        """Raises the errors that would stop a node: a fault in `apply`, and `FatalError` if an upgrade fails."""
+        """Apply the next command, and any version upgrade before it, and return the command's outcome.
+
+        Raises the errors that would stop a node: a fault in `apply`, and `FatalError` if an upgrade fails.
+        """
         for entry in self._entries:
             if entry.kind == APPLICATION:
                 return self._apply(entry)
@@ -59,13 +64,17 @@ class BackupReplay(Iterator[ReplayedEntry[R]]):
         raise StopIteration
 
     def _apply(self, entry: Entry) -> ReplayedEntry[R]:
+        """Apply one command, and return its result or its exception. An exception that would stop a node is raised
+        instead.
+        """
         machine = self._machine
         if has_batch(machine):
             (outcome,) = machine.apply_batch([entry])
             error = outcome if isinstance(outcome, Exception) else None
         else:
             try:
-                outcome, error = machine.apply(entry), None
+                outcome = machine.apply(entry)
+                error = None
             except Exception as raised:
                 outcome = error = raised
         if error is None:
@@ -75,7 +84,9 @@ class BackupReplay(Iterator[ReplayedEntry[R]]):
         return ReplayedEntry(entry, None, error)
 
     def _upgrade(self, entry: Entry) -> None:
-        """A backup has only the upgrades that have succeeded."""
+        """Run the version upgrade in `entry`. A backup has only upgrades that succeeded, so a failure raises
+        `FatalError`.
+        """
         if entry.version > self._machine._aioraft_version:
             raise FatalError(f"at entry {entry.index} {_describe_older_build(self._machine, entry.version)}")
         try:
@@ -151,11 +162,16 @@ def replay_backup(
 
 
 def _describe_older_build(machine: StateMachine[Any], version: int) -> str:
+    """Return the error text for a state machine whose class is older than the `version` that the backup needs."""
     known = f"{type(machine).__name__} knows only version {machine._aioraft_version}"
     return f"the state machine was upgraded to version {version}, and {known}: use a build whose class has that version"
 
 
 def _restore(machine: StateMachine[Any], chunks: Iterator[bytes], *, is_chunked: bool) -> None:
+    """Pass the snapshot in a backup to `machine.restore`, skipping any replicated objects in it.
+
+    `is_chunked` says that `snapshot()` returned chunks. Otherwise `chunks` are parts of one value, and are joined.
+    """
     if not has_snapshot(machine):
         raise ConfigError(
             f"{type(machine).__name__} has no snapshot() and restore(), so a backup cannot be restored into it"
@@ -164,7 +180,8 @@ def _restore(machine: StateMachine[Any], chunks: Iterator[bytes], *, is_chunked:
     if is_chunked and first and first[0].startswith(OBJECTS_MAGIC):
         if (is_single_value := _objects_layer.skip_to_state_machine(chunks)) is None:
             return  # its state machine came later, or never, and has begun with its initial state
-        first, is_chunked = [], not is_single_value
+        first = []
+        is_chunked = not is_single_value
     if is_chunked:
         restore_at_once(machine, itertools.chain(first, chunks))
         return

@@ -87,6 +87,7 @@ class MembershipChange:
 
 
 def encode(change: Change) -> EncodedChange:
+    """Check a membership change, and return it as the driver takes it. Raises `ConfigError`."""
     match change:
         case AddLearner(id, address, metadata):
             check_reachable("address", address)
@@ -111,6 +112,9 @@ def encode(change: Change) -> EncodedChange:
 
 
 def check_metadata(metadata: Mapping[str, str] | None) -> dict[str, str] | None:
+    """Return a member's metadata as a new dict, or None for None. Raises `ConfigError` unless it is at most 4 KiB of
+    text.
+    """
     if metadata is None:
         return None
     invalid = ConfigError(
@@ -158,7 +162,9 @@ class ChangesMembers(abc.ABC):
 
     @property
     @abc.abstractmethod
-    def _core(self) -> DriverHandle: ...
+    def _core(self) -> DriverHandle:
+        """The driver that runs this node's consensus, to which membership changes are sent."""
+        ...
 
     @property
     @abc.abstractmethod
@@ -302,6 +308,10 @@ class ChangesMembers(abc.ABC):
             ) from error
 
     async def _read_current_members(self, deadline: Deadline) -> dict[int, MemberInfo]:
+        """Return the members after a read barrier, so that `replace` decides on up-to-date facts.
+
+        A timeout raises a `MembershipTimeoutError` which says that nothing has changed.
+        """
         try:
             await self._catch_up(deadline.seconds())
         except ReadTimeoutError as error:
@@ -309,6 +319,9 @@ class ChangesMembers(abc.ABC):
         return self.members()
 
     async def _change(self, changes: list[EncodedChange], seconds: float | None, force: bool) -> tuple[int, list[int]]:
+        """Make the changes, and return the index of their entry and the changed IDs. A `Worker` overrides this to
+        forward them.
+        """
         return await self._core.change_members(changes, seconds, force)
 
     async def _catch_up(self, seconds: float | None) -> None:
@@ -316,4 +329,5 @@ class ChangesMembers(abc.ABC):
         await self._core.read_barrier(seconds)
 
     def _timeout_seconds(self, timeout: Timeout) -> float | None:
+        """Return a `timeout` argument in seconds, by default `Config.membership_timeout`; None for no limit."""
         return resolve_timeout(timeout, self._config.membership_timeout)

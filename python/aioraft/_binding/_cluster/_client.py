@@ -36,7 +36,11 @@ _NODE_ONLY: Final = {
 
 
 def missing_attribute(base: type[Any], client: Any, name: str) -> Any:
-    """The `__getattr__` of the client class `base`. A mixin's attributes, and its own `__getattr__`, come first."""
+    """Implement `__getattr__` for the client class `base`: for an attribute that only a `Node` has, raise an error that
+    says what to use instead.
+
+    A mixin's attributes, and its own `__getattr__`, come first.
+    """
     if (of_mixin := getattr(cast("object", super(base, client)), "__getattr__", None)) is not None:
         return of_mixin(name)
     if name not in _NODE_ONLY:
@@ -103,6 +107,7 @@ class Client(Calls[Any]):
     if not TYPE_CHECKING:  # type checkers would accept any attribute
 
         def __getattr__(self, name: str) -> Any:
+            """Explain what to use instead of an attribute that only a `Node` has."""
             return missing_attribute(Client, self, name)
 
     def __init__(
@@ -147,6 +152,7 @@ class Client(Calls[Any]):
             raise
 
     def _begin_session(self, objects: Mapping[str, Any]) -> None:
+        """Create an unconnected session, with the back end through which replicated objects send their calls."""
         self._session = Session(self._display_name, self._config, self._session_ttl)
         self._backend = _objects_layer.RemoteBackend(self._session, objects)  # a client can use any object of its nodes
         self._session.set_backend(self._backend)
@@ -154,17 +160,21 @@ class Client(Calls[Any]):
         self._loops.addresses = self._addresses
 
     def _renew(self) -> None:
+        """Replace the session of a closed client, so that it can start again. The objects and groups that the
+        application holds move to the new session.
+        """
         super()._renew()
-        former = self._backend
+        previous = self._backend
         self._begin_session({})
-        self._backend.inherit(former)
+        self._backend.inherit(previous)
         for groups in self._groups:
             groups._begin(self._addresses)
 
     def _start_for_stale_queries(self, *, keeps_host: bool = False) -> asyncio.Future[str]:
-        """Begin to connect, and allow stale queries of objects at once: a node answers them without a majority.
+        """Begin to connect, and allow stale queries of objects at once: a node answers them without a quorum.
 
-        The returned future ends when the client has a session, or cannot get one.
+        The returned future ends when the client has a session, or cannot get one. With `keeps_host`, the client does
+        not fail over to other members.
         """
         driver = self._session.make_driver(self._addresses, self._cluster, keeps_host=keeps_host)
         started = driver.start()
@@ -173,6 +183,9 @@ class Client(Calls[Any]):
         return started
 
     async def _connect(self, driver: _core.DriverHandle) -> None:
+        """Wait until `driver` has a session. Raises `ReadTimeoutError`, with the reason, after the client's
+        `timeout`.
+        """
         try:
             async with asyncio.timeout(self._timeout):
                 await driver.start()
@@ -195,9 +208,11 @@ class Client(Calls[Any]):
         await self._close_with_groups(lambda: close_all(self._open_groups()))
 
     def _routes(self) -> list[Route]:
+        """Return the sessions that close with this client: that of the main log, and one for each open group."""
         return [self._session, *(group.session for group in self._open_groups())]
 
     def _open_groups(self) -> list[RemoteGroup[Any]]:
+        """Return the groups, of all kinds, in which this client has an open session."""
         return [group for groups in self._groups for group in groups._connections.all_open()]
 
     @property
@@ -239,10 +254,12 @@ class Client(Calls[Any]):
 
     @property
     def _display_name(self) -> str:
+        """The name of this client in errors and logs."""
         return f"the client of {' and '.join(self._addresses)}"
 
 
 def _check_addresses(addresses: str | Iterable[str]) -> list[str]:
+    """Return one or several node addresses as a list. Raises `ConfigError` if there is none, or one is invalid."""
     is_single = isinstance(addresses, str) or not isinstance(addresses, Iterable)
     checked = [_check_address(address) for address in ([addresses] if is_single else addresses)]
     if not checked:
@@ -251,6 +268,7 @@ def _check_addresses(addresses: str | Iterable[str]) -> list[str]:
 
 
 def _check_address(address: object) -> str:
+    """Return `address` if it is "host:port", or "unix:" and a valid socket path. Raises `ConfigError` otherwise."""
     if not isinstance(address, str) or address.startswith("/"):
         raise ConfigError(f"addresses = {safe_repr(address)}: {_ADDRESS_HINT}")
     if address.startswith(_UNIX_PREFIX):

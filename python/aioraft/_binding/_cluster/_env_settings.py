@@ -1,4 +1,8 @@
-"""Settings by section and key, as `aioraft serve` and `Node.from_env` read them from environment variables."""
+"""Parses the environment variables of `aioraft serve` and `Node.from_env` into settings.
+
+Settings have the sections and keys of the TOML file of `aioraft serve`. Each has a *long* variable, such as
+AIORAFT_SERVE_NODE_SEEDS, and most also have a *short* one, such as AIORAFT_SEEDS.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +22,7 @@ VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"
 
 
 def _field_names(kind: type[Any]) -> tuple[str, ...]:
+    """Return the names of a dataclass's fields, which are the keys of its section."""
     return tuple(field.name for field in dataclasses.fields(kind))
 
 
@@ -71,7 +76,9 @@ _USUAL_RETENTION_MIN_S: Final = 600
 
 
 def node_variable(environment: Mapping[str, str], key: str) -> str | None:
-    """Return the text for a key of the section `node`, under either name."""
+    """Return the value of the long or else the short variable for a key of the section `node`; None if
+    neither is set.
+    """
     long = f"{VARIABLE_PREFIX}NODE_{key.upper()}"
     return environment.get(long, environment.get(SHORT_NAMES[long]))
 
@@ -79,10 +86,10 @@ def node_variable(environment: Mapping[str, str], key: str) -> str | None:
 def variable_name(environment: Mapping[str, str], key: str, section: str = "node") -> str:
     """Return the variable that a message should name: the short one, unless the environment uses long names.
 
-    A long name wins over a short one, and a short one would prevent a rollback to the former release.
+    A long name wins over a short one, and a short one would prevent a rollback to an earlier release.
     """
     long = f"{VARIABLE_PREFIX}{section}_{key}".upper()
-    return long if any(it in SHORT_NAMES for it in environment) else SHORT_NAMES[long]
+    return long if any(name in SHORT_NAMES for name in environment) else SHORT_NAMES[long]
 
 
 def lists_members_or_seeds(environment: Mapping[str, str]) -> bool:
@@ -140,26 +147,28 @@ def warn_if_unprocessed(variable: str, text: str, *, is_secret: bool = False) ->
 
 
 def unquote(text: str) -> str:
-    """Remove the quotes that some readers of files keep, such as `docker run --env-file`."""
+    """Strip whitespace and enclosing quotes, which some readers of env files keep, such as `docker run --env-file`."""
     text = text.strip()
     is_quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "'\"" and text[0] not in text[1:-1]
     return text[1:-1].strip() if is_quoted else text
 
 
 def split_list(variable: str, text: str) -> list[str]:
-    if parts := [part for it in unquote(text).split(",") if (part := unquote(it))]:
+    """Return the comma-separated items in the value of `variable`, unquoted. Raises `ConfigError` if there is none."""
+    if parts := [part for item in unquote(text).split(",") if (part := unquote(item))]:
         return parts
     raise _empty_error(variable)
 
 
 def _empty_error(variable: str) -> ConfigError:
-    """An empty variable is often a substitution that has failed, so no default takes its place."""
+    """Return the error for an empty variable. That is often a failed substitution, so no default takes its place."""
     return ConfigError(f"the environment has an empty {variable}: give it a value, or unset it")
 
 
 def _read_members(variable: str, text: str) -> dict[str, str]:
+    """Parse "1=host:port,2=host:port" into addresses by ID, with the IDs as text, as a TOML file has them."""
     members: dict[str, str] = {}
-    for number, _, address in (it.partition("=") for it in split_list(variable, text)):
+    for number, _, address in (item.partition("=") for item in split_list(variable, text)):
         if (key := unquote(number).lstrip("0") or "0") in members:
             raise ConfigError(f"{variable} has the ID {safe_repr(key)} twice: each member needs a unique ID")
         members[key] = unquote(address)
@@ -167,7 +176,8 @@ def _read_members(variable: str, text: str) -> dict[str, str]:
 
 
 def _read_data_dir(variable: str, typed: str) -> str:
-    if os.path.isdir(typed):  # the former release took the text as it is, so the data may be there
+    """Return the path in a variable without its quotes. Raises `ConfigError` if a shell should have expanded it."""
+    if os.path.isdir(typed):  # an earlier release took the text as it is, so the data may be there
         return typed
     path = unquote(typed)
     if path[0] in "'\"$" or path[-1] in "'\"":
@@ -178,7 +188,9 @@ def _read_data_dir(variable: str, typed: str) -> str:
 
 
 def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
-    """Parse the value of a variable, in which strings need no quotes."""
+    """Parse the raw text `typed` of a variable into the type that its key has in a TOML file. Strings need
+    no quotes.
+    """
     if key == "token":
         return typed
     text = unquote(typed)
@@ -233,6 +245,7 @@ def _with_durations(section: dict[str, Any], prefix: str = "") -> dict[str, Any]
 
 
 def node_arguments(node: dict[str, Any]) -> dict[str, Any]:
+    """Convert the section `node` into arguments of `Node`: parse its durations, and make the member IDs integers."""
     node = _with_durations(node)
     members = node.get("members")
     if isinstance(members, dict):  # TOML keys are strings, but ids are numbers
@@ -244,7 +257,10 @@ def node_arguments(node: dict[str, Any]) -> dict[str, Any]:
 def make_config(
     config: dict[str, Any], tls: dict[str, Any], base: Config | None = None, *, no_ca: str = "[tls] has no ca"
 ) -> Config:
-    """`base` has the fields that are not given. `no_ca` begins the error for a missing CA."""
+    """Return the `Config` for the sections `config` and `tls`. Raises `ConfigError`.
+
+    `base` supplies the fields that they omit. `no_ca` begins the error message for a missing CA.
+    """
     base = base or Config()
     if base.tls is not None:
         tls = base.tls._arguments() | tls
@@ -262,6 +278,9 @@ def make_config(
 
 
 def _warn_if_retention_lacks_unit(retention: object) -> None:
+    """Warn of a `log_retention` that is a small bare number: it counts as seconds, but was probably meant as hours or
+    days.
+    """
     if isinstance(retention, int | float) and 0 < retention < _USUAL_RETENTION_MIN_S:
         warn_of_usage(
             f"Config.log_retention = {retention:g} means {retention:g} seconds, too short to undo a mistake: write "

@@ -1,5 +1,6 @@
-"""Logs the failure of a worker's node once. Under `Node.from_env` the node starts again and again, and a refused build
-fails in the same way each time.
+"""Logs a repeated failure of a worker's node only once.
+
+Under `Node.from_env` the node starts again and again, and a rejected build fails in the same way each time.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ from typing import Final, cast
 from .._runtime import runtime
 
 _STOPPED: Final = "%s has stopped: %s"
-"""The message of `log_stop` in src/python/bridge/node/lifecycle.rs. Its arguments: the node or copy, and the reason."""
+"""The message of `log_stop` in src/python/bridge/node/lifecycle.rs. Its arguments: the node or replica, and
+the reason.
+"""
 
 _SAME_FAILURE_S: Final = 60.0
-"""Several times the longest pause between two starts. A reason that comes back later than this is a new failure."""
+"""Several times the longest backoff between two starts. A reason that comes back later than this is a new failure."""
 
 
 class LastFailure:
@@ -26,15 +29,16 @@ class LastFailure:
         self._at = -math.inf
 
     def record(self, reason: str) -> bool:
-        """Return whether this is a new failure, which should be logged."""
+        """Remember `reason` as the latest failure. Return whether it is a new one, which should be logged."""
         now = runtime.monotonic()
         is_new = reason != self._reason or now > self._at + _SAME_FAILURE_S
-        self._reason, self._at = reason, now
+        self._reason = reason
+        self._at = now
         return is_new
 
 
 _LAST_FAILURE: Final = contextvars.ContextVar[LastFailure | None]("aioraft_last_failure", default=None)
-"""Set by the task that starts a worker's node. The core's callbacks inherit the context of that task."""
+"""Set by the task that starts a worker's node. The driver's callbacks inherit the context of that task."""
 
 
 def log_stops_once(last_failure: LastFailure) -> None:
@@ -44,6 +48,7 @@ def log_stops_once(last_failure: LastFailure) -> None:
 
 
 def _filter_stop(record: logging.LogRecord) -> bool:
+    """A logging filter: drop the record that a worker's node has stopped, if it repeats the last failure."""
     last_failure = _LAST_FAILURE.get()
     if record.msg != _STOPPED or last_failure is None:
         return True

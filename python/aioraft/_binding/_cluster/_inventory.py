@@ -1,6 +1,6 @@
-"""`Inventory`: lists the objects, timers and builds in a node's copies.
+"""Lists the objects, timers and builds in a node's replicas, for the dashboard, the command line and metrics.
 
-It reads each copy as it is. So it needs no majority, sends no message, and wakes no resting group.
+It reads each replica as it is. So it needs no quorum, sends no message, and wakes no hibernating group.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from ._groups import NodeGroups
 _NEW_S: Final = 1.0
 _ROWS_PER_S: Final = 500
 """A listing is reused for one second per this many rows, so that open dashboards take little of the event loop."""
-_FIRST_GROUP: Final = 1
-"""The id that the core gives the cluster's own log."""
+_MAIN_LOG: Final = 1
+"""The group ID that the driver gives the main log."""
 _TIMERS_MAX: Final = 20_000
 _ROWS_PER_TURN: Final = 16
 """Other tasks run after this many objects or timers: about half a millisecond."""
@@ -34,38 +34,48 @@ _FURTHER_RECORD: Final = re.compile(r"cron:.*@[0-9a-f]{16}", re.DOTALL)
 
 
 class Inventory:
+    """Caches a node's latest listing, and runs at most one listing at a time."""
+
     def __init__(self, groups: NodeGroups) -> None:
         self._groups = groups
         self.latest: Contents | None = None
-        """Any thread may read it: it is replaced, and never changed."""
+        """The last finished listing. Any thread may read it: it is replaced, and never changed."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[Contents] | None = None
         self._begun = self._finished = 0
+        """The numbers of the last listing that has begun, and of the last one that has finished."""
 
     def attach(self) -> None:
-        """Called by the node once it runs."""
+        """Remember the node's event loop, for `renew_soon`. The node calls this once it runs."""
         self._loop = asyncio.get_running_loop()
 
     async def take(self) -> Contents:
-        """Calls at about the same time share one listing. Raises `NodeClosedError` and `FatalError`."""
+        """Return a recent listing. Calls at about the same time share one. Raises `NodeClosedError` and
+        `FatalError`.
+        """
         if self.latest is not None and _is_recent(self.latest, 0):
             return self.latest
         return await shielded(self._begin())
 
     def renew_soon(self) -> None:
-        """Have `latest` replaced, unless it is new. Any thread may call this."""
+        """Start a listing in the background, unless `latest` is recent. Any thread may call this."""
         is_new = self.latest is not None and _is_recent(self.latest, _NEW_S)
         if self._loop is not None and not is_new:
             post_soon(self._loop, self._begin)
 
     def answer(self, ticket: int) -> Contents | int:
-        """See `ListContents`."""
+        """Answer a client's query `ListContents`, which cannot wait for a listing, and so polls.
+
+        Return the listing if the one numbered `ticket` has finished. Otherwise make sure that one runs, and return its
+        number as the next ticket. A client begins with ticket 0.
+        """
         if self.latest is not None and 0 < ticket <= self._finished:
             return self.latest
         _ = self._begin()
         return self._begun
 
     def _begin(self) -> asyncio.Task[Contents]:
+        """Return the task of the running listing, after starting one if there is none."""
         if self._task is None or self._task.done():
             self._begun += 1
             self._task = start_task(self._list())
@@ -73,21 +83,29 @@ class Inventory:
         return self._task
 
     async def _list(self) -> Contents:
+        """Make one listing, and store it as `latest`."""
         self.latest = contents = await _Listing(self._groups).run()
         self._finished = self._begun
         return contents
 
 
 def _is_recent(contents: Contents, least_s: float) -> bool:
+    """Return whether a listing may be reused: for `least_s` seconds, or longer if it has many rows."""
     rows = len(contents["objects"]) + len(contents["timers"])
     return abs(runtime.wall_ns() / 1e9 - contents["at"]) < max(least_s, rows // _ROWS_PER_S)
 
 
 class _Listing:
+    """One pass over a node's replicas, which collects its rows in `found`."""
+
     def __init__(self, groups: NodeGroups) -> None:
-        self._groups, self._core, context = groups, groups.driver, groups.first.context
+        self._groups = groups
+        self._driver = groups.driver
+        context = groups.main_replica.context
         known = context.members()
-        members = [ListedMember(id=id, address=it.address, connected=it.connected) for id, it in known.items()]
+        members = [
+            ListedMember(id=id, address=member.address, connected=member.connected) for id, member in known.items()
+        ]
         self.found = Contents(
             node=context.id,
             at=runtime.wall_ns() / 1e9,
@@ -99,33 +117,39 @@ class _Listing:
             waiting=[],
         )
         self._with_build: set[tuple[str | None, int]] = set()
-        self._labels = {id: it.metadata.get("build", "") for id, it in known.items()}
+        """The pairs of a kind of groups (None for the main log) and a node whose build is already listed."""
+        self._labels = {id: member.metadata.get("build", "") for id, member in known.items()}
         self._rows = 0
 
     async def run(self) -> Contents:
+        """List the timers, then the objects of the main log and of each group, and return the result."""
         await self._add_timers()
-        await self._add_copy(self._groups.first, _place(None))
-        for group, copy in self._groups.copies():
-            await self._add_copy(copy, _place(group))
+        await self._add_replica(self._groups.main_replica, _group_fields(None))
+        for group, replica in self._groups.all_replicas():
+            await self._add_replica(replica, _group_fields(group))
         return self.found
 
     async def pace(self) -> None:
+        """Count one row, and let other tasks run after every `_ROWS_PER_TURN` rows."""
         self._rows += 1
         if self._rows % _ROWS_PER_TURN == 0:
             await asyncio.sleep(0)
 
     async def _add_timers(self) -> None:
-        for group_id, lock, at_ns, is_done, keep_ns, holder, now_ns in await self._core.timers(_TIMERS_MAX):
+        """Add a row for each timer, with its last and next tick in Unix time, from the driver's table of
+        timer locks.
+        """
+        for group_id, lock, at_ns, is_done, keep_ns, holder, now_ns in await self._driver.timers(_TIMERS_MAX):
             await self.pace()
             group = self._groups.routes.name_of(group_id)
-            if (group is None and group_id != _FIRST_GROUP) or (holder is None and _FURTHER_RECORD.fullmatch(lock)):
+            if (group is None and group_id != _MAIN_LOG) or (holder is None and _FURTHER_RECORD.fullmatch(lock)):
                 continue
             kind, _, name = lock.partition(":")
             epoch_s = self.found["at"] - now_ns / 1e9 if kind == "every" else 0.0
-            last_at, next_at = (it and epoch_s + it / 1e9 for it in last_and_next(kind, at_ns, keep_ns))
+            last_at, next_at = (tick_ns and epoch_s + tick_ns / 1e9 for tick_ns in last_and_next(kind, at_ns, keep_ns))
             self.found["timers"].append(
                 {
-                    **_place(group),
+                    **_group_fields(group),
                     "name": name,
                     "kind": kind,
                     "last_at": last_at,
@@ -135,21 +159,30 @@ class _Listing:
                 }
             )
 
-    async def _add_copy(self, copy: Replica, place: InGroup) -> None:
+    async def _add_replica(self, replica: Replica, in_group: InGroup) -> None:
+        """Add the objects and builds of one replica, and record whether this node leads its log."""
         await self.pace()
-        if copy.context.driver.leads:
-            self.found["led"].append(place["group"])
-        await copy.applier.describe(self, place)
+        if replica.context.driver.leads:
+            self.found["led"].append(in_group["group"])
+        await replica.applier.describe(self, in_group)
 
-    def add_builds(self, place: InGroup, digests_of: Callable[[int], dict[str, str] | None]) -> None:
+    def add_builds(self, in_group: InGroup, digests_of: Callable[[int], dict[str, str] | None]) -> None:
+        """Add a row with the build of each member, once per kind of groups. A replica's applier calls this.
+
+        `digests_of` returns the code digests that a member has announced, by object name; None if it has announced
+        none.
+        """
         found = self.found
-        kind = place["group_kind"]  # a node runs one build for all groups of a kind
-        for node in (it["id"] for it in found["members"] if (kind, it["id"]) not in self._with_build):
+        kind = in_group["group_kind"]  # a node runs one build for all groups of a kind
+        for node in (member["id"] for member in found["members"] if (kind, member["id"]) not in self._with_build):
             if (digests := digests_of(node)) is not None:
                 self._with_build.add((kind, node))
                 build = f"{self._labels[node]} {zlib.crc32(ascii(digests).encode()):08x}".lstrip()
                 found["builds"].append(ListedBuild(node=node, group_kind=kind, build=build, objects=digests))
 
 
-def _place(group: tuple[str, str] | None) -> InGroup:
+def _group_fields(group: tuple[str, str] | None) -> InGroup:
+    """Return the fields that say which log a row belongs to, given the group's kind and name, or None for
+    the main log.
+    """
     return InGroup(group=group and "/".join(group), group_kind=group and group[0])

@@ -28,38 +28,52 @@ _FILE: Final = "LOCATION"
 _TIMEOUT_S: Final = 1.0
 
 
-class Location(NamedTuple):
+class DirectoryLocation(NamedTuple):
     """Where a directory is. Host names and addresses are no part of it: a container may get new ones at each start."""
 
     path: str
     inode: int
     """A copy that is moved to the original's path has another one."""
     hardware: frozenset[str]
+    """The MAC addresses of the machine's network cards."""
 
     @classmethod
-    def of(cls, data_dir: str) -> Location:
-        path, inode = os.path.realpath(data_dir), 0
+    def of(cls, data_dir: str) -> DirectoryLocation:
+        """Return where `data_dir` is now. The inode is 0 if the directory does not exist."""
+        path = os.path.realpath(data_dir)
+        inode = 0
         with contextlib.suppress(OSError):
             inode = os.stat(path).st_ino
         return cls(path, inode, hardware_addresses())
 
-    def is_same(self, other: Location) -> bool:
+    def is_same(self, other: DirectoryLocation) -> bool:
+        """Return whether `other` is the same directory, at the same path, on the same machine."""
         return self.is_on_machine(other.hardware) and (self.path, self.inode) == (other.path, other.inode)
 
     def is_on_machine(self, hardware: frozenset[str]) -> bool:
-        """A cloned machine may keep its name, but not its network cards. A real one may gain or lose a card."""
+        """Return whether the MAC addresses `hardware` belong to this location's machine.
+
+        A cloned machine may keep its host name, but not its network cards. A real one may gain or lose a card, so one
+        shared address is enough.
+        """
         return self.hardware == hardware or not self.hardware.isdisjoint(hardware)
 
 
 class _LastRun(NamedTuple):
-    location: Location
+    """Where a directory's node last ran, its address there, and the random number that identifies the directory."""
+
+    location: DirectoryLocation
     address: str
     identity: int
 
 
 def record_location(data_dir: str, address: str, identity: str) -> None:
-    """Call this once the node runs. The file is no data, so it is not synced, and a full disk is no error."""
-    run = _LastRun(here := Location.of(data_dir), address, int(identity, 16))
+    """Record where the node runs, for `check_if_copied` at its next start. Call this once it runs.
+
+    The file holds no replicated data, so it is not synced, and a full disk is no error.
+    """
+    here = DirectoryLocation.of(data_dir)
+    run = _LastRun(here, address, int(identity, 16))
     if _read(data_dir) == run:
         return
     content = {**here._asdict(), "hardware": sorted(here.hardware), "address": address, "identity": identity}
@@ -68,9 +82,13 @@ def record_location(data_dir: str, address: str, identity: str) -> None:
 
 
 async def check_if_copied(data_dir: str, cluster: str, tls: TLS | None) -> None:
-    """Call this before the node meets any peer. Raises `ConfigError` if the directory is a copy of a running node's."""
-    last = _read(data_dir) or _read_of_former_release(data_dir)
-    if last is None or last.location.is_same(Location.of(data_dir)):
+    """Raise `ConfigError` if the directory is a copy whose original still runs. Only warn if it was otherwise copied or
+    moved.
+
+    Call this before the node meets any peer.
+    """
+    last = _read(data_dir) or _read_legacy_files(data_dir)
+    if last is None or last.location.is_same(DirectoryLocation.of(data_dir)):
         return
     if await _identity_at(last.address, cluster, tls) == last.identity:
         raise ConfigError(
@@ -87,6 +105,7 @@ async def check_if_copied(data_dir: str, cluster: str, tls: TLS | None) -> None:
 
 
 async def _identity_at(address: str, cluster: str, tls: TLS | None) -> int | None:
+    """Return the data directory identity of the node that answers at `address`; None if none answers in time."""
     with contextlib.suppress(AdminError, ValueError, TimeoutError):
         async with asyncio.timeout(2 * _TIMEOUT_S):  # the lookup of a name has no limit of its own
             return await AdminClient(address, cluster=cluster, tls=tls).identify(_TIMEOUT_S)
@@ -94,22 +113,30 @@ async def _identity_at(address: str, cluster: str, tls: TLS | None) -> int | Non
 
 
 def _read(data_dir: str) -> _LastRun | None:
+    """Return what `record_location` has stored; None if the file is missing or damaged."""
     with contextlib.suppress(OSError, ValueError, TypeError, KeyError):
         found = _load(data_dir, _FILE)
-        location = Location(found["path"], found["inode"], frozenset(found["hardware"]))
+        location = DirectoryLocation(found["path"], found["inode"], frozenset(found["hardware"]))
         return _LastRun(location, str(found["address"]), int(found["identity"], 16))
     return None
 
 
-def _read_of_former_release(data_dir: str) -> _LastRun | None:
-    """Under `from_env`, 0.2.0 has left the same facts in the files of `Admission` and `EndpointFile`."""
+def _read_legacy_files(data_dir: str) -> _LastRun | None:
+    """Return the last run of a directory from release 0.2.0, which wrote no location file; None if it is unknown.
+
+    Under `from_env`, that release left the same facts in the files of `AdmissionRecord` and `EndpointFile`.
+    """
     with contextlib.suppress(OSError, ValueError, TypeError, KeyError):
-        admitted, notice = _load(data_dir, FOLDER, "admitted"), _load(data_dir, FOLDER, "node.json")
+        admitted = _load(data_dir, FOLDER, "admitted")
+        endpoint = _load(data_dir, FOLDER, "node.json")
         path, inode = admitted["place"]["directory"]
-        address = dict(notice["members"])[notice["id"]]["address"]
-        return _LastRun(Location(path, inode, frozenset(admitted["hardware"])), address, int(notice["identity"], 16))
+        address = dict(endpoint["members"])[endpoint["id"]]["address"]
+        return _LastRun(
+            DirectoryLocation(path, inode, frozenset(admitted["hardware"])), address, int(endpoint["identity"], 16)
+        )
     return None
 
 
 def _load(*path: str) -> Any:
+    """Return the content of the JSON file whose path has these parts."""
     return json.loads(pathlib.Path(*path).read_bytes())

@@ -1,4 +1,9 @@
-"""`Node`: one member of a cluster."""
+"""`Node`, a member of a cluster: its arguments, its start, and its shutdown.
+
+Consensus runs in the node's *driver*, a `DriverHandle` to a Rust thread, which some older names here call the "core". A
+node that gets its ID from seeds may replace its driver: when it finds that its cluster already exists, and when it
+*rejoins* as a new member after its removal.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +17,7 @@ import shutil
 import socket
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Never, Protocol, Required, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, Never, Protocol, Required, TypeVar, Unpack, overload
 
 from ..._core import DriverHandle, Faults
 from .. import _objects_layer
@@ -65,17 +70,16 @@ from .._wire._queries import (
     WhyStopped,
 )
 from .._wire._status import GroupInfo, GroupOrder
-from ._build_acceptance import report_when_accepted
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_replicas
 from ._inventory import Inventory
 from ._moved_directory import check_if_copied, record_location
-from ._restored_directory import has_yet_to_serve, note_serving, refuse_other_cluster
+from ._restored_directory import clear_restore_marker, has_yet_to_serve, refuse_other_cluster
 from ._split_brain_guard import SplitBrainGuard
 from ._startup import (
-    Place,
+    InitialMembership,
     Seeds,
     bind,
     check_listen,
@@ -88,8 +92,8 @@ from ._startup import (
     warn_of_missing_members,
 )
 from ._state_folder import StateFolder, open_state_folder
-from ._state_machine_check import MachineCheck
-from ._voter_policy import PolicySettings, Standing, check_policy
+from ._state_machine_check import StateMachineCheck
+from ._voter_policy import MembershipIntent, PolicySettings, check_policy
 
 if TYPE_CHECKING:
     from ._workers import Defaults, Worker
@@ -97,6 +101,8 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 S = TypeVar("S")
+
+_ACCEPTANCE_POLL_S: Final = 0.05
 
 
 class _Settings(PolicySettings, total=False):
@@ -113,38 +119,55 @@ class _Settings(PolicySettings, total=False):
 
 
 class _ById(_Settings):
+    """The arguments of a node whose ID is assigned manually."""
+
     id: int
     members: Mapping[int, str]
 
 
 class _ByName(_Settings):
+    """The arguments of a node that gets its ID from the cluster."""
+
     name: str
     seeds: Sequence[str]
     bootstrap_expect: int
 
 
 class _OnlyById(_ById, total=False):
+    """For the overloads of `Node`: `_ById`, with the other set of arguments absent or None."""
+
     name: None
     seeds: None
     bootstrap_expect: None
 
 
 class _OnlyByName(_ByName, total=False):
+    """For the overloads of `Node`: `_ByName`, with the other set of arguments absent or None."""
+
     id: None
     members: None
 
 
 class _JoinSettings(_Settings, total=False):
+    """The arguments of `Node.join`, except the state machine."""
+
     name: Required[str]
     seeds: Required[Sequence[str]]
     bootstrap_expect: int | None
 
 
-class Host(Protocol):
+class HostingWorker(Protocol):
     """The worker that runs a node of `Node.from_env`."""
 
-    def answer(self, question: Operate | HasCode) -> object: ...
-    def on_driver(self, driver: DriverHandle, *, has_joined: bool) -> None: ...
+    def answer(self, query: Operate | HasCode) -> object:
+        """Answer a worker's query: a poll for a forwarded call, or whether this node runs that worker's code."""
+        ...
+
+    def on_driver(self, driver: DriverHandle, *, has_joined: bool) -> None:
+        """Called when the node's driver has started. `has_joined` says that it is a new member of an
+        existing cluster.
+        """
+        ...
 
 
 @methods_with_failure_backoff
@@ -242,7 +265,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._cluster = check_cluster(cluster)
         self._data_dir = check_data_dir(data_dir)
         self._seeds: Seeds | None = None
-        self._discovery: asyncio.Task[Place] | None = None
+        self._discovery: asyncio.Task[InitialMembership] | None = None
         if name is None and seeds is None and bootstrap_expect is None:
             if id is None and members is None:
                 raise ConfigError(
@@ -273,8 +296,12 @@ class Node(ReplicaCalls[R], ChangesMembers):
         ):
             published = check_metadata({**(metadata or {}), **policy})
         self._leaves_on_close = self._config.leave_on_close and not is_seed
-        self._standing = Standing(metadata=published, hands_over=voters is not None, leaves=self._leaves_on_close)
+        self._standing = MembershipIntent(
+            metadata=published, hands_over=voters is not None, leaves=self._leaves_on_close
+        )
+        """What the node announces to its cluster at each start, and when it closes."""
         self._joins_anew = voters is not None or forget_after is not None or self._leaves_on_close
+        """Whether the settings remove members automatically, so that this node should rejoin if that happens to it."""
         if published is not None and self._seeds is not None:
             if "name" in published:
                 raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
@@ -284,9 +311,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._members_check: asyncio.Task[None] | None = None
         self._reminders: asyncio.Task[None] | None = None
         self._faults: Faults | None = None
-        self._host: Host | None = None
+        self._host: HostingWorker | None = None
         machine = None if state_machine is None else instantiate(state_machine)
         self._blueprint = _objects_layer.ObjectFactory(objects or {}) if machine is None else None
+        """Resets the replicated objects for a restart or a rejoin. None with a state machine, which cannot be reset."""
         if objects is None and machine is not None:
             self._state_machine: StateMachine[R] = machine
         else:
@@ -370,6 +398,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
     # Start and end
 
     def _renew(self) -> None:
+        """Reset a closed node that has no state machine, so that it can start again, as when tests start an application
+        twice.
+        """
         if self._blueprint is None:  # the application's state machine cannot be reset, as `start` will say
             return
         super()._renew()
@@ -378,24 +409,36 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._begin_log()
 
     def _begin_log(self) -> None:
-        """Until the start, its route is a replica without a core."""
+        """Create the main log's `Log`, with a replica that has no driver yet. So calls before `start` raise
+        an error.
+        """
         self._log = Replica(self._state_machine, self._display_name, self._config).log
 
-    def _reset_state(self, blueprint: _objects_layer.ObjectFactory) -> None:
-        self._state_machine = _objects_layer.Objects(blueprint.reset())
-        former, self._groups = self._groups, NodeGroups(self)
+    def _reset_state(self, object_factory: _objects_layer.ObjectFactory) -> None:
+        """Reset the replicated objects to their initial state, and drop all group replicas, before a restart or a
+        rejoin.
+
+        The objects and `Groups` that the application holds stay usable. `object_factory` resets the objects.
+        """
+        self._state_machine = _objects_layer.Objects(object_factory.reset())
+        previous = self._groups
+        self._groups = NodeGroups(self)
         self._inventory = Inventory(self._groups)
-        self._groups.inherit(former)
+        self._groups.inherit(previous)
         self._checks = None
-        if former.before_start is not None:
+        if previous.before_start is not None:
             self._use_in_test(self._faults)
 
-    def _use_in_worker(self, host: Host) -> Standing:
-        """Call this before the start."""
+    def _use_in_worker(self, host: HostingWorker) -> MembershipIntent:
+        """Let the worker `host` answer the other workers' queries. Call this before the start.
+
+        Return the node's `MembershipIntent`, which the worker changes to drain the node or to lend its vote.
+        """
         self._host = host
         return self._standing
 
     def _leave_if(self, leave: bool) -> None:
+        """If `leave` is set, make this node leave the cluster permanently when it closes."""
         if leave:
             self._standing.leaves = True
 
@@ -436,7 +479,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 else:
                     await self._start_from_seeds(bound, self._seeds)
             finally:
-                bound.close()  # the core listens on a duplicate
+                bound.close()  # the driver listens on a duplicate
         finally:
             self._is_starting = False
         log_listening(self._id, self._cluster, self.address, insecure=self._config.insecure)
@@ -448,24 +491,36 @@ class Node(ReplicaCalls[R], ChangesMembers):
             check = warn_of_missing_members(self._core, self._id, self._members, self.members)
             self._members_check = start_task(check)  # it ends with the node, at the latest
         if self._seeds is not None and not self._closing:
-            self._reminders = start_task(self._seeds.remind_founders(weakref.WeakMethod(self.status)))
+            self._reminders = start_task(self._seeds.remind_initial_members(weakref.WeakMethod(self.status)))
         if self._joins_anew and self._seeds is not None and self._blueprint is not None and not self._closing:
             self._loops.rejoining.watch(self._core, functools.partial(self._join_anew, self._seeds, self._blueprint))
 
     async def _bind(self, listen: str | socket.socket, *, insecure: bool) -> socket.socket:
+        """Return the node's bound socket: the one that a test or simulation supplies, or else a new one for
+        `listen`.
+        """
         return runtime.given_socket(self) or await bind(listen, insecure=insecure)
 
     @property
     def _can_join_anew(self) -> bool:
-        """A state machine that stores its state outside the data directory cannot begin again with an empty log."""
+        """Whether this node, once removed, can rejoin as a new member. That needs seeds, and settings that remove
+        members automatically.
+
+        A state machine that stores its state outside the data directory cannot begin again with an empty log.
+        """
         is_outside = is_durable(self._state_machine) and not has_folder(self._state_machine)
         return self._joins_anew and self._seeds is not None and not is_outside
 
-    async def _join_anew(self, seeds: Seeds, blueprint: _objects_layer.ObjectFactory) -> DriverHandle:
-        """Continue as a new member, with the objects, groups and loops that the application holds."""
+    async def _join_anew(self, seeds: Seeds, object_factory: _objects_layer.ObjectFactory) -> DriverHandle:
+        """Rejoin the cluster as a new member after this node's removal, and return the new driver once it has caught
+        up.
+
+        The old data is moved away. The objects, groups and loops that the application holds continue to work. If the
+        new member is removed too before it has caught up, this begins again.
+        """
         handles: list[Any] = []
         while True:
-            seeds.also_ask(it.address for it in self.members().values())
+            seeds.also_ask(member.address for member in self.members().values())
             await self._core.close(0)
             if self._checks is not None:
                 self._checks.close(0)
@@ -473,7 +528,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             with await self._bind(self.address, insecure=True) as bound:  # `start` has checked the address
                 place = await self._discover_place(seeds)
                 handles += self._groups.handles()
-                self._reset_state(blueprint)
+                self._reset_state(object_factory)
                 await self._start_core(bound, place)
             with contextlib.suppress(RemovedError):
                 await self._groups.catch_up()
@@ -490,12 +545,13 @@ class Node(ReplicaCalls[R], ChangesMembers):
         `timeout` is in seconds; None waits indefinitely. Raises `ReadTimeoutError`.
         """
 
-        async def has_copies() -> bool:
-            return self._groups.has_copies()
+        async def has_replicas() -> bool:
+            """Adapt the local check to `wait_for_replicas`, which awaits it because a worker must ask its node."""
+            return self._groups.has_replicas()
 
         deadline = Deadline(check_timeout(timeout))
         await super().ready(timeout=timeout)
-        await wait_for_replicas(self._display_name, has_copies, deadline)
+        await wait_for_replicas(self._display_name, has_replicas, deadline)
 
     async def wait_stopped(self) -> None:
         """Like `Calls.wait_stopped`. A removed node that rejoins (docs/operations/scaling.md) has not stopped."""
@@ -510,11 +566,13 @@ class Node(ReplicaCalls[R], ChangesMembers):
             raise RemovedError(f"this node was removed, and cannot rejoin: {rejoining.failure}") from rejoining.failure
 
     async def _start_from_seeds(self, bound: socket.socket, seeds: Seeds) -> None:
-        """Find the `Place` of a node with a `name`, which is its id and initial members, and start the core with it."""
+        """Start a node that has a `name`: get its ID and members from the seeds, start the driver, and wait for a
+        leader.
+        """
         place = await self._discover_place(seeds)
         try:
             await self._start_core(bound, place)
-            # A node that has lost its disk may have started as a founder (an initial member) again, and find only now
+            # A node that has lost its disk may have started as an initial member again, and find only now
             # that its cluster exists. It then joins as a new member.
             try:
                 new_place = await seeds.wait_for_leader_or_new_place(self._core, place)
@@ -536,11 +594,11 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 raise self._closed_during_start_error() from None
             raise
 
-    async def _discover_place(self, seeds: Seeds) -> Place:
-        """Run `Seeds.find` in a task that `aclose` can cancel."""
+    async def _discover_place(self, seeds: Seeds) -> InitialMembership:
+        """Return the node's ID and members from `Seeds.find`, which runs in a task so that `aclose` can cancel it."""
         if self._closing:
             raise self._closed_during_start_error()
-        self._discovery = start_task(seeds.find(self._data_dir, joins_anew=self._can_join_anew))
+        self._discovery = start_task(seeds.find(self._data_dir, rejoins=self._can_join_anew))
         try:
             return await self._discovery
         except asyncio.CancelledError:
@@ -552,30 +610,43 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._discovery = None
 
     def _closed_during_start_error(self) -> NodeClosedError:
+        """Return the error that `start` raises if `aclose` interrupts it."""
         return NodeClosedError(f"{self._display_name} was closed during startup")
 
-    async def _start_core(self, bound: socket.socket, place: Place | None) -> None:
+    async def _start_core(self, bound: socket.socket, place: InitialMembership | None) -> None:
+        """Open the state machine's folder if it needs one, then start the driver on the socket `bound`.
+
+        `place` has the ID and members from the seeds; it is None for a node with `id=` and `members=`.
+        """
         if not has_folder(self._state_machine):
             return await self._run_core(bound, place, None)
         folder = await open_state_folder(self._state_machine, self._data_dir)
         try:
             await self._run_core(bound, place, folder)
         except BaseException:
-            folder.close()  # perhaps no core has begun
+            folder.close()  # perhaps no driver has begun
             raise
 
-    async def _run_core(self, bound: socket.socket, place: Place | None, folder: StateFolder | None) -> None:
+    async def _run_core(
+        self, bound: socket.socket, place: InitialMembership | None, folder: StateFolder | None
+    ) -> None:
+        """Check the data directory, create the main log's replica and its driver, and start them.
+
+        Returns once the state is restored and this build has passed its startup checks. After a failure from the
+        driver's start on, the node is closed for good.
+        """
         is_restored = self._data_dir is not None and await has_yet_to_serve(self._data_dir)
         presence = self._machine_presence()
         machine_check = None
         if self._data_dir is not None:
-            machine_check = MachineCheck(self._data_dir, has_machine=presence is not MachinePresence.ABSENT)
+            machine_check = StateMachineCheck(self._data_dir, has_machine=presence is not MachinePresence.ABSENT)
             await machine_check.refuse_if_missing()
         if self._closing:
             raise self._closed_during_start_error()
         joins = None
         if place is not None:
-            self._id, self._members = place.id, place.members
+            self._id = place.id
+            self._members = place.members
             joins = (place.name, place.identity if place.is_new else None)
         self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
         host, colon, port = self._members[self._id].rpartition(":")
@@ -584,6 +655,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         durable_index = 0 if durable_applied is None else plain_index(durable_applied[0])
 
         def make_driver(machine: object, has_batch: bool, has_snapshot: bool) -> DriverHandle:
+            """Create the driver. `Replica.open` calls this with the object that applies entries, and with what that
+            supports.
+            """
             return DriverHandle(
                 loop=runtime.running_loop(),
                 node_id=self._id,
@@ -598,8 +672,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 batch=has_batch,
                 snapshots=has_snapshot,
                 durable_applied=durable_applied,
-                # True even without objects: nodes compare their states through digests in special log entries (notes),
-                # and the core delivers such entries only with this flag.
+                # True even without objects: nodes compare their states through digests in announcement entries,
+                # and the driver delivers such entries only with this flag.
                 objects=True,
                 faults=self._faults,
                 client_socket=self._client_socket,
@@ -639,7 +713,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._address = await started
             if self._data_dir is not None and is_restored:
                 await self._admit_restored_directory(driver, self._data_dir)
-                self._log.replace(replica)  # only now do the application's calls reach the core
+                self._log.replace(replica)  # only now do the application's calls reach the driver
             if self._data_dir is not None and runtime.has_sockets:
                 status = driver.status()
                 record_location(self._data_dir, status["address"], status["identity"])
@@ -652,7 +726,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             await replica.applier.check_build()
             if machine_check is not None:
                 machine_check.record_start()
-            report_when_accepted(self._groups, driver)
+            _report_when_accepted(weakref.ref(self._groups), weakref.ref(driver))
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
             self._closing = True
@@ -661,27 +735,37 @@ class Node(ReplicaCalls[R], ChangesMembers):
             raise
 
     def _machine_presence(self) -> MachinePresence:
+        """Return whether the node has the application's state machine, and whether replicated objects run beside it."""
         state = self._state_machine
         if not (_objects_layer.is_loaded() and isinstance(state, _objects_layer.Objects)):
             return MachinePresence.ALONE
         return MachinePresence.ABSENT if state.own is None else MachinePresence.WITH_OBJECTS
 
     async def _admit_restored_directory(self, driver: DriverHandle, data_dir: str) -> None:
-        """Call this once the core listens. A node with a name has asked its seeds before that (rule M6)."""
+        """Let a directory that was restored from a backup serve, unless a listed member has another cluster.
+
+        Call this once the driver listens. A node with a name has already asked its seeds (rule M6). Raises
+        `ConfigError`.
+        """
         if self._seeds is None:
-            own = driver.status()["address"]
-            others = {id: at for id, at in self._members.items() if id != self._id and not is_same_address(at, own)}
-            await refuse_other_cluster(data_dir, others, SplitBrainGuard(self._cluster, self._config.tls, own))
+            own_address = driver.status()["address"]
+            others = {
+                id: address
+                for id, address in self._members.items()
+                if id != self._id and not is_same_address(address, own_address)
+            }
+            await refuse_other_cluster(data_dir, others, SplitBrainGuard(self._cluster, self._config.tls, own_address))
         if self._closing:
             raise self._closed_during_start_error()
-        note_serving(data_dir)
+        clear_restore_marker(data_dir)
 
-    def _answer(self, question: NodeQuery) -> object:
-        match question:
+    def _answer(self, query: NodeQuery) -> object:
+        """Answer a client's or worker's query about this node itself, as opposed to one about the replicated state."""
+        match query:
             case HasCode():
-                return self._host is not None and self._host.answer(question)
+                return self._host is not None and self._host.answer(query)
             case Operate():
-                return None if self._host is None else self._host.answer(question)
+                return None if self._host is None else self._host.answer(query)
             case ListContents(ticket):
                 return self._inventory.answer(ticket)
             case WhyStopped(group):
@@ -689,21 +773,31 @@ class Node(ReplicaCalls[R], ChangesMembers):
             case HasGroup(kind, name):
                 return self._groups.routes.route(kind, name) is not None
             case HasCopies():
-                return self._groups.has_copies()
+                return self._groups.has_replicas()
             case LifetimeOfKeys():
                 return self._config.key_lifetime
             case ProbeReadiness():
                 return self._answer_probe()
 
     def _answer_probe(self) -> tuple[str | None, bool]:
+        """Return the main log's part of a readiness probe (`Readiness.answer_probe`).
+
+        The first value is why the node is not ready, or None. A node without that check reports no problem.
+        """
         driver = self._log.driver()
         readiness = self._copy("a readiness probe").node.health.readiness
         return (None, False) if readiness is None else readiness.answer_probe(driver)
 
     async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
+        """Answer a readiness probe locally. Only a `Worker`, which must ask its node, needs the timeout `seconds`."""
         return self._answer_probe()
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
+        """Stop the node's background checks, let the replica prepare for the close, and close the driver within
+        `seconds`.
+
+        Return the future of the driver's close; None if the node was never started.
+        """
         began = runtime.monotonic()
         if self._reminders is not None:
             self._reminders.cancel()
@@ -795,6 +889,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         return (await self._groups.list_groups(kind, search, order, limit))[0]
 
     def _routes(self) -> list[Route]:
+        """Return all that closes with this node: the main log's replica, and the replicas and sessions of
+        its groups.
+        """
         return [*super()._routes(), *self._groups]
 
     # About the node
@@ -843,3 +940,27 @@ class Node(ReplicaCalls[R], ChangesMembers):
     def _display_name(self) -> str:
         """The name of this node in errors: it may have no id yet."""
         return f"node {self._id}" if self._seeds is None or self._id else f"node {self._seeds.name!r}"
+
+
+def _report_when_accepted(
+    groups_reference: weakref.ref[NodeGroups], driver_reference: weakref.ref[DriverHandle]
+) -> None:
+    """Poll until no replica can still reject this build, then let the other members count on this node (rule H3).
+
+    New types are checked only once a replica has caught up, which may be long after the node has connected (rule E8). A
+    deployment that counted the node before then would go on to the next machine, and lose the quorum.
+
+    Call this once the driver has passed its startup checks. The references are weak, so that the polling does not keep
+    a node alive that its program has dropped.
+    """
+    groups = groups_reference()
+    driver = driver_reference()
+    if groups is None or driver is None or driver.stopped is not None:
+        return
+    if groups.main_replica.applier.awaits_verdict or any(
+        replica.applier.awaits_verdict for _, replica in groups.all_replicas()
+    ):
+        loop = asyncio.get_running_loop()
+        loop.call_later(_ACCEPTANCE_POLL_S, _report_when_accepted, groups_reference, driver_reference)
+    else:
+        driver.set_accepted()

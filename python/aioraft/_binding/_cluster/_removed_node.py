@@ -1,4 +1,4 @@
-"""A node whose cluster has removed it sets its files aside, so that it can join as a new member. Nothing is deleted."""
+"""Moves the files of a removed node into a subfolder, so that it can rejoin as a new member. Nothing is deleted."""
 
 from __future__ import annotations
 
@@ -19,10 +19,14 @@ _FILES = (FOLDER_NAME, "log", "snapshots", "guard", "WORKING", "reserve", "FORMA
 _ASK_TIMEOUT_S = 2.0
 
 
-async def is_retired(seed: AdminClient, name: str, node_id: int, founder: int) -> bool:
-    """Whether `seed` says that it has removed this id from the cluster that has a founder of this identity."""
+async def is_retired(seed: AdminClient, name: str, node_id: int, initial_member: int) -> bool:
+    """Return whether `seed` confirms that its cluster has removed the member `node_id`.
+
+    `initial_member` is the directory identity of an initial member of the node's cluster. It keeps another cluster with
+    the same name from answering. The request has no address, so it adds no member.
+    """
     try:
-        await seed.join(name, founder, "", {"former_id": str(node_id)}, _ASK_TIMEOUT_S)
+        await seed.join(name, initial_member, "", {"former_id": str(node_id)}, _ASK_TIMEOUT_S)
     except AdminError as error:
         return error.kind == "retired" or (error.kind == "refused" and says_id_retired(error))
     finally:
@@ -30,8 +34,12 @@ async def is_retired(seed: AdminClient, name: str, node_id: int, founder: int) -
     return False
 
 
-def set_aside(data_dir: str, folder: str) -> None:
-    """Move a node's files into `folder`. That is inside the directory, which may be the root of a volume."""
+def archive_files(data_dir: str, folder: str) -> None:
+    """Move a removed node's files into `folder`, so that it starts empty. Raises `ConfigError`.
+
+    `folder` is inside the data directory, which may be the root of a volume. It ends in ".part" until the move is
+    complete.
+    """
     top = pathlib.Path(data_dir)
     partial = top / f"{folder}.part"
     try:
@@ -58,8 +66,11 @@ def set_aside(data_dir: str, folder: str) -> None:
     )
 
 
-def finish_setting_aside(data_dir: str) -> bool:
-    """Complete a `set_aside` that a crash has interrupted. Return whether files were ever set aside here."""
+def finish_archiving(data_dir: str) -> bool:
+    """Complete a `archive_files` that a crash has interrupted.
+
+    Return whether files were ever moved away here, which shows that the node has had a cluster.
+    """
     for partial in list(pathlib.Path(data_dir).glob("forgotten-*.part")):
-        set_aside(data_dir, partial.stem)
+        archive_files(data_dir, partial.stem)
     return any(pathlib.Path(data_dir).glob("forgotten-*"))

@@ -1,7 +1,8 @@
-"""The first start of a restored directory, which must not serve beside another cluster (rule M8).
+"""Checks the first start of a directory that was restored from a backup (rule M8).
 
-The node listens before it asks. So of two that start at the same time, at least one finds the other. Meanwhile the core
-refuses clients (src/io/driver/start.rs).
+It holds a new cluster, which must not serve beside another one. A marker file shows that it has not served yet. The
+node listens before it asks the other members whether they have a cluster. So of two that start at the same time, at
+least one finds the other. Meanwhile the driver refuses clients (src/io/driver/start.rs).
 """
 
 from __future__ import annotations
@@ -24,14 +25,17 @@ _MARK: Final = "RESTORED"
 
 @contextlib.contextmanager
 def marked_early(data_dir: str) -> Generator[None]:
-    """Mark an empty directory while the body waits for the backup, and restores it (rule M7).
+    """Put the marker into an empty directory while the body waits for a backup and restores it, so that no node starts
+    there with empty data (rule M7).
 
-    After an error that has left nothing else there, the mark goes again. After a kill it stays.
+    After an error that has left nothing else there, the marker is deleted. After a kill it stays.
     """
-    folder, is_marked, is_new = pathlib.Path(data_dir), False, False
+    folder = pathlib.Path(data_dir)
+    is_marked = False
+    is_new = False
     with contextlib.suppress(OSError):  # the restore says what is wrong with the directory
         is_new = ".." not in folder.parts and files.create_durably(folder, 0o777)
-        if {it.name for it in folder.iterdir()} <= {"lost+found"}:
+        if {path.name for path in folder.iterdir()} <= {"lost+found"}:
             (folder / _MARK).touch()
             is_marked = True
             files.sync_directory(folder)
@@ -39,7 +43,7 @@ def marked_early(data_dir: str) -> Generator[None]:
         yield
     except Exception:
         with contextlib.suppress(OSError):
-            if is_marked and {it.name for it in folder.iterdir()} <= {"lost+found", _MARK}:
+            if is_marked and {path.name for path in folder.iterdir()} <= {"lost+found", _MARK}:
                 (folder / _MARK).unlink()
                 if is_new:
                     folder.rmdir()
@@ -52,22 +56,27 @@ async def has_yet_to_serve(data_dir: str) -> bool:
         return False
     found = await runtime.to_thread(recorded, data_dir)
     if found is not None and found["peers"]:  # 0.2.0 has served, and left the mark
-        note_serving(data_dir)
+        clear_restore_marker(data_dir)
         return False
     return True
 
 
 def _has_mark(data_dir: str) -> bool:
+    """Return whether the directory has the marker file of a restore."""
     return pathlib.Path(data_dir, _MARK).exists()
 
 
-def note_serving(data_dir: str) -> None:
+def clear_restore_marker(data_dir: str) -> None:
+    """Delete the marker of a restore, so that later starts skip the check for another cluster."""
     pathlib.Path(data_dir, _MARK).unlink(missing_ok=True)
 
 
-async def refuse_other_cluster(data_dir: str, others: Mapping[int, str], asker: SplitBrainGuard) -> None:
-    """Raise `ConfigError` if one of the `others` has a cluster. This node has met no peer, so it is another one."""
-    answers = await asyncio.gather(*map(asker.has_cluster, others.values()))
+async def refuse_other_cluster(data_dir: str, others: Mapping[int, str], guard: SplitBrainGuard) -> None:
+    """Raise `ConfigError` if one of `others`, the other listed members, has a cluster.
+
+    The restored node has not met any peer yet, so that would be a different cluster.
+    """
+    answers = await asyncio.gather(*map(guard.has_cluster, others.values()))
     for (member, address), has_cluster in zip(others.items(), answers, strict=True):
         if has_cluster:
             raise ConfigError(

@@ -1,6 +1,7 @@
-"""What nodes of one cluster name tell each other, so that they never serve as two clusters (rules M5, M6 and M8).
+"""Lets nodes with the same cluster name find each other, so that they never serve as two clusters (rules M5, M6, M8).
 
-These are requests to join without an address, which add no member (src/core/node/admin/members.rs).
+All messages here are join requests without an address, which add no member (src/core/node/admin/members.rs). The kind
+of error in the reply shows whether the receiver has a cluster.
 """
 
 from __future__ import annotations
@@ -24,12 +25,19 @@ _WARN_EVERY_S: Final = 10.0
 
 
 class SplitBrainGuard:
-    def __init__(self, cluster: str, tls: TLS | None, advertise: str) -> None:
-        self._cluster, self._tls, self._advertise = cluster, tls, advertise
+    """Sends these requests for the node whose address is `advertise`."""
 
-    async def member_that_reached(self, founder: str) -> str | None:
-        """Return the address of a member of a living cluster, if one has reached this founder."""
-        answer = await self._send(founder, {})
+    def __init__(self, cluster: str, tls: TLS | None, advertise: str) -> None:
+        self._cluster = cluster
+        self._tls = tls
+        self._advertise = advertise
+
+    async def member_that_reached(self, initial_member: str) -> str | None:
+        """Ask the initial member at `initial_member` whether an existing cluster has announced itself there.
+
+        Return the address of the member that did, or None.
+        """
+        answer = await self._send(initial_member, {})
         return None if answer is None else answer.leader_address
 
     async def has_cluster(self, address: str) -> bool:
@@ -40,26 +48,29 @@ class SplitBrainGuard:
                 return answer is not None and answer.kind == "refused"
         return False
 
-    async def announce(self, node_id: int, founders: Sequence[str]) -> None:
-        """Tell the nodes that may run at these addresses that this node has a cluster."""
-        await asyncio.gather(*(self._send(it, {"member_id": str(node_id)}) for it in founders))
+    async def announce(self, node_id: int, initial_members: Sequence[str]) -> None:
+        """Notify the initial members that may run at these addresses of this node's cluster, so that they bootstrap no
+        other.
+        """
+        await asyncio.gather(*(self._send(address, {"member_id": str(node_id)}) for address in initial_members))
 
     async def admit_lone_directory(
         self, data_dir: str, seeds: Callable[[], Awaitable[list[str]]], must_be_empty: Sequence[str]
     ) -> None:
         """Wait until a cluster that has never had a second node may serve, and grow by the other `seeds`.
 
-        Raises `ConfigError` if one of them has a cluster, which must be another one.
+        It may once all of `must_be_empty` report that they have no cluster. Raises `ConfigError` if a seed has a
+        cluster, which must be another one.
         """
         clock = asyncio.get_running_loop().time
         warn_at = clock() + _RETRY_S
         while True:
             addresses = await seeds()
-            answers = await asyncio.gather(*(self._send(it, {}) for it in addresses))
+            answers = await asyncio.gather(*(self._send(address, {}) for address in addresses))
             kinds = {seed: answer.kind for seed, answer in zip(addresses, answers, strict=True) if answer is not None}
             if formed := [seed for seed, kind in kinds.items() if kind == "refused"]:
                 raise lone_directory_error(data_dir, f"the seed {formed[0]} belongs to another cluster")
-            if not (silent := [it for it in must_be_empty if kinds.get(it) != "forming"]):
+            if not (silent := [address for address in must_be_empty if kinds.get(address) != "forming"]):
                 return
             if clock() >= warn_at:
                 warn_at = clock() + _WARN_EVERY_S
@@ -71,7 +82,11 @@ class SplitBrainGuard:
             await asyncio.sleep(_RETRY_S)
 
     async def _send(self, address: str, metadata: dict[str, str]) -> AdminError | None:
-        """A node with a cluster answers "refused", and one without "forming"."""
+        """Send one request, and return the error that is its reply.
+
+        Its kind is "refused" from a node with a cluster, and "forming" from one without. Other kinds mean that there
+        was no such answer.
+        """
         client = AdminClient(address, cluster=self._cluster, tls=self._tls)
         try:
             await client.join(self._advertise, 0, "", metadata, _TIMEOUT_S)
@@ -83,6 +98,7 @@ class SplitBrainGuard:
 
 
 def lone_directory_error(data_dir: str, contradiction: str) -> ConfigError:
+    """Return the error for a directory with a single-node cluster, which must not serve because of `contradiction`."""
     return ConfigError(
         f"data_dir = {data_dir!r} holds a cluster that this node formed alone, for example in a run without seeds, "
         f"and {contradiction}. To join the seeds' cluster, move this directory away. To grow a cluster from its data "

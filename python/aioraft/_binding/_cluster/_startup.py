@@ -1,9 +1,10 @@
 """What a node does at its start: it binds its address, finds its place in the cluster if it has `name=`, and logs both.
 
-A node's place is its id and its initial list of members. The data directory records the id. Without such a record, the
-node asks the seeds (the addresses in `seeds=`), and a cluster that answers gives it an id. If there is no cluster yet,
-the first `bootstrap_expect` seeds, the founders, form one once they are all connected. A founder that has lost its disk
-finds the existing cluster, and joins it as a new node. So all pods in Kubernetes can have the same manifest.
+A node's *place* (`InitialMembership`) is its ID and its initial list of members. The data directory records the ID.
+Without such a record, the node asks the seeds (the addresses in `seeds=`), and a cluster that answers gives it an ID.
+If there is no cluster yet, the first `bootstrap_expect` seeds, the *initial members*, form one once they are all
+connected. An initial member that has lost its disk finds the existing cluster, and joins it as a new node. So all pods
+in Kubernetes can have the same manifest. Stored data calls the initial members "founders".
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from .._runtime import runtime
 from .._runtime._tasks import start_task
 from .._wire._admin import AdminError, Kind
 from .._wire._status import Status
-from ._removed_node import finish_setting_aside, is_retired, set_aside
+from ._removed_node import archive_files, finish_archiving, is_retired
 from ._split_brain_guard import SplitBrainGuard, lone_directory_error
 
 _log = logging.getLogger("aioraft.node")
@@ -47,6 +48,7 @@ def check_listen(listen: str | socket.socket) -> str | socket.socket:
 
 
 def _check_socket(listen: socket.socket) -> None:
+    """Raise `ConfigError` unless `listen` is an open TCP socket that is bound to a port."""
     if listen.family not in (socket.AF_INET, socket.AF_INET6) or listen.type != socket.SOCK_STREAM:
         raise ConfigError(f"listen = {safe_repr(listen)}: it must be a TCP socket over IPv4 or IPv6")
     if listen.fileno() < 0:
@@ -109,6 +111,10 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
 
 
 def _check_exposure(what: str, host: str, *, insecure: bool) -> None:
+    """Raise `ConfigError` if other machines can reach `host`, unless `insecure` allows that, as it does with TLS.
+
+    `what` names the setting in the message.
+    """
     if insecure or is_loopback(host):
         return
     raise ConfigError(
@@ -164,28 +170,34 @@ async def warn_of_missing_members(
     driver: DriverHandle, node_id: int, listed: Mapping[int, str], members: Callable[[], Collection[int]]
 ) -> None:
     """Log a warning if `listed`, the node's `members=`, has new nodes that its cluster lacks. `members=` cannot add
-    them: the cluster would stay as small as it is, while its operator counts on more copies.
+    them: the cluster would stay as small as it is, while its operator counts on more replicas.
     """
     with contextlib.suppress(RaftError):  # the node has ended
         await wait_until_leader_known(driver)
         await driver.read_barrier(None)  # the log may have changes of the members that are not applied yet
         found = members()
         # A lower id than that of a member is most likely one of a removed node.
-        missing = {it: listed[it] for it in sorted(listed) if it not in found and (len(found) == 1 or it > max(found))}
+        missing = {
+            member: listed[member]
+            for member in sorted(listed)
+            if member not in found and (len(found) == 1 or member > max(found))
+        }
         if not missing:
             return
         size = "is the only member of its cluster" if len(found) == 1 else f"is in a cluster of {len(found)} members"
-        steps = ", ".join(f"`aioraft add {address} --id {it}`" for it, address in missing.items())
+        steps = ", ".join(f"`aioraft add {address} --id {member}`" for member, address in missing.items())
+        names = " and ".join(f"node {member}" for member in missing)
         _log_node(
             logging.WARNING,
             node_id,
-            f"node {node_id} {size}, although members= also lists {' and '.join(f'node {it}' for it in missing)}: "
+            f"node {node_id} {size}, although members= also lists {names}: "
             f"members= only bootstraps a new cluster. To grow this one, start the new nodes, and run {steps}, and "
             f"`aioraft promote {' '.join(map(str, missing))}`. Delete removed nodes from members=",
         )
 
 
 def _log_node(level: int, node_id: int, message: str) -> None:
+    """Log a message with the node's ID as a structured field."""
     _log.log(level, "%s", message, extra={"aioraft": {"node": node_id}})
 
 
@@ -212,8 +224,8 @@ _NAME_BYTES_MAX = 253
 
 
 @dataclasses.dataclass(frozen=True)
-class Place:
-    """A node's id and initial members, with which its core starts."""
+class InitialMembership:
+    """A node's ID and initial list of members, with which its driver starts."""
 
     id: int
     name: str
@@ -224,25 +236,28 @@ class Place:
     is_new: bool
     """Whether the data directory does not record this id yet: it is empty, or its cluster was never formed."""
     is_final: bool
-    """Whether a cluster has given the node this place. Otherwise the node is a founder, and its place changes if it
-    finds an existing cluster."""
+    """Whether a cluster has given the node this place. Otherwise the node is about to bootstrap a cluster as an initial
+    member, and its place changes if it finds an existing one.
+    """
 
 
 class Seeds:
     """Asks the seeds for a node's place in the cluster."""
 
     def __init__(self, name: str, seeds: list[str], expect: int, advertise: str, cluster: str, config: Config) -> None:
+        """The first `expect` of `seeds` are the initial members. `advertise` is this node's own address."""
         self.name = name
         self.advertise = advertise
         self._cluster = cluster
         self._config = config
         self._tls = config.tls
-        self._one_cluster = SplitBrainGuard(cluster, config.tls, advertise)
+        self._split_brain_guard = SplitBrainGuard(cluster, config.tls, advertise)
         self._founders = dict(enumerate(seeds[:expect], start=1))
+        """The addresses of the initial members, by the IDs that they get when they bootstrap the cluster."""
         self._other_seeds = [seed for seed in seeds if not is_same_address(seed, advertise)]
         self.is_seed = len(self._other_seeds) < len(seeds)
         self.known_version = 1
-        """That of the node's state machine."""
+        """The highest state machine version that this build supports. A cluster at a higher one rejects the node."""
         self._members: list[str] = []
         """Addresses of members, which are asked too: the cluster may have lost all its seeds."""
         self._cluster_exists = False
@@ -250,12 +265,14 @@ class Seeds:
         self._last_errors: dict[str, str] = {}
         self._logged: set[tuple[str, str]] = set()
 
-    async def find(self, data_dir: str | None, *, joins_anew: bool = False) -> Place:
-        """Return this node's place: from its data directory, from a cluster, or among the founders. With `joins_anew`,
-        a directory whose node was removed does not count.
+    async def find(self, data_dir: str | None, *, rejoins: bool = False) -> InitialMembership:
+        """Return this node's place: from its data directory, from a cluster, or as an initial member.
+
+        With `rejoins`, the data of a node that the cluster has removed is moved away first, so that it joins as a
+        new member.
         """
-        if joins_anew and data_dir is not None:
-            await self._set_aside_if_removed(data_dir)
+        if rejoins and data_dir is not None:
+            await self._archive_if_removed(data_dir)
         stored = None if data_dir is None else await self._recorded_place(data_dir)
         if stored is not None and stored.is_final:
             return stored
@@ -264,13 +281,15 @@ class Seeds:
         identity = runtime.random.getrandbits(128) if stored is None else stored.identity
         place = await self._ask_all(identity)
         if place is None and not self._cluster_exists:
-            place = self._founder_place(identity)
+            place = self._initial_member_place(identity)
         if place is None:
             place = await self._join(identity)
         is_recorded = stored is not None and stored.id == place.id
         return dataclasses.replace(place, is_new=not is_recorded)
 
-    async def wait_for_leader_or_new_place(self, driver: DriverHandle, place: Place) -> Place | None:
+    async def wait_for_leader_or_new_place(
+        self, driver: DriverHandle, place: InitialMembership
+    ) -> InitialMembership | None:
         """Wait until `driver`, which was started with `place`, knows a leader, and return None. If an existing cluster
         first gives the node another id, return that place instead.
         """
@@ -290,49 +309,64 @@ class Seeds:
             await _cancel_and_wait([leader_wait, joining])
 
     def also_ask(self, members: Iterable[str | None]) -> None:
-        """Ask at these addresses as at the seeds."""
+        """Add members' addresses to those that are asked for a place, because the cluster may have lost all
+        its seeds.
+        """
         for address in filter(None, members):
             with contextlib.suppress(ConfigError):  # it is from the network
                 if not is_same_address(address, self.advertise) and address not in self._members:
                     self._members.append(address)
 
-    async def remind_founders(self, status: weakref.WeakMethod[Callable[[], Status]]) -> None:
-        """While this node votes and no founder is connected, tell them of the cluster (rule M5). The core dials only
-        members, and a founder may return after its removal. `status` is weak so that a dropped node still ends.
-        """
-        founders = list(self._founders.values())
-        if not founders or self._founder_id() is not None:
-            return
-        while (read := status()) is not None:
-            now, read = read(), None
-            if now.votes and not any(it.connected and it.address in founders for it in now.peers):
-                await self._one_cluster.announce(now.id, founders)
-            await asyncio.sleep(min(self._config.election_timeout, 1))  # less than founders listen
+    async def remind_initial_members(self, status: weakref.WeakMethod[Callable[[], Status]]) -> None:
+        """While this node votes and no initial member is connected, keep announcing the cluster to their addresses
+        (rule M5).
 
-    async def _set_aside_if_removed(self, data_dir: str) -> None:
-        """Ask the seeds before the log is replayed: afterwards, the state machine could not begin again."""
-        self._cluster_exists |= await runtime.to_thread(finish_setting_aside, data_dir)
+        Otherwise removed initial members that return with empty disks could bootstrap a second cluster, because the
+        driver dials only current members. `status` is weak so that a dropped node still ends.
+        """
+        initial_members = list(self._founders.values())
+        if not initial_members or self._initial_member_id() is not None:
+            return
+        while (read_status := status()) is not None:
+            current = read_status()
+            read_status = None
+            if current.votes and not any(peer.connected and peer.address in initial_members for peer in current.peers):
+                await self._split_brain_guard.announce(current.id, initial_members)
+            await asyncio.sleep(
+                min(self._config.election_timeout, 1)
+            )  # initial members listen for longer before they bootstrap
+
+    async def _archive_if_removed(self, data_dir: str) -> None:
+        """Move the node's data away if a seed confirms that the cluster has removed this member.
+
+        This must happen before the log is replayed: afterwards, the state machine could not begin again.
+        """
+        self._cluster_exists |= await runtime.to_thread(finish_archiving, data_dir)
         found = await runtime.to_thread(recorded, data_dir)
         if found is None or found["cluster"] != self._cluster or not found["founders"]:
             return
-        founder = int(found["founders"][0]["identity"], 16)
+        initial_member = int(found["founders"][0]["identity"], 16)
         seeds = [AdminClient(seed, cluster=self._cluster, tls=self._tls) for seed in await self._addresses()]
-        if any(await asyncio.gather(*(is_retired(seed, self.name, found["id"], founder) for seed in seeds))):
+        if any(await asyncio.gather(*(is_retired(seed, self.name, found["id"], initial_member) for seed in seeds))):
             await self.give_up_place(data_dir)
 
     async def give_up_place(self, data_dir: str | None) -> None:
-        """Let `find` ask for a new place, and never found a cluster: this node was removed from one."""
+        """Move a removed node's data away, so that `find` asks for a new place, and never bootstraps a cluster."""
         self._cluster_exists = True
         if data_dir is not None and (found := await runtime.to_thread(recorded, data_dir)) is not None:
-            await runtime.to_thread(set_aside, data_dir, f"forgotten-{found['id']}-{found['identity'][:8]}")
+            await runtime.to_thread(archive_files, data_dir, f"forgotten-{found['id']}-{found['identity'][:8]}")
 
     async def _addresses(self) -> list[str]:
-        """Return the addresses to ask. The name of a seed that is not a founder may stand for several nodes."""
+        """Return the addresses to ask for a place: the other seeds, resolved by `_resolve`, and the known members."""
         resolved = await asyncio.gather(*map(self._resolve, self._other_seeds))
         addresses = dict.fromkeys(itertools.chain(*resolved, self._members))
-        return [it for it in addresses if not is_same_address(it, self.advertise)]
+        return [address for address in addresses if not is_same_address(address, self.advertise)]
 
     async def _resolve(self, seed: str) -> list[str]:
+        """Return all addresses of a seed whose DNS name stands for several nodes; otherwise only the seed itself.
+
+        The name of an initial member always stands for one node.
+        """
         if self._tls is not None or seed in self._founders.values():  # a certificate is checked against the name
             return [seed]
         try:
@@ -343,28 +377,45 @@ class Seeds:
         addresses = [f"[{at[0]}]:{at[1]!s}" if ":" in str(at[0]) else f"{at[0]}:{at[1]!s}" for *_, at in found]
         return addresses if len(addresses) > 1 else [seed]
 
-    def _founder_place(self, identity: int) -> Place | None:
-        """Return this node's place among the founders, if it is one of them."""
-        if (node_id := self._founder_id()) is None:
+    def _initial_member_place(self, identity: int) -> InitialMembership | None:
+        """Return this node's place as an initial member of a new cluster; None if it is not an initial member."""
+        if (node_id := self._initial_member_id()) is None:
             return None
         if len(self._founders) == 1 and not self._config.join_only:
             _log.info("%s", f"{self.name!r} will form cluster {self._cluster!r} alone: bootstrap_expect = 1")
-        return Place(node_id, self.name, dict(self._founders), identity, is_new=True, is_final=False)
+        return InitialMembership(node_id, self.name, dict(self._founders), identity, is_new=True, is_final=False)
 
-    def _founder_id(self) -> int | None:
-        return next((it for it, address in self._founders.items() if is_same_address(address, self.advertise)), None)
+    def _initial_member_id(self) -> int | None:
+        """Return the ID that this node has as an initial member, which is its position in the seeds; None if it is not
+        one.
+        """
+        return next(
+            (node_id for node_id, address in self._founders.items() if is_same_address(address, self.advertise)), None
+        )
 
     async def _admit_lone_directory(self, data_dir: str) -> None:
-        """Rule M6: of several such directories only that of the first founder serves, even in a partition, because
-        each waits until the founders before it have turned out to be empty.
+        """Wait until a directory that holds a single-node cluster may serve and grow. Raises `ConfigError` if it must
+        not.
+
+        Several seeds may have such a directory, from earlier runs without seeds. Each waits until the initial members
+        before it have turned out to be empty, so only the first one serves, even in a network partition (rule M6).
         """
-        own = self._founder_id() or 0
+        own = self._initial_member_id() or 0
         if self._founders and not own:
             raise lone_directory_error(data_dir, "it is not among the seeds that bootstrap the cluster")
-        before = [at for it, at in self._founders.items() if it < own or (it > own and self._config.join_only)]
-        await self._one_cluster.admit_lone_directory(data_dir, self._addresses, before)
+        before = [
+            address
+            for node_id, address in self._founders.items()
+            if node_id < own or (node_id > own and self._config.join_only)
+        ]
+        await self._split_brain_guard.admit_lone_directory(data_dir, self._addresses, before)
 
-    async def _recorded_place(self, data_dir: str) -> Place | None:
+    async def _recorded_place(self, data_dir: str) -> InitialMembership | None:
+        """Return the place that `data_dir` records; None if it has no record.
+
+        Raises `ConfigError` if it belongs to a cluster with another name. For a single-node cluster, this first waits
+        for `_admit_lone_directory`.
+        """
         found = await runtime.to_thread(recorded, data_dir)
         if found is None:
             return None
@@ -378,10 +429,16 @@ class Seeds:
         node_id = found["id"]
         members = self._founders if node_id in self._founders else self._members_with_self(node_id, self._founders)
         is_final = found["stage"] != "unformed"
-        return Place(node_id, self.name, dict(members), int(found["identity"], 16), is_new=False, is_final=is_final)
+        return InitialMembership(
+            node_id, self.name, dict(members), int(found["identity"], 16), is_new=False, is_final=is_final
+        )
 
-    async def _join(self, identity: int, *, is_listening: bool = False) -> Place:
-        """Ask the seeds repeatedly, until a cluster gives a place to the data directory with this `identity`."""
+    async def _join(self, identity: int, *, is_listening: bool = False) -> InitialMembership:
+        """Ask the seeds repeatedly, until a cluster gives a place to the data directory with this `identity`.
+
+        `is_listening` says that this node's driver already runs. A member that has announced its cluster to the driver
+        is then asked too.
+        """
         delays = itertools.chain(_RETRY_DELAYS_S, itertools.repeat(_RETRY_DELAYS_S[-1]))
         clock = asyncio.get_running_loop().time
         warn_at = clock() + _WARN_EVERY
@@ -397,11 +454,13 @@ class Seeds:
                 )
             await asyncio.sleep(next(delays))
             if is_listening:
-                self.also_ask([await self._one_cluster.member_that_reached(self.advertise)])
+                self.also_ask([await self._split_brain_guard.member_that_reached(self.advertise)])
         return place
 
-    async def _ask_all(self, identity: int) -> Place | None:
-        """Ask all seeds once for a place for the data directory with this `identity`."""
+    async def _ask_all(self, identity: int) -> InitialMembership | None:
+        """Ask all seeds concurrently for a place for the directory with this `identity`. Return the first one given, or
+        None.
+        """
         requests = [start_task(self._ask(seed, identity)) for seed in await self._addresses()]
         try:
             for answer in asyncio.as_completed(requests):
@@ -411,7 +470,12 @@ class Seeds:
             await _cancel_and_wait(requests)
         return None
 
-    async def _ask(self, seed: str, identity: int) -> Place | None:
+    async def _ask(self, seed: str, identity: int) -> InitialMembership | None:
+        """Ask one seed to add this node to its cluster. Return the node's place, or None if the seed refuses or is
+        down.
+
+        Raises `FatalError` if the cluster needs a newer state machine version than this build supports.
+        """
         client = AdminClient(seed, cluster=self._cluster, tls=self._tls)
         try:
             node_id, members = await client.join(
@@ -424,16 +488,20 @@ class Seeds:
             return None
         finally:
             client.give_up()  # the answer is not needed any more
-        return Place(
+        return InitialMembership(
             node_id, self.name, self._members_with_self(node_id, members), identity, is_new=True, is_final=True
         )
 
     def _members_with_self(self, node_id: int, members: dict[int, str]) -> dict[int, str]:
-        # Omit a former member whose address is now this node's own: it must not be dialled.
+        """Return the addresses by ID with which the driver starts: `members`, and this node under `node_id`."""
+        # Omit a previous member whose address is now this node's own: it must not be dialled.
         others = {other: address for other, address in members.items() if not is_same_address(address, self.advertise)}
         return {**others, node_id: self.advertise}
 
     def _record_refusal(self, seed: str, error: AdminError) -> None:
+        """Learn from a seed's error whether a cluster exists and where its leader is. Log each kind of error once per
+        seed.
+        """
         self._cluster_exists |= error.kind in _FORMED_CLUSTER_ERRORS
         self.also_ask([error.leader_address])
         self._last_errors[seed] = str(error)
@@ -444,27 +512,32 @@ class Seeds:
 
 
 async def _cancel_and_wait(tasks: Sequence[asyncio.Task[Any]]) -> None:
+    """Cancel the tasks and wait until they have ended, discarding their errors."""
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def founder_count(seeds: object, given: int | None) -> int | None:
-    """Return `bootstrap_expect` for `Node.join`; None for a node that only joins."""
+    """Return `bootstrap_expect` with its default: 3, or None with a single seed, through which the node only joins."""
     return 3 if given is None and len(_as_list(seeds)) != 1 else given
 
 
-def is_among_founders(name: str, seeds: Sequence[str], expect: int | None, advertise: str | None) -> bool:
+def is_initial_member(name: str, seeds: Sequence[str], expect: int | None, advertise: str | None) -> bool:
     """Whether a node is one of the seeds that form the cluster. The arguments must have passed `check_seeds`."""
     if expect is None:
         return False
     own_address = _own_address(name, seeds, advertise)
-    return any(is_same_address(own_address, founder) for founder in seeds[:expect])
+    return any(is_same_address(own_address, initial_member) for initial_member in seeds[:expect])
 
 
 def check_seeds(
     name: object, seeds: object, expect: object, *, advertise: str | None, listen: object, cluster: str, config: Config
 ) -> Seeds:
+    """Check the arguments of a node that gets its ID from seeds, and return its `Seeds`. Raises `ConfigError`.
+
+    `expect` is `bootstrap_expect`. It may be None with a single seed: the node then only joins.
+    """
     missing = [
         what for what, given in (("name", name), ("seeds", seeds), ("bootstrap_expect", expect)) if given is None
     ]
@@ -500,10 +573,14 @@ def check_seeds(
 
 
 def _as_list(seeds: object) -> list[str]:
+    """Return the argument `seeds` as a list; an empty one if it is a string or no sequence, which `check_seeds`
+    rejects.
+    """
     return [] if isinstance(seeds, str) or not isinstance(seeds, Sequence) else list(cast("Sequence[str]", seeds))
 
 
 def _own_address(name: str, seeds: Sequence[str], advertise: str | None) -> str:
+    """Return this node's address: `advertise`, or else the seed whose host name or first label is `name`."""
     if advertise is not None:
         return advertise
     for seed in seeds:
@@ -516,7 +593,11 @@ def _own_address(name: str, seeds: Sequence[str], advertise: str | None) -> str:
 
 
 def _address_of_this_host(seed: str, listen: object) -> str:
-    """Return `listen` if it names a host, or else this machine's address, by default with the seed's port."""
+    """Return the address to advertise for a node that only joins. Raises `ConfigError` if none can be inferred.
+
+    It is `listen` if that names a reachable host. Otherwise it is this machine's IP address, with the port of `listen`
+    or of `seed`.
+    """
     _, port = parse_address("listen", listen if isinstance(listen, str) else seed, least_port=0)
     with contextlib.suppress(ConfigError):
         check_reachable("listen", listen)
@@ -529,9 +610,11 @@ def _address_of_this_host(seed: str, listen: object) -> str:
 
 
 def is_same_address(one: str, other: str) -> bool:
+    """Return whether two "host:port" addresses differ at most in spelling. Names are not resolved."""
     return _canonical(one) == _canonical(other)
 
 
 def _canonical(address: str) -> tuple[str, int]:
+    """Return the normalized host and the port of an address, for comparison."""
     host, port = parse_address("an address", address)
     return canonical_host(host), port

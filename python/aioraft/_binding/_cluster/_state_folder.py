@@ -1,4 +1,4 @@
-"""`StateFolder`: the folder in which a state machine keeps its database (rule D6)."""
+"""Creates and locks the folder in which a state machine with `folder=True` keeps its database (rule D6)."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from .._system import files
 FOLDER_NAME: Final = "state-machine"
 
 _LOCK_NAME: Final = "state-machine.lock"
-"""The node's own lock comes too late: the core takes it, and needs the position in the database for its start."""
+"""The node's own lock comes too late: the driver takes it, and needs the position in the database for its start."""
 
 _LOCK_ATTEMPTS: Final = 20
-_LOCK_PAUSE_S: Final = 0.05
-"""A node that has stopped by itself tells its callers a moment before it gives up the folder."""
+_LOCK_RETRY_S: Final = 0.05
+"""The time between attempts. A node that stops by itself notifies its callers a moment before it unlocks the folder."""
 
 _log: Final = logging.getLogger("aioraft.node")
 
@@ -32,12 +32,18 @@ class StateFolder:
     """Only one state machine at a time has the folder, from its `open_folder` until its `close_folder`."""
 
     def __init__(self, machine: StateMachine[Any], path: pathlib.Path, release: weakref.finalize[..., Any]) -> None:
-        """Made by `open_state_folder`. `release` unlocks or deletes the folder, also if the node is never closed."""
-        self.machine, self.path, self.release = machine, path, release
+        """Made by `open_state_folder`. `release` unlocks or deletes the folder, even if the node is never closed."""
+        self.machine = machine
+        self.path = path
+        self.release = release
         self.is_open = True
 
     def close(self) -> None:
-        """The node calls no other method of its state machine after this. Raises nothing, and may be repeated."""
+        """Call the state machine's `close_folder`, then unlock or delete the folder. Raises nothing, and may be
+        repeated.
+
+        The node calls no other method of its state machine after this.
+        """
         if not self.is_open:
             return
         self.is_open = False
@@ -50,20 +56,27 @@ class StateFolder:
 
 
 async def open_state_folder(machine: StateMachine[Any], data_dir: str | None) -> StateFolder:
-    """Raises `ConfigError` if the folder is in use or cannot be made, and `FatalError` if `open_folder` raises."""
+    """Create and lock the folder in `data_dir`, or a temporary one for None, and pass it to `machine.open_folder`.
+
+    Raises `ConfigError` if the folder is in use or cannot be made, and `FatalError` if `open_folder` raises.
+    """
     if data_dir is None:
         return open_temporary_folder(machine)
     path = pathlib.Path(data_dir, FOLDER_NAME)
-    return _open(machine, path, weakref.finalize(machine, runtime.close_file, await _create_and_lock(data_dir, path)))
+    lock = await _create_and_lock(data_dir, path)
+    return _open(machine, path, weakref.finalize(machine, runtime.close_file, lock))
 
 
 def open_temporary_folder(machine: StateMachine[Any]) -> StateFolder:
-    """Raises `FatalError` if `open_folder` raises."""
+    """Give `machine` a temporary folder, which is deleted on close. Raises `FatalError` if `open_folder` raises."""
     path = pathlib.Path(tempfile.mkdtemp(prefix="aioraft-"))
     return _open(machine, path, weakref.finalize(machine, shutil.rmtree, path, True))
 
 
 def _open(machine: StateMachine[Any], path: pathlib.Path, release: weakref.finalize[..., Any]) -> StateFolder:
+    """Pass `path` to `machine.open_folder`, and return the open folder. If that raises, `release` the
+    folder at once.
+    """
     release.atexit = False  # a forked child would delete its parent's folder at its own exit
     folder = StateFolder(machine, path, release)
     runtime.note_state_folder(folder)
@@ -78,6 +91,9 @@ def _open(machine: StateMachine[Any], path: pathlib.Path, release: weakref.final
 
 
 async def _create_and_lock(data_dir: str, path: pathlib.Path) -> int:
+    """Create the folder `path`, and return the descriptor that holds its lock. Raises `ConfigError` if it
+    stays in use.
+    """
     try:
         files.create_durably(path.parent)
         files.create_durably(path)
@@ -88,7 +104,7 @@ async def _create_and_lock(data_dir: str, path: pathlib.Path) -> int:
                 return lock
             except BlockingIOError:
                 runtime.close_file(lock)
-            await asyncio.sleep(_LOCK_PAUSE_S)
+            await asyncio.sleep(_LOCK_RETRY_S)
     except OSError as error:
         raise ConfigError(f"data_dir = {data_dir!r}: {error}: use a directory that this user can write to") from error
     raise ConfigError(

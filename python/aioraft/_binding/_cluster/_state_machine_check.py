@@ -1,4 +1,8 @@
-"""Keeps a node without a state machine from starting in the data directory of one (rule D7)."""
+"""Keeps a node without a state machine from starting in a data directory that belongs to one (rule D7).
+
+Such a node would discard the state machine's commands. The directory's `MachineRecord` says whether it has a state
+machine. Where that is not conclusive, the log and the snapshot are searched for traces of one.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +15,10 @@ from .._runtime import runtime
 from ._state_folder import FOLDER_NAME
 
 
-class MachineCheck:
-    """Create it before the core opens the directory."""
+class StateMachineCheck:
+    """The check for one start of a node. Create it before the driver opens the directory, and so creates a
+    log there.
+    """
 
     def __init__(self, data_dir: str, *, has_machine: bool) -> None:
         self._data_dir = data_dir
@@ -32,13 +38,21 @@ class MachineCheck:
             raise FatalError(reason, False) from MachineMissing(reason)
 
     def record_start(self) -> None:
-        """Call this once the node has restored its state: a refused build must not lock out the previous one."""
+        """Update the directory's `MachineRecord` after a successful start. Raises `FatalError` if that fails.
+
+        Call this only once the node has restored its state: a rejected build must not lock out the previous one.
+        """
         try:
             self._next_record().write(self._data_dir)
         except OSError as error:
             raise FatalError(f"cannot write {FILE_NAME} in {self._data_dir}: {error}", False) from error
 
     def _next_record(self) -> MachineRecord:
+        """Return the record to store after this start.
+
+        A state machine is `REQUIRED` if the directory began with it. On an existing log it is only `ADDED`, so that its
+        deployment can still be rolled back.
+        """
         record = MachineRecord.read(self._data_dir)
         if record is MachineRecord.REQUIRED:
             return record
@@ -48,7 +62,10 @@ class MachineCheck:
         return record if record is MachineRecord.NONE else MachineRecord.UNDECIDED
 
     async def _needs_machine(self) -> bool:
-        """A snapshot that contains a state machine's data needs no check here, because restoring it fails."""
+        """Return whether the directory's record, log or snapshot shows that it belongs to a state machine.
+
+        A snapshot that contains a state machine's data needs no check here, because restoring it fails.
+        """
         record = MachineRecord.read(self._data_dir)
         if record is MachineRecord.REQUIRED:
             return True

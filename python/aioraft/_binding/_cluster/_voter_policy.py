@@ -1,4 +1,6 @@
-"""`voters=`, `zone=`, `priority=` and `forget_after=`. They reach the core, and the other members, as keys of the
+"""The settings that decide which members vote, and how a closing node hands its votes over.
+
+`voters=`, `zone=`, `priority=` and `forget_after=` reach the driver, and the other members, as reserved keys of the
 node's metadata (src/core/engine/membership/policy.rs).
 """
 
@@ -32,6 +34,8 @@ _FORGET_AFTER_MAX_S = 1e9
 
 
 class PolicySettings(TypedDict, total=False):
+    """The arguments of `Node` that decide which members vote, lead and are removed."""
+
     voters: int | None
     zone: str | None
     priority: int | None
@@ -47,7 +51,7 @@ def check_policy(
     forget_after: object,
     is_seed: bool,
 ) -> dict[str, str]:
-    """Return what these arguments add to the application's `metadata`. Raises `ConfigError`."""
+    """Check these arguments of `Node`, and return the keys that they add to its `metadata`. Raises `ConfigError`."""
     for key in _KEYS:
         if key in (metadata or {}):
             raise ConfigError(f'the key "{key}" in metadata is reserved: leave it out')
@@ -73,21 +77,31 @@ def check_policy(
 
 
 @dataclasses.dataclass(slots=True, kw_only=True)
-class Standing:
-    """What a node tells its cluster at each start of its core, and when it closes. A worker may change that."""
+class MembershipIntent:
+    """What a node announces to its cluster: its metadata at each start, and what becomes of its votes when it closes.
+
+    The worker that runs the node may change these fields.
+    """
 
     metadata: dict[str, str] | None
     hands_over: bool
     """Whether the cluster chooses its voters, and so takes this node's votes before it closes."""
     leaves: bool
+    """Whether the node leaves the cluster permanently when it closes."""
     lends_vote: bool = False
+    """Whether the leader may demote the node when it closes, until it returns (rule V7)."""
 
     @property
     def drain(self) -> str | None:
+        """The node's drain (`aioraft drain`), which moves its votes to other members before a shutdown.
+
+        It is "closes" if the node may return, "leaves" if it will not, and None if the node is not drained.
+        """
         return (self.metadata or {}).get(_DRAIN_KEY)
 
     @drain.setter
     def drain(self, drain: str | None) -> None:
+        """Set or remove the drain in the metadata, so that the next driver starts with it."""
         metadata = self.metadata or {}
         if drain is not None:
             self.metadata = {**metadata, _DRAIN_KEY: drain}
@@ -95,8 +109,11 @@ class Standing:
             self.metadata = {key: value for key, value in metadata.items() if key != _DRAIN_KEY} or None
 
     async def hand_over(self, driver: DriverHandle, node_id: int, timeout: float) -> None:
-        """Wait until other members have taken the votes. The node closes in any case, so a failure is only logged."""
-        what = "may still be a member" if self.leaves else ("may still be a voter")
+        """Wait until other members have taken this closing node's votes, if its settings call for that.
+
+        The node closes in any case, so a failure is only logged.
+        """
+        what = "may still be a member" if self.leaves else "may still be a voter"
         try:
             if self.leaves or self.lends_vote or self.hands_over:
                 await driver.hand_over(self.leaves, self.lends_vote, timeout)

@@ -1,10 +1,18 @@
-"""Locks, elections, timers and shards. All are built on `Log.claim`, and `aioraft.coordination` has their public names.
+"""Locks, elections, timers, presence and shards. `aioraft.coordination` exports their public names.
 
-| module | what |
+All are built on `Log.claim`. A *claim* is one request for a named lock in the cluster's lock table, first waiting and
+then holding it under a lease.
+
+| module | what it does |
 |---|---|
-| `_calls` | the methods of nodes, groups and clients that return them |
-| `_lock`, `_cross_loop_lock` | locks, semaphores and elections; holds a lock for another event loop |
-| `_timer`, `_schedules`, `_last_ticks` | timers; when they tick; how long their last tick is kept |
-| `_presence`, `_shards`, `_share_joining` | `Node.present`; `Node.share`; admits a process to a share |
-| `_drop_in` | classes for frameworks that take locks and elections as plug-ins |
+| `_calls` | has the methods of nodes, groups and clients that return these objects |
+| `_lock` | implements locks, semaphores and elections |
+| `_drop_in` | wraps them for frameworks that take locks and elections as plug-ins |
+| `_cross_loop_lock` | holds a blocking node's lock for a task in another event loop |
+| `_timer` | implements `Node.every` and `Node.cron` |
+| `_schedules` | computes when a timer ticks |
+| `_last_ticks` | decides how long the cluster keeps a timer's last tick |
+| `_presence` | implements `Node.present` and `Node.presence` |
+| `_shards` | implements `Node.share` |
+| `_share_joining` | keeps a crashing process from joining a share many times |
 """

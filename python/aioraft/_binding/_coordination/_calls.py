@@ -238,11 +238,9 @@ class CoordinationCalls:
         `time_limit`: the number of seconds after which a handler call is cancelled and counted as failed. `value`: what
         `owner` returns for this process, as for `present`. See `CoordinationCalls` for common behavior and errors.
         """
-        share, what, group = (
-            Share(self._running_log, name, shards, Handler(run, "a shard", time_limit), value, ttl),
-            f"the share {name!r}",
-            self._log.id.group,
-        )
+        share = Share(self._running_log, name, shards, Handler(run, "a shard", time_limit), value, ttl)
+        what = f"the share {name!r}"
+        group = self._log.id.group
         self._running_log()
         if any((worker.what, worker.group) == (what, group) for worker in self._loops.workers):
             raise ConfigError(f"this node or client already participates in {what}: call share() once")
@@ -270,19 +268,24 @@ class CoordinationCalls:
         return await self._log.holders(None, limit)
 
     async def _current_holders(self, name: str) -> list[LockHolder]:
+        """Return the holders of a lock name after a read barrier, so that every earlier grant is included."""
         await self._log.barrier(self._log.config.read_timeout)
         return await self._log.holders(name, LISTED_MAX)
 
     def _timer(self, name: str, schedule: Schedule, missed: Missed, ttl: Duration) -> Timer:
+        """Check the arguments that `every` and `cron` share, and return their timer."""
         if missed not in ("skip", "run"):
             raise ConfigError(f"missed = {safe_repr(missed)}: it must be 'skip' or 'run'")
         return Timer(self._running_log(), check_name(name), schedule, missed=missed, ttl=check_ttl(ttl))
 
     def _running_log(self) -> Log:
-        """Raises if the node or client has stopped, is closed or is closing."""
+        """Return the log in which locks are claimed. Raises if the node or client has stopped, is closed or
+        is closing.
+        """
         self._log.running_driver()
         return self._log
 
     @property
     def _loops(self) -> Loops:
+        """The background loops of the node or client. All its groups share them."""
         return self._log.id.home

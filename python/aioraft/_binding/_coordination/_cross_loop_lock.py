@@ -1,4 +1,8 @@
-"""`Holder`: holds a lock of a blocking node for a task of another event loop."""
+"""Holds a lock of a blocking (`aioraft.sync`) node for a task in another event loop.
+
+Such a node has an event loop of its own, in which its locks must be entered. The *body* is the application's code
+inside the `async with` of a `DistributedLock`, which runs in the application's loop.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +17,16 @@ from .._runtime._tasks import start_task
 from ._lock import Grant, Lock
 
 
-class Holder:
-    """A task in the node's loop stays inside the `async with`, and passes its cancellation on to the real body."""
+class CrossLoopLock:
+    """One acquisition of such a lock.
+
+    A task in the node's loop stays inside the lock's `async with`, and passes its cancellation on to the real body.
+    """
 
     def __init__(self, node: SyncCalls, lock: Lock) -> None:
         """Begin to wait for the lock. Call this in the task of the body."""
-        self._node, self._lock = node, lock
+        self._node = node
+        self._lock = lock
         self.body = CancelScope(f"the lock {lock.name!r}")
         self._loop = asyncio.get_running_loop()
         self._granted: asyncio.Future[Grant] = self._loop.create_future()
@@ -28,6 +36,7 @@ class Holder:
         ignore_failure(self._task)
 
     async def enter(self) -> Grant:
+        """Wait until the lock is granted, and return the grant. From then on, a loss of the lock cancels the body."""
         ends: list[asyncio.Future[Any]] = [self._granted, self._task]
         try:
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
@@ -41,7 +50,10 @@ class Holder:
         return self._granted.result()
 
     async def leave(self, kind: type[BaseException] | None) -> None:
-        """Release the lock. An exception of the body takes precedence over the loss of the lock."""
+        """Release the lock after the body has ended with an exception of type `kind`, or None.
+
+        Raises `LockLostError` if the lock was lost, but an exception of the body takes precedence.
+        """
         was_cancelled = self.body.leave(kind)
         post_to(self._node, self._has_left.set)
         await asyncio.wait([self._task])
@@ -49,6 +61,9 @@ class Holder:
             self._task.result()
 
     async def _hold(self, _: object) -> None:
+        """In the node's loop: acquire the lock, pass the grant and any loss to the body's loop, and hold it until the
+        body ends.
+        """
         async with self._lock as grant:
             self._loop.call_soon_threadsafe(self._granted.set_result, grant)
             try:

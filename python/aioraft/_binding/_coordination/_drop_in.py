@@ -14,11 +14,11 @@ from .._log._claims import DEFAULT_TTL
 from .._runtime._sync_adapter import SyncCalls, on_loop_of, unwrapped
 from .._runtime._tasks import start_task
 from ._calls import CoordinationCalls
-from ._cross_loop_lock import Holder
+from ._cross_loop_lock import CrossLoopLock
 from ._lock import Grant, Lock
 
 _log: Final = logging.getLogger("aioraft.locks")
-_PAUSE_S: Final = 1.0
+_RETRY_S: Final = 1.0
 """How long a `LeaderElection` waits after an error before it enters the election again."""
 
 
@@ -58,7 +58,8 @@ class DistributedLock(Lock):
             lambda: unwrapped(node)._running_log(), "lock", name, permits=1, ttl=ttl, timeout=timeout, note=note
         )
         self._node = node
-        self._holders: list[Holder] = []
+        self._holders: list[CrossLoopLock] = []
+        """With a blocking node: the acquisitions that have been entered and not left."""
 
     async def __aenter__(self) -> Grant:
         """Wait in the queue until the lock is granted; see `Node.lock`."""
@@ -66,7 +67,7 @@ class DistributedLock(Lock):
             return await super().__aenter__()
         lock = Lock(self._get_log, "lock", self._name, permits=1, ttl=self._ttl, timeout=self._timeout, note=self._note)
         lock._lost_error = self._lost_error
-        holder = Holder(self._node, lock)
+        holder = CrossLoopLock(self._node, lock)
         grant = await holder.enter()
         self._holders.append(holder)
         return grant
@@ -77,7 +78,7 @@ class DistributedLock(Lock):
         """Release the lock, as `Lock` does."""
         if not isinstance(self._node, SyncCalls):
             return await super().__aexit__(kind, error, trace)
-        holder = next((it for it in self._holders if it.body.is_current_task), self._holders[-1])
+        holder = next((held for held in self._holders if held.body.is_current_task), self._holders[-1])
         self._holders.remove(holder)
         await holder.leave(kind)
 
@@ -120,7 +121,8 @@ class LeaderElection:
 
     def __init__(self, node: CoordinationCalls | SyncCalls, name: str, *, ttl: Duration = DEFAULT_TTL) -> None:
         """Takes the arguments of `Node.election`. The election begins with `start`. `node` may be a blocking node."""
-        self._node, self._ttl = node, as_seconds(ttl)
+        self._node = node
+        self._ttl = as_seconds(ttl)
         self._election = unwrapped(node).election(name, ttl)
         self._tasks: list[LeaderTask] = []
         self._started: list[LeaderTask] = []
@@ -160,7 +162,8 @@ class LeaderElection:
 
         If a task cannot be stopped, the others are stopped anyway, and its exception is raised at the end.
         """
-        campaign_task, self._campaign_task = self._campaign_task, None
+        campaign_task = self._campaign_task
+        self._campaign_task = None
         if campaign_task is None:
             return
         try:
@@ -173,11 +176,13 @@ class LeaderElection:
             await asyncio.wait([campaign_task])
 
     async def _lead(self, node: CoordinationCalls) -> None:
+        """Wait until this process is elected, then stay the leader until it is cancelled or the leadership is lost."""
         self._election = node.election(self._election.name, self._ttl)  # after a fork, `node` is another one
         async with self._election:
             await asyncio.get_running_loop().create_future()
 
     async def _campaign(self) -> None:
+        """Enter the election again after each loss or error, until `stop` cancels this or the node ends."""
         while True:
             try:
                 await on_loop_of(self._node, self._lead)
@@ -186,9 +191,10 @@ class LeaderElection:
             except LockLostError:
                 pass
             except RaftError as error:
-                _log.warning("this node enters the election %r again in %g s: %s", self._election.name, _PAUSE_S, error)
-                await asyncio.sleep(_PAUSE_S)
+                _log.warning("this node enters the election %r again in %g s: %s", self._election.name, _RETRY_S, error)
+                await asyncio.sleep(_RETRY_S)
 
     def _check_not_started(self) -> None:
+        """Raise `RaftError` between `start` and `stop`."""
         if self._campaign_task is not None:
             raise RaftError(f"the election {self._election.name!r} is already started")

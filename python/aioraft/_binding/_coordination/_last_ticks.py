@@ -1,7 +1,7 @@
-"""How long the cluster keeps the last tick of a timer, and what that tells operators. Times are in nanoseconds.
+"""How long the cluster keeps the last tick of a timer, and how a listing derives the next tick from that.
 
-The cluster stores no schedule, but the time to keep a tick is made from it. So every replica knows when the next tick
-is due, also once no process runs the timer.
+The cluster stores no schedule, only the last tick and its retention time, which is computed from the schedule. So every
+replica can tell when the next tick is due, even once no process runs the timer. Times are in nanoseconds.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ _KEEP_LONG_NS: Final = 30 * 86_400 * SECOND_NS
 
 
 def interval_ns(schedule: Schedule) -> int:
+    """Return the time between a schedule's next two ticks. For `cron` it varies, so this is only a sample."""
     due = schedule.after(runtime.wall_ns())
     return schedule.after(due) - due
 
@@ -34,8 +35,11 @@ def keep_ns(schedule: Schedule, *, runs_missed: bool) -> int:
 
 
 def mark_of(schedule: Schedule, last: int) -> int:
-    """Return the fraction of a second that `cron` adds to `keep_ns`, because its intervals vary: twice the seconds to
-    the next tick, and 1 if `last` is only the timer's beginning.
+    """Return the nanoseconds that a `cron` timer adds to `keep_ns`, to encode when its tick after `last` is due.
+
+    Its intervals vary, so `last_and_next` could not compute that otherwise. The value is twice the seconds to the next
+    tick, plus 1 if `last` is not a tick but the time at which the timer began. It is 0 for an `every` timer, or if it
+    does not fit into a second.
     """
     if schedule.is_replicated or not last:
         return 0
@@ -45,14 +49,20 @@ def mark_of(schedule: Schedule, last: int) -> int:
 
 
 def last_and_next(kind: str, last: int, keep: int) -> tuple[int | None, int | None]:
-    """Reverse `keep_ns` and `mark_of`. The `cron` of a former release has no mark, and so no known next tick."""
+    """Return a timer's last and next tick, each None if unknown, from its stored tick and retention time.
+
+    This reverses `keep_ns` and `mark_of`. A `cron` timer of an earlier release has no mark, and so no known next tick.
+    """
     if not last or not keep:
         return last or None, None
     if kind != Interval.kind:
         last -= last % SECOND_NS
         seconds, is_beginning = divmod(keep % SECOND_NS, 2)
         return None if is_beginning else last, last + seconds * SECOND_NS if seconds else None
-    short, long = keep - _KEEP_NS, (keep - _KEEP_LONG_NS) // 2
+    short = keep - _KEEP_NS
+    long = (keep - _KEEP_LONG_NS) // 2
     # From an interval of a month on, both are possible. The tick has a digest of the right one.
-    fitting = (it for it in (long, short) if it > 0 and not Interval(it / 1e9).is_edited_since(last))
+    fitting = (
+        interval for interval in (long, short) if interval > 0 and not Interval(interval / 1e9).is_edited_since(last)
+    )
     return last, last + next(fitting, long if long > 0 else short)

@@ -1,4 +1,8 @@
-"""`Lock`: lets a limited number of nodes run the body of an `async with`. `Election`: one node leads under a name."""
+"""Locks, semaphores and elections.
+
+Each `async with` makes a *claim*: a request in the cluster's lock table, which waits and then holds the lock under a
+lease. The code inside the `async with` is the *body*, which is cancelled if the lease is lost.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ class Grant:
     """A held lock, as `async with` returns it: its fencing token, and whether it was lost."""
 
     def __init__(self, name: str, claim: Claim, body: CancelScope) -> None:
-        """`claim` must hold the lock."""
+        """`claim` must hold the lock. `body` cancels the code inside the `async with`."""
         self._name = name
         self._claim = claim
         self._body = claim.body = body
@@ -67,9 +71,11 @@ class Grant:
         return f"<aioraft.Grant {self._name!r} token={self.token}{' lost' if self.lost else ''}>"
 
     def _on_lost(self) -> None:
+        """Cancel the body, because its lease is lost and another node may get the lock."""
         self._body.cancel(f"{self._claim.what} is lost")
 
     def _give_up(self) -> None:
+        """Cancel the body for `Election.resign`. The lock is released when the body has exited."""
         self._body.cancel(f"{self._claim.what} was given up")
 
 
@@ -140,11 +146,17 @@ class Lock:
         await self._leave(kind, error)
 
     async def _leave(self, kind: type[BaseException] | None, error: BaseException | None) -> bool:
-        """Release the lock. Return whether the body was cancelled by `Election.resign`."""
+        """Release the lock after a body that ended with `error`, of type `kind`. Raises `LockLostError` as `__aexit__`
+        does.
+
+        Return whether the body was cancelled by `Election.resign`, in which case the election suppresses that
+        cancellation.
+        """
         # Usually the grant of the current task. But an exit stack may be closed by another task than the one that
         # filled it.
-        own = [it for it in self._grants if it._body.is_current_task] if len(self._grants) > 1 else None
-        self._grants.remove(grant := (own or self._grants)[-1])
+        own = [entered for entered in self._grants if entered._body.is_current_task] if len(self._grants) > 1 else None
+        grant = (own or self._grants)[-1]
+        self._grants.remove(grant)
         was_cancelled = grant._body.leave(kind)
         await grant._claim.release()
         if grant._claim.is_lost and (was_cancelled or kind is None):
@@ -211,7 +223,7 @@ class Election:
     """
 
     def __init__(self, log: Callable[[], Log], name: str, *, ttl: Duration, note: str | None = None) -> None:
-        """`ttl` is in seconds."""
+        """`log` returns the running log of the node, client or group. `ttl` is in seconds."""
         self._get_log = log
         self._lock = Lock(log, _ELECTION_KIND, name, permits=1, ttl=ttl, timeout=None, note=note)
         self._has_left = asyncio.Event()
@@ -259,11 +271,12 @@ class Election:
         """
         checked = Handler(handler, "the grant", time_limit)
 
-        async def step(worker: LoopTask) -> None:
+        async def step(loop_task: LoopTask) -> None:
+            """Wait to be elected, call the handler once, then back off so that another process can lead."""
             with contextlib.suppress(LockLostError):  # the loss is logged already
                 async with self as grant:
-                    await worker.call(checked, grant, lambda: grant._claim.is_lost)
-            await worker.pause()
+                    await loop_task.call(checked, grant, lambda: grant._claim.is_lost)
+            await loop_task.pause()
 
         loops, group = self._get_log().id
         await loops.run(f"the election {self.name!r}", group, step)

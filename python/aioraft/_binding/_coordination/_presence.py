@@ -1,4 +1,8 @@
-"""Which processes are alive. A presence is a claim on a name without a limit, whose note carries a value."""
+"""Presence: the list of the processes that are alive under a name.
+
+Each process holds a *claim* (a leased entry in the cluster's lock table) on a lock with unlimited permits. The claim's
+`note`, a text that operators see, carries the process's value as JSON.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ class Present:
 
 
 def note_of(value: object) -> str:
-    """Return the note that carries a value, and tells operators who has given it. Raises `ConfigError`."""
+    """Return the lock note that carries `value` as JSON, followed by this machine and process. Raises `ConfigError`."""
     try:
         text = json.dumps(value, ensure_ascii=False, allow_nan=False)
         size_bytes = len(text.encode())
@@ -54,7 +58,10 @@ def note_of(value: object) -> str:
 
 
 def value_of(holder: LockHolder) -> Any:
-    """Undo `note_of`. None if the note is lost, as in a snapshot of the first release."""
+    """Return the value that `note_of` has put in a holder's note.
+
+    None if the note is lost, as in a snapshot of the first release.
+    """
     with contextlib.suppress(ValueError):
         return json.JSONDecoder().raw_decode(holder.note)[0]
 
@@ -62,10 +69,15 @@ def value_of(holder: LockHolder) -> Any:
 async def announce(
     log: Log, kind: str, name: str, note: str, ttl: float, timeout: float | None = None
 ) -> tuple[Claim, asyncio.Event]:
-    """Return a new presence, and an event that is set when it must be made again."""
+    """Make this process present under "KIND:NAME". Return the claim, and an event that is set when it must be replaced.
+
+    That is when its lease is lost, or when the group replica through which it was made is moving to another node.
+    """
     claim = await log.claim(f"the {kind} {name!r}", f"{kind}:{name}", _NO_LIMIT, ttl, timeout, note)
     is_over = asyncio.Event()
-    claim.is_idle, claim.on_lost, claim.on_diverted = True, is_over.set, is_over.set
+    claim.is_idle = True
+    claim.on_lost = is_over.set
+    claim.on_diverted = is_over.set
     if claim.claims.is_diverted:
         is_over.set()
     return claim, is_over
@@ -78,6 +90,7 @@ class Attendance:
     def __init__(
         self, log: Callable[[], Log], name: str, value: object, *, ttl: Duration, timeout: Duration | None
     ) -> None:
+        """`log` returns the running log of the node, client or group. See `Node.present` for the other arguments."""
         self._get_log = log
         self._name = check_name(name)
         self._note = note_of(value)
@@ -94,7 +107,7 @@ class Attendance:
             raise ReentrantCallError(f"the presence {self._name!r} is already entered: call present() again")
         self._is_entered = True
         try:
-            self._keeping = start_task(self._keep(await self._announce(self._timeout)))
+            self._restoring = start_task(self._restore_when_lost(await self._announce(self._timeout)))
         except BaseException:
             self._is_entered = False
             raise
@@ -102,30 +115,33 @@ class Attendance:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        """End the presence, and stop restoring it."""
         self._is_entered = False
-        self._keeping.cancel()
+        self._restoring.cancel()
         await self._claim.release()
 
     async def _announce(self, timeout: float | None) -> asyncio.Event:
+        """Make a new claim for this presence, and return the event that is set when it must be replaced."""
         self._log = self._get_log()
         self._claim, is_over = await announce(self._log, _KIND, self._name, self._note, self._ttl, timeout)
         return is_over
 
-    async def _keep(self, is_over: asyncio.Event) -> None:
+    async def _restore_when_lost(self, is_over: asyncio.Event) -> None:
+        """Restore the presence each time its claim is lost or must move, until this is cancelled or the node ends."""
         while await is_over.wait():
-            former = self._claim
+            previous = self._claim
             try:
-                if former.is_lost:
-                    former.claims.drop(former)
+                if previous.is_lost:
+                    previous.claims.drop(previous)
                 is_over = await self._log.wait(lambda: self._announce(None))
-                _log.info("this process is present as %r again%s", self._name, former.cause)
+                _log.info("this process is present as %r again%s", self._name, previous.cause)
             except ProposalError as error:
                 _log.warning("this process is not present as %r, and will retry: %s", self._name, error)
                 await asyncio.sleep(_RETRY_S)
             except (NodeClosedError, FatalError):
                 return
             finally:
-                former.claims.drop(former)  # when a copy moves, the process stays present throughout
+                previous.claims.drop(previous)  # when a replica moves, the process stays present throughout
 
 
 @methods_with_failure_backoff
@@ -164,9 +180,11 @@ class PresenceChanges(AsyncIterator[list[Present]]):
     """The iterator of `Presence.watch`. A slow consumer receives only the latest list. It ends when the node closes."""
 
     def __init__(self, log: Log, name: str) -> None:
+        """`name` is the full name in the lock table, with the prefix "presence:"."""
         self._log = log
         self._name = name
         self._seen: tuple[int, ...] | None = None
+        """The tokens at the last change, by which the log detects the next one."""
         self._last: list[LockHolder] | None = None
 
     def __aiter__(self) -> PresenceChanges:
@@ -177,12 +195,14 @@ class PresenceChanges(AsyncIterator[list[Present]]):
         try:
             while True:
                 self._seen, holders = await self._log.list_after_change(self._name, self._seen)
-                last, self._last = self._last, holders
-                if last is None or [it.token for it in last] != [it.token for it in holders]:
+                last = self._last
+                self._last = holders
+                if last is None or [holder.token for holder in last] != [holder.token for holder in holders]:
                     return _present(holders)
         except NodeClosedError:
             raise StopAsyncIteration from None
 
 
 def _present(holders: list[LockHolder]) -> list[Present]:
+    """Convert the holders of a presence lock into the public `Present` records."""
     return [Present(holder.holder, holder.token, value_of(holder)) for holder in holders]

@@ -1,4 +1,9 @@
-"""`Timer`: ticks for the whole cluster, each of which one node handles. All times are in nanoseconds."""
+"""Timers: ticks for the whole cluster, each of which one node handles. All times are in nanoseconds.
+
+Each timer has a lock, on which every process makes a *claim* (a leased request in the cluster's lock table). The holder
+sleeps until a tick is due, and then *claims the tick*: it asks the cluster to store that time as the timer's last tick,
+which succeeds only once for each time. A `_Record` is the holder's view of such a stored tick.
+"""
 
 from __future__ import annotations
 
@@ -50,16 +55,17 @@ class _Record:
 
     If the wall clock is set back, the timer therefore continues in a new record, under another name, until the clock
     has reached that last tick again. Ticks that have run must not run again. So each new tick carries a number,
-    `covered_s`: all ticks in that many seconds before the former record's last tick have run. The number is stored in
+    `covered_s`: all ticks in that many seconds before the previous record's last tick have run. The number is stored in
     the nanoseconds of the tick's time, because `cron` ticks at whole seconds. In the first record they are `marked`.
     """
 
     def __init__(self, claim: Claim) -> None:
         self.claim = claim
         self.last = 0
+        """The last claimed tick as the cluster stores it; 0 if there is none."""
         self.has_checked_schedule = False
         self.previous_last = 0
-        """The last tick of the former record, if this is a new one."""
+        """The last tick of the previous record, if this is a new one."""
 
 
 class Tick:
@@ -74,7 +80,7 @@ class Tick:
     """
 
     def __init__(self, timer: Timer, claim: Claim, at: int, token: int, scheduled: int) -> None:
-        """`at` identifies the tick in its record. `at` and `scheduled` are in nanoseconds."""
+        """`at` is the tick as its record stores it, and `scheduled` is when it was due. Both are in nanoseconds."""
         self._timer = timer
         self._claim = claim
         self._at = at
@@ -105,6 +111,7 @@ class Tick:
         return f"<aioraft.Tick {self._timer.name!r} token={self._token} scheduled={self.scheduled}>"
 
     async def __aenter__(self) -> Tick:
+        """Begin the work of this tick. From now on, a loss of the timer's lock cancels the body."""
         if self._is_entered:
             raise RuntimeError("a tick can be entered once: iterate over its timer for the next one")
         self._is_entered = True
@@ -142,7 +149,7 @@ class Timer(AsyncIterator[Tick]):
         self._has_waiter = False
         self._body: CancelScope | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
-        self._now = (0, 0)  # replicated time, and this machine's clock at that moment
+        self._now = (0, 0)  # cluster time, and this machine's clock at that moment
         # Set by `_record_run`: the tick since which this node has run all ticks, and wall-clock time minus `steady_ns`.
         self._unbroken_run: tuple[int, int] | None = None
         # For `aioraft.testing.advance`:
@@ -173,16 +180,17 @@ class Timer(AsyncIterator[Tick]):
         if self._has_waiter or self._body is not None:
             raise ReentrantCallError(f"another task uses the timer {self._name!r}: create one per task")
 
-        async def step(worker: LoopTask) -> None:
+        async def step(loop_task: LoopTask) -> None:
+            """Wait for one tick, and call the handler inside it."""
             if (tick := await anext(self, None)) is None:
                 raise NodeClosedError(f"the node of the timer {self._name!r} is closed")
-            call = worker.prepare(checked, lambda: tick._claim.is_lost)
-            worker.work = "a call"
+            call = loop_task.prepare(checked, lambda: tick._claim.is_lost)
+            loop_task.work = "a call"
             try:
                 async with tick:
                     await call.run(tick)
             finally:
-                worker.work = None
+                loop_task.work = None
             if call.error is not None:  # the fault may be this process's, so the next one in line gets the timer
                 self._release_idle()
 
@@ -223,6 +231,11 @@ class Timer(AsyncIterator[Tick]):
             self._has_waiter = False
 
     async def _next(self) -> Tick:
+        """Acquire the timer's lock if necessary, then sleep until a tick is due, claim it, and return it.
+
+        An unfinished tick that must run again comes first. Raises `LockLostError` if the lock is lost, or must be
+        released so that a group's replica can move.
+        """
         if not self._records:
             self._is_lost.clear()
             unfinished = await self._open_record(f"{self._schedule.kind}:{self._name}", 0)
@@ -230,7 +243,7 @@ class Timer(AsyncIterator[Tick]):
                 return unfinished
         while True:
             if self._records and self._records[0].claim.claims.is_diverted:
-                raise self._lost_error()  # between two ticks, so that the copy can move and no tick is lost
+                raise self._lost_error()  # between two ticks, so that the replica can move and no tick is lost
             if self._is_time_stale:
                 self._is_time_stale = False
                 await self._claim_tick(self._records[0], 0)
@@ -246,7 +259,10 @@ class Timer(AsyncIterator[Tick]):
                     return Tick(self, record.claim, due, token, self._scheduled(due))
 
     async def _open_record(self, lock: str, covered_s: int) -> Tick | None:
-        """Acquire the lock of a record; return its last tick if that must run again."""
+        """Wait for the lock `lock`, and add its record. Return the record's last tick if that must run again.
+
+        `covered_s` is only for a record that is opened after the clock was set back: see `_Record`.
+        """
         claim = await self._log.claim(f"the timer {self._name!r}", lock, 1, self._ttl, None, default_note())
         claim.is_idle = True  # until a tick begins
         record = _Record(claim)
@@ -265,17 +281,25 @@ class Timer(AsyncIterator[Tick]):
         return None
 
     async def _skip_ticks_before_edit(self, record: _Record) -> None:
-        """A time at which this schedule was not in use yet is no missed tick."""
-        schedule, is_new, record.has_checked_schedule = self._schedule, not record.has_checked_schedule, True
-        if is_new and record.last and schedule.is_edited_since(record.last):
+        """If the schedule was edited since the record's last tick, store the present as a finished tick. Done once per
+        record.
+
+        Otherwise times at which the new schedule was not in use yet would count as missed ticks.
+        """
+        schedule = self._schedule
+        is_first_check = not record.has_checked_schedule
+        record.has_checked_schedule = True
+        if is_first_check and record.last and schedule.is_edited_since(record.last):
             now = self._now[0] - MILLISECOND_NS if schedule.is_replicated else self._time()
             if not schedule.is_replicated or schedule.after(record.last) < now:
                 await self._claim_tick(record, schedule.marked(now), is_done=True)
 
     async def _claim_tick(self, record: _Record, at: int, *, is_done: bool = False) -> tuple[int, bool]:
-        """Claim the tick `at` if it is due. Return the token of the last claimed tick, and whether it is done.
+        """Claim the tick `at` if it is due, and update `record.last`. Return the last tick's token, and whether it is
+        done.
 
-        `is_done` marks the tick `at` as done at once, because there is no work to do.
+        With 0 for `at`, this only reads the last tick and the cluster time. `is_done` marks the tick as done at once,
+        because there is no work to do. Raises `LockLostError`.
         """
         claim = record.claim
         while not claim.is_lost:
@@ -286,14 +310,18 @@ class Timer(AsyncIterator[Tick]):
                     claim.number, at, self._schedule.is_replicated, is_done, self._keep_ns + mark
                 )
             except AppliedWithoutResultError:
-                continue  # no other node can have claimed the tick, so a repeated command only returns the result
+                continue  # no other node can have claimed the tick, so a retry only returns the result
             self._now = (now, runtime.steady_ns())
             if record.last == expected or mark == mark_of(self._schedule, record.last):
                 return token, was_done  # otherwise this is a new holder, which has only now learnt the last tick
         raise self._lost_error()
 
     def _next_due(self) -> tuple[_Record, int]:
-        """Return the record in which to claim the next tick, and that tick."""
+        """Return the record in which to claim the next tick, and that tick as the record stores it.
+
+        That is the first record, except after the clock was set back: then it is the newest one whose next tick has not
+        already run in the record before it.
+        """
         for previous, record in reversed(list(itertools.pairwise(self._records))):
             covered_s = record.last % SECOND_NS
             due = self._tick_after(record.last)
@@ -302,15 +330,26 @@ class Timer(AsyncIterator[Tick]):
         return self._records[0], self._schedule.marked(self._tick_after(self._records[0].last))
 
     def _tick_after(self, last: int) -> int:
+        """Return the tick to claim after `last`: the next one if missed ticks run, or else the newest that is due.
+
+        Without a last tick, it is the present time.
+        """
         if not last:
             return self._time()
         return self._schedule.after(last) if self._runs_missed else self._schedule.newest(last, self._time())
 
     def _scheduled(self, at: int) -> int:
+        """Return when the stored tick `at` was due. For `cron`, this drops the data that is encoded in its fraction of
+        a second.
+        """
         return at if self._schedule.is_replicated else at // SECOND_NS * SECOND_NS
 
     def _time(self) -> int:
-        """Return the current time of the schedule, as far as it is known here."""
+        """Return the current time on the schedule's clock.
+
+        For `cron` it is the wall clock, corrected by this node's skew and by the time that tests have skipped. For
+        `every` it is the cluster time of the last reply, plus the time since.
+        """
         if not self._schedule.is_replicated:
             skipped = skipped_ns(self._log.id.home) if calendars else 0
             return runtime.wall_ns() - self._claims.clock_ahead_ns() + skipped
@@ -338,8 +377,10 @@ class Timer(AsyncIterator[Tick]):
     # Corrections of the wall clock
 
     async def _follow_wall_clock(self) -> Tick | None:
-        """If the last tick is ahead of the wall clock, continue in a new record. Return that record's last tick if it
-        must run again.
+        """If the wall clock was set back behind the last tick, continue in a new record, and drop records that are no
+        longer needed.
+
+        Return the new record's last tick if it must run again.
         """
         if self._schedule.is_replicated:
             return None
@@ -360,21 +401,29 @@ class Timer(AsyncIterator[Tick]):
         return None
 
     def _record_run(self, due: int) -> None:
-        """Remember the first tick of this node's unbroken series of ticks. A forward jump of the wall clock ends it."""
+        """Remember since which tick this node has run all ticks, now that it has claimed `due`.
+
+        If the clock is set back later, those ticks must not run again. A forward jump of the wall clock skips ticks, so
+        it begins a new series.
+        """
         epoch = self._time() - runtime.steady_ns()
-        first = (
-            due
-            if self._unbroken_run is None or epoch > self._unbroken_run[1] + _AHEAD_MAX_NS
-            else self._unbroken_run[0]
-        )
+        first = due
+        if self._unbroken_run is not None:
+            previous_first, previous_epoch = self._unbroken_run
+            if epoch <= previous_epoch + _AHEAD_MAX_NS:
+                first = previous_first
         self._unbroken_run = (first, epoch)
 
     def _lost_error(self) -> LockLostError:
+        """Return the error that makes `__anext__` release its locks and wait in the queue again."""
         return LockLostError(f"the timer {self._name!r} was taken over by another node")
 
     # The work at a tick
 
     def _begin(self, claim: Claim, body: CancelScope) -> None:
+        """Register the body of a tick that is being entered, so that a loss of the lock cancels it, even an earlier
+        loss.
+        """
         self._set_idle_timeout(None)
         self._body = body
         claim.is_idle = False
@@ -382,11 +431,18 @@ class Timer(AsyncIterator[Tick]):
             self._on_lost()
 
     async def _end(self, claim: Claim, at: int, kind: type[BaseException] | None) -> bool:
-        body, self._body = self._body, None
+        """Finish the tick `at`, whose body has ended with an exception of type `kind`, or None.
+
+        Mark it as done in the cluster, unless it was cancelled or the lock is lost. Keep the lock only after a normal
+        end. Return whether the timer itself has cancelled the body, so that `Tick` suppresses that cancellation.
+        """
+        body = self._body
+        self._body = None
         was_cancelled = body is not None and body.leave(kind)
         if not claim.is_lost:
             claim.is_idle = True
-        continues, self._is_finishing = False, True
+        continues = False
+        self._is_finishing = True
         try:
             # If the lock is lost, the tick belongs to the next node, which may be working on it by now.
             if not claim.is_lost and (kind is None or issubclass(kind, Exception)):
@@ -405,6 +461,9 @@ class Timer(AsyncIterator[Tick]):
     # The lock behind the timer
 
     def _on_lost(self) -> None:
+        """Handle the loss of the timer's lock: wake a sleeping `__anext__`, and cancel a running body, or else release
+        the locks.
+        """
         self._is_lost.set()
         if self._body is not None:
             self._body.cancel(f"the timer {self._name!r} was taken over by another node")
@@ -439,11 +498,15 @@ class Timer(AsyncIterator[Tick]):
                 self._claims.loop.call_soon_threadsafe(record.claim.give_up)  # garbage is collected on any thread
 
     def _release(self) -> None:
+        """Release the locks of all records, so that another node takes over. The next `__anext__` waits in the queue
+        again.
+        """
         self._unbroken_run = None
         while self._records:
             self._drop_last_record()
 
     def _drop_last_record(self) -> None:
+        """Remove the newest record, and release its lock without waiting for the result."""
         claim = self._records.pop().claim
         claim.claims.drop(claim)
 

@@ -1,11 +1,11 @@
 """Measures the memory of this process, and exchanges that with the other voters (rule B1 in docs/internals.md).
 
-| module | what |
+| module | what it does |
 |---|---|
-| `_system` | the limits that the operating system sets, and what counts against them |
-| `_process` | how much of the tightest limit is left: for the state, for a moment, and for reads |
-| `_budget` | a node's `Budget`: exchanges these figures with its peers, and admits commands |
-| `_dead_letter_counts` | a count for the status, which goes along with the reports of the `Budget` |
+| `_system` | reads the operating system's memory limits, and the usage that counts against them |
+| `_process` | computes how much of the tightest limit is left for the state, for temporary use, and for reads |
+| `_budget` | exchanges these figures with the peers, and admits only commands that fit on every voter |
+| `_dead_letter_counts` | counts dead-lettered jobs for the node's status, on the budget's timer |
 
 Every node reports its memory. Only the objects layer has commands that ask the `Budget` for some.
 """

@@ -1,10 +1,12 @@
-"""`Budget`: admits a command only if every voter has memory for it (rule B1).
+"""Admits a command only if every voter has memory for it (rule B1).
 
 Each node reports its *capacity* to its peers: the size of the state for which it has memory. Unlike free memory, the
-capacity is also right for a voter that has not applied the latest entries yet.
+capacity is also right for a voter that has not applied the latest entries yet. A member's *room* is its capacity minus
+its state. The *common* logs are those that every node replicates: the main log, and groups without `replicas=`.
 
 All members admit commands at the same time, by the same reports. So each keeps its commands *in flight*, admitted but
-not applied yet, within its share of the room that is left.
+not applied yet, within its *share*: the room divided by the number of connected members. A *promise* tracks a command
+in flight that no local task awaits, such as a client's.
 """
 
 from __future__ import annotations
@@ -60,7 +62,7 @@ _ALLOWANCE_BYTES: Final = 4 << 20
 """Small commands may take this much before the figures are renewed."""
 
 _IDLE_INTERVAL_S: Final = 1.0
-"""The core also takes the reports as heartbeats of the event loop (the watchdogs in src/core/node/health)."""
+"""The driver also takes the reports as heartbeats of the event loop (the watchdogs in src/core/node/health)."""
 _BUSY_INTERVAL_S: Final = 0.2
 """The time between two reports; the shorter one while the state changes, or a voter is short of memory."""
 
@@ -80,7 +82,7 @@ _log: Final = logging.getLogger("aioraft.node")
 
 
 class Size(NamedTuple):
-    """The size of tables."""
+    """The size of the tables in which replicated objects keep their data."""
 
     rows: int = 0
     content_bytes: int = 0
@@ -89,6 +91,7 @@ class Size(NamedTuple):
 
     @property
     def state_bytes(self) -> int:
+        """The memory that these tables take: their keys and values, and the overhead of each row."""
         return self.content_bytes + self.rows * ROW_BYTES
 
 
@@ -104,20 +107,25 @@ class Need(NamedTuple):
     can_wait: bool = False
     """Whether it waits for the commands in flight, if they may take the memory."""
     ends_job: bool = False
+    """Whether it finishes a queue's job. Such a command may exceed the limits a little: see `_JOBS_SHARE`."""
 
 
 class Recording(Protocol):
-    """The journal of one log, while it keeps earlier states."""
+    """The journal of one log, while it keeps earlier states. `past_bytes` is the memory that they take."""
 
     past_bytes: int
 
-    def free(self, size_bytes: int) -> None: ...
+    def free(self, size_bytes: int) -> None:
+        """Discard about `size_bytes` of the oldest recorded states."""
+        ...
 
 
 class Counted(HasQueues, Protocol):
-    """The objects of one log: the cluster's own, or that of a group."""
+    """The replicated objects of one log, whose size the budget counts: the main log's, or a group's."""
 
-    def size(self) -> Size: ...
+    def size(self) -> Size:
+        """Return the current total size of the log's objects."""
+        ...
 
     def parts(self) -> dict[str, int]:
         """Return the `Size.state_bytes` of each object, by its name in a message."""
@@ -126,15 +134,21 @@ class Counted(HasQueues, Protocol):
 
 @dataclasses.dataclass(slots=True)
 class _Member:
+    """What this node knows of one member's memory, which may be its own."""
+
     memory: MemoryStatus
     """Its last report."""
     votes: bool
     capacity_max_bytes: int = 0
     """The highest capacity that it has reported since it connected."""
     absent_since: float | None = None
+    """The loop time at which the member was first found disconnected, or without a report; None while it reports."""
 
     def mark_absent(self, now: float) -> None:
-        """From now on its highest capacity counts: a restart frees what the rest of its process has taken."""
+        """Record that the member has stopped reporting, and assume its highest capacity from now on.
+
+        It will probably restart, which frees what the rest of its process has taken.
+        """
         spare_bytes = self.memory.spare_bytes + self.capacity_max_bytes - self.memory.capacity_bytes
         self.memory = dataclasses.replace(self.memory, capacity_bytes=self.capacity_max_bytes, spare_bytes=spare_bytes)
         self.absent_since = now
@@ -153,6 +167,7 @@ class Budget:
         self.past_bytes = 0
         """What the `UndoLog` of each log keeps, together. That has a limit of its own."""
         self.pasts: dict[Recording, None] = {}
+        """The journals that keep earlier states, as an ordered set."""
         self.taken_bytes = self.ended_bytes = 0
         """The sums of all admitted commands, and of those that are no longer in flight."""
         self.allowance_bytes = 0
@@ -166,7 +181,9 @@ class Budget:
         self.refusals = dict(self.NO_REFUSALS)
         self.turn = asyncio.Lock()
         """Held by the call that waits for room, so that calls keep their order."""
-        self._id, self._core, self._config = node_id, driver, config
+        self._id = node_id
+        self._driver = driver
+        self._config = config
         self._loop = asyncio.get_running_loop()
         self._sizes: dict[Counted, Size] = {}
         self._rows = self._state_bytes = self._common_bytes = 0
@@ -180,12 +197,13 @@ class Budget:
         """Likewise for the whole state."""
         self._largest: str | None = None
         """Kept until the next report: a node may have thousands of groups, and of refusals."""
-        self._failed_jobs = DeadLetterCounts(driver)
+        self._dead_letter_counts = DeadLetterCounts(driver)
         self._on_report = on_report
         self._gauge = Gauge()
         self._members: dict[int, _Member] = {}
         """This node, and the peers that have reported."""
         self._shares = 2
+        """Into how many shares each member's room is divided."""
         self._was_busy = self._is_short = False
         self._measured_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
@@ -196,13 +214,15 @@ class Budget:
     # Commands
 
     def judge(self, what: str, need: Need, voters: Callable[[], Container[int]]) -> bool:
-        """Return whether a command may be proposed now. Raises `MemoryLimitError` if a voter has no room for it.
+        """Return whether a command with this `need` may be proposed now. `what` names the command in errors.
 
-        With False, there may be room once the commands in flight are applied, or the peers have reported again.
-        `voters` returns the voters of the command's log. It is called only if some member lacks room.
+        False means that there may be room once the commands in flight are applied, or the peers have reported again.
+        Raises `MemoryLimitError` if a voter has no room, and waiting would not help or is not allowed. `voters` returns
+        the voters of the command's log. It is called only if some member lacks room.
         """
         self.renew(measures=need.growth_bytes + need.transient_bytes > UNCHECKED_BYTES)
-        may_go, counted = True, None
+        may_go = True
+        counted = None
         for node_id, member in self._members.items():
             excess = self._excess(node_id, member, need)
             refusal = excess[1] if excess else self._shortage(node_id, member, need)
@@ -219,11 +239,13 @@ class Budget:
         return may_go
 
     def count_refusal(self, error: MemoryLimitError) -> None:
+        """Count a refused command in `Metrics.limits`, under the limit that it has exceeded."""
         self.refusals[error._limit] += 1
 
     def promise(self, commands: list[bytes], sizes: list[int]) -> None:
         """Count each command as in flight, with its size in bytes, until an entry with its data is applied."""
-        promises, expiry = self.promises, self._loop.time() + _PROMISE_S
+        promises = self.promises
+        expiry = self._loop.time() + _PROMISE_S
         self.taken_bytes += sum(sizes)
         for key, size_bytes in zip(map(hash, commands), sizes, strict=True):
             if size_bytes:
@@ -239,6 +261,9 @@ class Budget:
                     del promises[key]
 
     def _never_fits(self, member: _Member, need: Need) -> bool:
+        """Return whether a command is too large for a member even with an empty state, so that deleting data would not
+        help.
+        """
         memory = member.memory
         return (
             need.value_bytes > memory.limit_bytes // _VALUE_SHARE
@@ -247,8 +272,13 @@ class Budget:
         )
 
     def _excess(self, node_id: int, member: _Member, need: Need) -> tuple[str, str] | None:
-        """Return which fixed limit of a member a command exceeds, and how. Free memory would not help it."""
-        memory, state_bytes = member.memory, self._state_of(member, self._common_bytes)
+        """Return the name of the fixed limit of a member that a command exceeds, and a message; None if it exceeds
+        none.
+
+        The fixed limits are the size of one value, and `Config.max_state_bytes`. Free memory does not help with them.
+        """
+        memory = member.memory
+        state_bytes = self._state_of(member, self._common_bytes)
         if need.value_bytes > (most := memory.limit_bytes // _VALUE_SHARE):
             return "memory", (
                 f"one of its values takes about {format_bytes(need.value_bytes)} when decoded, and node {node_id} "
@@ -263,8 +293,11 @@ class Budget:
         return None
 
     def _shortage(self, node_id: int, member: _Member, need: Need) -> str | None:
-        """Return why a member has no memory for a command, even without the commands in flight."""
-        memory, state_bytes = member.memory, self._state_of(member, self._common_bytes)
+        """Return why a member has no memory for a command, even without the commands in flight; None if it
+        has enough.
+        """
+        memory = member.memory
+        state_bytes = self._state_of(member, self._common_bytes)
         limit = _limit_text(memory)
         if need.growth_bytes:
             needed_bytes = _lasting_bytes(need, memory)
@@ -283,8 +316,9 @@ class Budget:
         return None
 
     def _has_share(self, node_id: int, member: _Member, need: Need) -> bool:
-        """Whether a command fits this node's share of a member's room, beside the commands in flight."""
-        memory, in_flight_bytes = member.memory, self.taken_bytes - self.ended_bytes
+        """Return whether a command, together with those in flight, fits this node's share of a member's room."""
+        memory = member.memory
+        in_flight_bytes = self.taken_bytes - self.ended_bytes
         if not need.growth_bytes:
             return not in_flight_bytes or in_flight_bytes * self._shares + need.transient_bytes <= memory.spare_bytes
         state_bytes = self._newest_state_of(node_id, member)
@@ -296,26 +330,33 @@ class Budget:
         return state_bytes + needed_bytes <= _widened(memory.capacity_bytes, need)
 
     def _may_free_memory(self, member: _Member) -> bool:
-        """Whether so much was deleted lately that a member's next reports may show more memory."""
+        """Return whether so much was deleted recently that a member's next reports may show more room, so a command
+        should wait.
+        """
         deleted_bytes = max(size for _, size in self._recent_sizes) - self._state_bytes
         return member.absent_since is None and deleted_bytes > member.memory.limit_bytes // 64
 
     def _state_of(self, member: _Member, common_bytes: int) -> int:
-        """Return the size of a member's state once the logs that all nodes have are of this size."""
+        """Return the size that a member's state has once its common logs have the size `common_bytes`."""
         return member.memory.state_bytes - member.memory.common_bytes + common_bytes
 
     def _newest_state_of(self, node_id: int, member: _Member) -> int:
         """Return the size of a member's state with everything that any member is known to have applied."""
-        return self._state_of(member, self._newest_common_bytes) + (
-            0 if node_id == self._id else self._unreported_bytes
-        )
+        unreported_bytes = 0 if node_id == self._id else self._unreported_bytes
+        return self._state_of(member, self._newest_common_bytes) + unreported_bytes
 
     def _absence_hint(self, node_id: int, member: _Member) -> str:
+        """Return the part of a refusal that explains why an absent member still counts; empty if the member
+        is present.
+        """
         if member.absent_since is None:
             return ""
         return f"; node {node_id} is absent, and counts until it is removed or Config.absence_timeout has passed"
 
     def _largest_hint(self) -> str:
+        """Return the part of a message that names this node's largest objects; empty if all are empty. Cached until the
+        next report.
+        """
         if not self._largest:
             logs = heapq.nlargest(_LARGEST_LOGS, self._sizes, key=lambda log: self._sizes[log].state_bytes)
             parts = heapq.nlargest(_LARGEST_NAMED, ((size, name) for log in logs for name, size in log.parts().items()))
@@ -329,16 +370,19 @@ class Budget:
         self.changed.pop(log, None)
         self._resize(log, Size())
         del self._sizes[log]
-        self._failed_jobs.forget(log)
+        self._dead_letter_counts.forget(log)
 
     def renew(self, *, measures: bool = False) -> None:
-        """Bring the figures and the allowance up to date. With `measures`, do not reuse a recent measurement."""
+        """Recount the changed logs, read the peers' reports, and compute the allowance for small commands again.
+
+        The process is measured again if the last measurement is old, or with `measures`.
+        """
         now = self._loop.time()
         self._was_busy |= bool(self.changed)
         while self.changed:
             log, _ = self.changed.popitem()
             self._resize(log, log.size())
-            self._failed_jobs.note_change(log)
+            self._dead_letter_counts.note_change(log)
         if measures or now > self._measured_at + _READING_AGE_MAX_S:
             self._measure()
         self._read_peers(now)
@@ -355,6 +399,9 @@ class Budget:
         self.allowance_bytes = 0 if self.turn.locked() else self.taken_bytes + min(_ALLOWANCE_BYTES, share_bytes)
 
     def _resize(self, log: Counted, size: Size) -> None:
+        """Record the new size of one log, and update the totals. After a large deletion, remember the size
+        before it.
+        """
         before = self._sizes.get(log, Size())
         self._sizes[log] = size
         growth_bytes = size.state_bytes - before.state_bytes
@@ -366,6 +413,7 @@ class Budget:
         self._common_bytes += growth_bytes if log.is_common else 0
 
     def _measure(self) -> None:
+        """Measure this process, and store the result as this node's own entry in `_members`."""
         resize_bytes = self._rows * _ROW_RESIZE_BYTES
         reading = self._gauge.read(self._state_bytes - resize_bytes)
         memory = MemoryStatus(
@@ -381,7 +429,13 @@ class Budget:
         self._measured_at = self._loop.time()
 
     def _read_peers(self, now: float) -> None:
-        members, peers = {self._id: self._members[self._id]}, self._core.peers_memory()
+        """Update `_members` from the reports that the driver has received, and `_shares` from the connected peers.
+
+        A peer that has stopped reporting keeps counting for `Config.absence_timeout`, because it must catch up when it
+        returns.
+        """
+        members = {self._id: self._members[self._id]}
+        peers = self._driver.peers_memory()
         for peer in peers:
             known = self._members.get(peer["id"])
             if peer["connected"] and peer["memory"] is not None:
@@ -401,30 +455,37 @@ class Budget:
     # Reports
 
     def _report(self) -> None:
+        """Send one report, and schedule the next, even if the measurement has failed."""
         try:
             interval_s = self._send_report()
         except (OSError, MemoryError):
-            # Without further reports, the core would take this event loop for stalled.
+            # Without further reports, the driver would take this event loop for stalled.
             _log.exception("node %d could not measure its memory", self._id)
             interval_s = _IDLE_INTERVAL_S
         # The timer must not keep a node alive that the application has dropped.
         self._timer = self._loop.call_later(interval_s, _report_again, weakref.WeakMethod(self._report))
 
     def _send_report(self) -> float:
-        """Return the seconds until the next report."""
+        """Measure this node's memory, and pass it to the driver for the peers. Return the seconds until the next
+        report.
+
+        This also names the voters that are nearly full in the status, warns if this node is one, and runs the other
+        periodic reports.
+        """
         self._largest = None
         self._expire_promises()
         self.renew(measures=True)
-        now, own = self._loop.time(), self._members[self._id].memory
+        now = self._loop.time()
+        own = self._members[self._id].memory
         _remember(self._partial_sizes, now, self._state_bytes - self._common_bytes, _REPORT_DELAY_MAX_S)
         _remember(self._recent_sizes, now, self._state_bytes, _FREEING_S)
-        short = {node_id: self._projected(it) for node_id, it in self._members.items() if it.votes}
+        short = {node_id: self._projected(member) for node_id, member in self._members.items() if member.votes}
         short = {node_id: memory for node_id, memory in sorted(short.items()) if memory.fill >= _WARNING_FILL}
         trouble = "; ".join(_describe(node_id, memory) for node_id, memory in short.items())
         advice = f"delete data, or raise the limit{self._largest_hint()}" if short else ""
-        self._core.set_memory(own, f"{trouble}: {advice}" if trouble else None)
-        self._failed_jobs.report()
-        self._on_report(self._core)
+        self._driver.set_memory(own, f"{trouble}: {advice}" if trouble else None)
+        self._dead_letter_counts.report()
+        self._on_report(self._driver)
         if own.fill >= _WARNING_FILL and not self._is_short:
             fields = {"node": self._id, "limit": "memory"}
             _log.warning("%s: %s", _describe(self._id, own), advice, extra={"aioraft": fields})
@@ -438,7 +499,11 @@ class Budget:
         return dataclasses.replace(member.memory, state_bytes=self._state_of(member, self._common_bytes))
 
     def _expire_promises(self) -> None:
-        now, has_leader = self._loop.time(), self._core.leadership[2] is not None
+        """Stop counting promised commands that were not applied in time. Without a leader none can be, so their time
+        restarts.
+        """
+        now = self._loop.time()
+        has_leader = self._driver.leadership[2] is not None
         for key, same in list(self.promises.items()):
             if not has_leader:
                 same[:] = [(size_bytes, now + _PROMISE_S) for size_bytes, _ in same]
@@ -448,44 +513,62 @@ class Budget:
                 del self.promises[key]
 
     def _end(self, applied: asyncio.Future[None]) -> None:
-        _ = applied.cancelled() or applied.exception()
+        """Stop reporting, because the driver has ended. `applied` is a wait that only that end completes."""
+        _ = applied.cancelled() or applied.exception()  # retrieves the error, so that asyncio does not log it
         if self._timer is not None:
             self._timer.cancel()
 
 
 def _report_again(reference: Callable[[], Callable[[], None] | None]) -> None:
+    """The timer's callback: call `Budget._report` through its weak reference, unless the budget was garbage
+    collected.
+    """
     if (report := reference()) is not None:
         with contextlib.suppress(RaftError):  # the node has ended, or this is a forked child
             report()
 
 
 def _remember(sizes: collections.deque[tuple[float, int]], now: float, size_bytes: int, window_s: float) -> None:
+    """Append a size with its time to `sizes`, and drop those that are older than `window_s`."""
     sizes.append((now, size_bytes))
     while sizes[0][0] < now - window_s:
         sizes.popleft()
 
 
 def _lasting_bytes(need: Need, memory: MemoryStatus) -> int:
-    """Return how much of a member's room a command takes. The reserve beyond the room has space for one value."""
+    """Return how much of a member's room a command takes: its growth, and temporary memory beyond the size of one
+    value.
+
+    The reserve that the member keeps free outside its room has space for one value.
+    """
     return need.growth_bytes + max(0, need.transient_bytes - memory.limit_bytes // _VALUE_SHARE)
 
 
 def _limit_error(message: str, limit: str) -> MemoryLimitError:
-    """In a variable of the frame that raises it, it would keep the refused command until a garbage collection."""
+    """Return a `MemoryLimitError` that records which limit was exceeded, for `count_refusal`.
+
+    This is a function because an error in a variable of the raising frame would form a cycle, and keep the refused
+    command in memory until a garbage collection.
+    """
     error = MemoryLimitError(message)
     error._limit = limit
     return error
 
 
 def _widened(limit_bytes: int, need: Need) -> int:
+    """Return the limit that applies to a command. It is a little higher if the command ends a job, so that full queues
+    can drain.
+    """
     return limit_bytes + limit_bytes // _JOBS_SHARE if need.ends_job else limit_bytes
 
 
 def _limit_text(memory: MemoryStatus) -> str:
+    """Return the phrase that names a member's memory limit in a refusal."""
     return f"its memory limit of {format_bytes(memory.limit_bytes)}"
 
 
 def _describe(node_id: int, memory: MemoryStatus) -> str:
+    """Return the warning that a node is nearly full, with the figures of whichever limit is the tighter one."""
     state = f"a state of {format_bytes(memory.state_bytes)}"
     if memory.state_limit_bytes == memory.max_state_bytes:
         reason = f"{state}, and Config.max_state_bytes = {memory.max_state_bytes}"

@@ -1,6 +1,6 @@
-"""`DeadLetterCounts`: counts the jobs that queues have set aside, for the node's status.
+"""Counts the dead-lettered ("failed") jobs of all queues, for the node's status.
 
-The `Budget` knows which logs have changed, and reports to the core about once a second. This count goes along with
+The `Budget` knows which logs have changed, and reports to the driver about once a second. This count goes along with
 that, so it needs neither a timer of its own, nor a walk over thousands of idle groups.
 """
 
@@ -13,35 +13,46 @@ if TYPE_CHECKING:
 
 
 class HasQueues(Protocol):
-    """The objects of one log: the cluster's own, or that of a group."""
+    """The replicated objects of one log: the main log's, or a group's."""
 
     @property
     def is_common(self) -> bool:
-        """Whether every node has a copy."""
+        """Whether every node has a replica of this log."""
         ...
 
-    def is_led_here(self) -> bool: ...
+    def is_led_here(self) -> bool:
+        """Return whether this node is the log's leader."""
+        ...
 
-    def count_failed_jobs(self) -> int: ...
+    def count_failed_jobs(self) -> int:
+        """Return the number of dead-lettered jobs in all queues of this log."""
+        ...
 
 
 class DeadLetterCounts:
+    """Keeps a count for each log, and recounts only the logs that have changed."""
+
     def __init__(self, driver: DriverHandle) -> None:
-        self._core = driver
+        self._driver = driver
         self._changed: set[HasQueues] = set()
         self._counts: dict[HasQueues, int] = {}
         """Only the logs that have failed jobs."""
         self._reported = 0, 0
 
     def note_change(self, log: HasQueues) -> None:
+        """Have the next `report` recount this log's dead-lettered jobs."""
         self._changed.add(log)
 
     def forget(self, log: HasQueues) -> None:
+        """Stop counting a log whose replica has ended."""
         self._changed.discard(log)
         self._counts.pop(log, None)
 
     def report(self) -> None:
-        """Tell the core of a new count. A group that only some nodes have is counted by its leader alone."""
+        """Recount the changed logs, and pass the totals to the driver if they differ from the last ones.
+
+        A group that only some nodes replicate is counted by its leader alone, so that a sum over the nodes has it once.
+        """
         while self._changed:
             log = self._changed.pop()
             if count := log.count_failed_jobs():
@@ -52,4 +63,4 @@ class DeadLetterCounts:
         in_led_groups = sum(count for log, count in self._counts.items() if not log.is_common and log.is_led_here())
         if (in_common_logs, in_led_groups) != self._reported:
             self._reported = in_common_logs, in_led_groups
-            self._core.set_failed_jobs(in_common_logs, in_led_groups)
+            self._driver.set_failed_jobs(in_common_logs, in_led_groups)

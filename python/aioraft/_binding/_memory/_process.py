@@ -1,4 +1,8 @@
-"""How much of this process's memory limit is left: for the state (`Gauge`), and for a moment (`check_spare`)."""
+"""Computes how much of this process's memory limit is left, and sizes buffers and reads to fit it.
+
+A part of the limit, the *reserve*, is never given to the state. What the state may still take is the *room* (`Gauge`).
+What a call may take for a moment is the *spare* memory (`check_spare`), which includes a part of the reserve.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +44,8 @@ _unmeasured_bytes = 0
 
 
 class Usage(NamedTuple):
+    """One measurement of the process against its tightest memory limit."""
+
     limit_bytes: int
     used_bytes: int
     room_bytes: int
@@ -59,16 +65,22 @@ class Gauge:
         """The largest state since the heap was checked."""
 
     def read(self, state_bytes: int) -> Usage:
-        """`state_bytes` is the memory that the state has now."""
+        """Measure the process, given that the state takes `state_bytes` of its memory.
+
+        A part of the memory that Python or `malloc` has freed but kept counts as available, because they will reuse it.
+        """
         limit = self._limit(state_bytes)
-        limit_bytes, used_bytes = limit.limit_bytes, limit.used_bytes
+        limit_bytes = limit.limit_bytes
+        used_bytes = limit.used_bytes
         # Python seldom returns the memory of deleted rows to the system, but it uses that memory for new ones.
         kept_bytes = self._peak_state_bytes - state_bytes - max(0, self._used_at_peak_bytes - used_bytes)
         if kept_bytes <= 0:
-            self._peak_state_bytes, self._used_at_peak_bytes = state_bytes, used_bytes
+            self._peak_state_bytes = state_bytes
+            self._used_at_peak_bytes = used_bytes
         free_heap_bytes = self._free_heap_bytes - max(0, self._used_at_heap_check_bytes - used_bytes)
         # Freed memory may replace only a part of the reserve: the holes of small values are useless for large ones.
-        reserve, left_bytes = reserve_bytes(limit_bytes), limit_bytes - used_bytes
+        reserve = reserve_bytes(limit_bytes)
+        left_bytes = limit_bytes - used_bytes
         # A burst of large requests leaves much of the heap free. Half of that counts, and less as the limit comes near:
         # the stacks of new threads cannot use it.
         heap_bytes = min(free_heap_bytes // 2, 2 * (left_bytes - reserve // 4))
@@ -78,13 +90,18 @@ class Gauge:
         return Usage(limit_bytes, used_bytes, room_bytes, max(0, spare_bytes))
 
     def _limit(self, state_bytes: int) -> _system.Limit:
+        """Return the tightest limit with its current usage. Near that limit, first update how much of the heap is free.
+
+        That check is slow, so it runs only periodically, or after the state has shrunk.
+        """
         limit = _tightest_limit()
         self._state_max_bytes = max(self._state_max_bytes, state_bytes)
         has_shrunk = self._state_max_bytes - state_bytes > limit.limit_bytes // 64
         if limit.used_bytes < _HEAP_CHECK_FROM * limit.limit_bytes:
             self._free_heap_bytes = 0
         elif has_shrunk or runtime.monotonic() >= self._heap_due:
-            began, self._state_max_bytes = runtime.monotonic(), state_bytes
+            began = runtime.monotonic()
+            self._state_max_bytes = state_bytes
             self._free_heap_bytes = _system.free_heap_bytes(limit)
             self._heap_due = began + max(_HEAP_INTERVAL_S, 200 * (runtime.monotonic() - began))  # 0.5 % of the time
             limit = _tightest_limit()
@@ -93,9 +110,14 @@ class Gauge:
 
 
 def _tightest_limit() -> _system.Limit:
+    """Return the memory limit that leaves the least room, with its usage; in a simulation, the one that the test has
+    set.
+    """
     if (given := runtime.given_memory()) is not None:
         return _system.Limit(*given)
-    return min(_system.limits(), key=lambda it: it.limit_bytes - reserve_bytes(it.limit_bytes) - it.used_bytes)
+    return min(
+        _system.limits(), key=lambda limit: limit.limit_bytes - reserve_bytes(limit.limit_bytes) - limit.used_bytes
+    )
 
 
 def is_half_used() -> bool:
@@ -134,7 +156,8 @@ def check_read(needed_bytes: int, *, is_long: bool = False) -> None:
     limit = _tightest_limit()
     kept_bytes = min(reserve_bytes(limit.limit_bytes), _READ_RESERVE_BYTES_MAX) // (2 if is_long else 4)
     if needed_bytes > limit.limit_bytes - limit.used_bytes - kept_bytes:
-        heap_bytes, limit = _system.free_heap_bytes(limit), _tightest_limit()
+        heap_bytes = _system.free_heap_bytes(limit)
+        limit = _tightest_limit()
         left_bytes = limit.limit_bytes - limit.used_bytes
         if needed_bytes > (spare_bytes := max(0, left_bytes + min(heap_bytes // 2, left_bytes) - kept_bytes)):
             raise MemoryLimitError(

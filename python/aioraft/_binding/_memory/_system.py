@@ -20,6 +20,8 @@ else:
 
 
 class Limit(NamedTuple):
+    """One memory limit, and how much counts against it now."""
+
     limit_bytes: int
     used_bytes: int
     counts_addresses: bool = False
@@ -46,6 +48,8 @@ def limits() -> list[Limit]:
 
 
 class _CgroupFiles(NamedTuple):
+    """The names of the files and figures in which one version of cgroups reports memory."""
+
     limits: tuple[str, ...]
     usage: str
     reclaimable: tuple[str, ...]
@@ -78,7 +82,7 @@ def cgroup_limits(process: str, machine_bytes: int) -> Iterator[Limit]:
         found = [_read_number(f"{folder}/{name}") for name in files.limits]
         if hides_ancestors:  # as on ECS, where the task has the limit, and its containers have none
             found.append(_read_figures(folder).get("hierarchical_memory_limit", 0))
-        if limit_bytes := min((it for it in found if 0 < it < machine_bytes), default=0):
+        if limit_bytes := min((limit for limit in found if 0 < limit < machine_bytes), default=0):
             figures = _read_figures(folder)
             reclaimable = sum(figures.get(name, 0) for name in files.reclaimable)
             if files.kernel_usage is not None:
@@ -87,12 +91,13 @@ def cgroup_limits(process: str, machine_bytes: int) -> Iterator[Limit]:
 
 
 def _read_figures(folder: pathlib.PurePath) -> dict[str, int]:
+    """Return the numbers in a cgroup's `memory.stat` by name; empty if the file cannot be read."""
     lines = (line.partition(" ") for line in (read_kernel_file(f"{folder}/memory.stat") or "").splitlines())
     return {name: int(text) for name, _, text in lines if text.isdecimal()}
 
 
 def _read_number(path: str) -> int:
-    """Return 0 if the file is missing, or says "max"."""
+    """Return the number in a cgroup file; 0 if the file is missing, or says "max"."""
     text = (read_kernel_file(path) or "").strip()
     return int(text) if text.isdecimal() else 0
 
@@ -138,7 +143,11 @@ def free_heap_bytes(limit: Limit) -> int:
 
 @functools.cache
 def _glibc() -> tuple[Callable[[], object], Callable[[], int]]:
-    """Return the two functions for `free_heap_bytes`. Other C libraries lack them, and keep little free memory."""
+    """Return two functions of glibc for `free_heap_bytes`: one returns free heap to the kernel, the other counts its
+    bytes.
+
+    Other C libraries lack them, and keep little free memory. There, `int` stands in as a function that returns 0.
+    """
     if sys.platform == "win32":
         return int, int
     try:
@@ -149,9 +158,12 @@ def _glibc() -> tuple[Callable[[], object], Callable[[], int]]:
         return int, int
 
     class Mallinfo(ctypes.Structure):
+        """glibc's `struct mallinfo2`. `fordblks` is the total size of the free blocks."""
+
         _fields_ = (("others", ctypes.c_size_t * 8), ("fordblks", ctypes.c_size_t), ("keepcost", ctypes.c_size_t))
 
-    trim, info = getattr(library, "malloc_trim", None), getattr(library, "mallinfo2", None)
+    trim = getattr(library, "malloc_trim", None)
+    info = getattr(library, "mallinfo2", None)
     if info is not None:
         info.restype = Mallinfo
     return (

@@ -1,1 +1,13 @@
-"""What differs between systems: `files`, `machine`, `page_cache`, `serving`, `signals`, `text`, `windows`."""
+"""Code that differs between operating systems, with all variants of a concern in one module.
+
+| module | what it does |
+|---|---|
+| `files` | locks, syncs and atomically replaces files |
+| `machine` | reads the MAC addresses that tell a machine from its clone |
+| `page_cache` | checks whether a file has unsynced changes |
+| `serving` | finds out whether this process is a server, and which processes started it |
+| `signals` | handles and sends signals |
+| `text` | decodes text files in the encodings that editors use |
+| `thread_clock` | measures another thread's CPU time |
+| `windows` | calls the functions of Windows that the standard library lacks |
+"""

@@ -22,9 +22,11 @@ else:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def unlock(file: int) -> None:
+        """Release the lock that `lock` has taken."""
         fcntl.flock(file, fcntl.LOCK_UN)
 
     def sync_directory(directory: os.PathLike[str]) -> None:
+        """Make the creation, renaming and deletion of the directory's entries durable."""
         descriptor = os.open(directory, os.O_RDONLY)
         try:
             os.fsync(descriptor)
@@ -33,7 +35,10 @@ else:
 
 
 def sync_file(file: int) -> None:
-    """On macOS, an fsync alone leaves the data in the drive's cache. Not every file system there can do more."""
+    """Make a file's content durable.
+
+    On macOS, an fsync alone leaves the data in the drive's cache. Not every file system there can do more.
+    """
     if sys.platform == "darwin":
         try:
             fcntl.fcntl(file, fcntl.F_FULLFSYNC)

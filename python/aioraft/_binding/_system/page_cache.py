@@ -11,7 +11,9 @@ if sys.platform == "linux":
     _SYS_CACHESTAT = 451  # on all architectures that Python runs on
 
     def is_unsynced(path: pathlib.Path) -> bool:
-        """False if the system does not tell."""
+        """Return whether the file has dirty pages, which a power failure would lose. False if the kernel does not
+        report them.
+        """
         whole_file = (ctypes.c_uint64 * 2)()
         pages = (ctypes.c_uint64 * 5)()  # cached, dirty, being written, evicted, evicted recently
         with path.open("rb") as file:
@@ -21,11 +23,15 @@ if sys.platform == "linux":
 else:
 
     def is_unsynced(path: pathlib.Path) -> bool:
+        """Return False: only Linux reports a file's dirty pages."""
         return False
 
 
 def shows_unsynced(folder: pathlib.Path) -> bool:
-    """Whether `is_unsynced` can be trusted on this volume. It cannot on one in memory, or on an overlay."""
+    """Return whether `is_unsynced` works on the volume of `folder`, by trying it on a new file.
+
+    It does not on a volume in memory, or on an overlay.
+    """
     probe = folder / "probe"
     with probe.open("wb", buffering=0) as file:
         file.write(b"probe")

@@ -1,4 +1,8 @@
-"""Whether this process accepts connections, and how it is related to others."""
+"""Finds out whether this process is a server, and which processes started it.
+
+The workers of `Node.from_env` use this to select the one that runs their node: they prefer a server to a script, and a
+reloader's child to the reloader.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +14,14 @@ import struct
 import sys
 
 LOOKS_S = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
-"""When to ask `listens` after a start: a server may listen only much later, but each look visits every file."""
+"""The seconds after a start at which to call `listens`. A server may listen only much later, but each call visits every
+open file.
+"""
 
 RELAY_SUFFIX = ".web"
 """Ends the path of the socket on which workers pass requests for the admin application to each other."""
 BELL_SUFFIX = ".bell"
-"""The same for the socket on which they wait for their turn to run the node."""
+"""Ends the path of the socket on which workers wait for their turn to run the node (`TakeoverSignal`)."""
 
 if sys.platform == "win32":
     from .windows import parent_of
@@ -25,8 +31,13 @@ if sys.platform == "win32":
         return True
 
     def parents() -> list[int]:
-        """Launchers can stand in between: a virtual environment's, and a script's."""
-        return [parent := parent_of(os.getpid()), second := parent_of(parent), parent_of(second)]
+        """Return the IDs of the three nearest ancestors, any of which may have started this process.
+
+        Launchers can stand in between: a virtual environment's, and a script's.
+        """
+        parent = parent_of(os.getpid())
+        grandparent = parent_of(parent)
+        return [parent, grandparent, parent_of(grandparent)]
 
 else:
     _MARKED_S = 10**9
@@ -42,9 +53,10 @@ else:
             descriptors = os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd")
         except OSError:
             return False
-        return any(_is_listener(int(it)) for it in descriptors)
+        return any(_is_listener(int(descriptor)) for descriptor in descriptors)
 
     def _is_listener(descriptor: int) -> bool:
+        """Return whether a file descriptor is a listening socket of the application, rather than one of aioraft."""
         with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
             if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
                 found = socket.socket(type=socket.SOCK_STREAM | _KEEP_MODE, fileno=descriptor)
@@ -55,6 +67,7 @@ else:
         return False
 
     def _accepts(found: socket.socket) -> bool:
+        """Return whether a socket is listening for connections."""
         with contextlib.suppress(OSError):  # macOS lacks this option: there, it is a stream without a peer
             return bool(found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))
         try:

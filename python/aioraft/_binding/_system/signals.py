@@ -18,7 +18,10 @@ if sys.platform == "win32":
     _STATUS_CONTROL_C_EXIT = 0xC000_013A - (1 << 32)
 
     def add_handler(loop: AbstractEventLoop, number: int, handler: Callable[[int], object]) -> None:
+        """Have the loop call `handler` with the signal's number, by a plain signal handler, as Windows requires."""
+
         def on_signal(*_: object) -> None:
+            """Pass the signal to the loop, or to the previous signal handler once the loop is closed."""
             if loop.is_closed():
                 signal.signal(number, previous)
                 signal.raise_signal(number)
@@ -28,18 +31,21 @@ if sys.platform == "win32":
         previous = signal.signal(number, on_signal)
 
     def restore_default(loop: AbstractEventLoop, number: int) -> None:
+        """Let the signal end the process."""
         signal.signal(number, signal.SIG_DFL)
 
     def block_sigterm(*, blocks: bool = True) -> None:
-        """Do nothing: threads have no masks."""
+        """Do nothing: on Windows, threads have no signal masks."""
 
     def send_to_main_thread(number: int) -> None:
+        """Raise the signal in this process. Python runs its handler on the main thread."""
         signal.raise_signal(number)
 
     def on_broken_pipe(action: signal.Handlers) -> None:
-        """Do nothing: the write raises an error."""
+        """Do nothing: Windows has no SIGPIPE, and a write to a closed pipe raises an error."""
 
     def end_as_interrupted() -> None:
+        """End this process so that its parent sees Ctrl-C as the reason."""
         os._exit(_STATUS_CONTROL_C_EXIT)  # a raised signal would give the status 3, which means something else
 
 else:
@@ -56,14 +62,17 @@ else:
         signal.signal(number, signal.SIG_DFL)
 
     def block_sigterm(*, blocks: bool = True) -> None:
-        """Set the mask of this thread, which those that it starts inherit."""
+        """Block or unblock SIGTERM in this thread, and in the threads that it starts, which inherit its mask."""
         signal.pthread_sigmask(signal.SIG_BLOCK if blocks else signal.SIG_UNBLOCK, [signal.SIGTERM])
 
     def send_to_main_thread(number: int) -> None:
-        """Also interrupts the system call in which that thread waits."""
+        """Send a signal to the main thread, which also interrupts any system call in which that thread waits."""
         signal.pthread_kill(threading.main_thread().ident or threading.get_ident(), number)
 
     def on_broken_pipe(action: signal.Handlers) -> None:
+        """Set what a write to a closed pipe does: SIG_DFL ends the process silently, and SIG_IGN makes the
+        write raise.
+        """
         signal.signal(signal.SIGPIPE, action)
 
     def end_as_interrupted() -> None:

@@ -17,7 +17,9 @@ class ThreadClock:
             self._id = time.pthread_getcpuclockid(threading.get_ident())
 
     def read(self) -> float:
-        """Call this from any thread."""
+        """Return the CPU seconds that the measured thread has used, or the last reading once it has ended. Any thread
+        may call this.
+        """
         if sys.platform == "linux":
             with contextlib.suppress(OSError):  # the thread has ended
                 self._seconds = time.clock_gettime(self._id)

@@ -21,7 +21,8 @@ if sys.platform == "win32":
     _PROCESS_BASIC_INFORMATION: Final = struct.Struct("<40xQ")  # InheritedFromUniqueProcessId
     _JOB_LIMITS: Final = struct.Struct("<16xI124x")  # LimitFlags
     _JOB_ACCOUNTING: Final = struct.Struct("<40xI4x")  # ActiveProcesses
-    _JOB_ACCOUNTING_CLASS, _JOB_LIMITS_CLASS = 1, 9
+    _JOB_ACCOUNTING_CLASS = 1
+    _JOB_LIMITS_CLASS = 9
     _KILL_ON_JOB_CLOSE: Final = 0x2000
     _QUERY_LIMITED_INFORMATION: Final = 0x1000
     _TERMINATE_SET_QUOTA_AND_RESUME: Final = 0x0901
@@ -32,17 +33,22 @@ if sys.platform == "win32":
     CREATE_SUSPENDED: Final = 4
 
     def _checked(result: int) -> int:
+        """Return the result of a Windows call, or raise its last error as OSError if the result is 0, which means
+        failure.
+        """
         if not result:
             raise ctypes.WinError(ctypes.get_last_error())
         return result
 
     def lock(file: int) -> None:
+        """Take the exclusive lock of a file, or raise `BlockingIOError`. This stands in for `flock`."""
         is_locked = _kernel.LockFile(ctypes.c_void_p(msvcrt.get_osfhandle(file)), _LOCKED_BYTE, 0, 1, 0)
         if not is_locked and ctypes.get_last_error() == _ERROR_LOCK_VIOLATION:
             raise BlockingIOError(errno.EAGAIN, "the file is locked")
         _checked(is_locked)
 
     def unlock(file: int) -> None:
+        """Release the lock that `lock` has taken."""
         _checked(_kernel.UnlockFile(ctypes.c_void_p(msvcrt.get_osfhandle(file)), _LOCKED_BYTE, 0, 1, 0))
 
     def memory_bytes() -> tuple[int, int]:
@@ -80,11 +86,13 @@ if sys.platform == "win32":
                 _kernel.CloseHandle(process)
 
         def has_processes(self) -> bool:
+            """Return whether any process of the job is still running."""
             found = ctypes.create_string_buffer(_JOB_ACCOUNTING.size)
             _checked(_kernel.QueryInformationJobObject(self._handle, _JOB_ACCOUNTING_CLASS, found, len(found), None))
             return any(_JOB_ACCOUNTING.unpack_from(found))
 
         def kill(self) -> None:
+            """End all processes of the job, with exit status 1."""
             _checked(_kernel.TerminateJobObject(self._handle, 1))
 
         def release(self) -> None:
@@ -93,5 +101,6 @@ if sys.platform == "win32":
             _kernel.CloseHandle(self._handle)
 
         def _set_limits(self, flags: int) -> None:
+            """Replace the job's limit flags, which decide whether closing its handle kills its processes."""
             limits = _JOB_LIMITS.pack(flags)
             _checked(_kernel.SetInformationJobObject(self._handle, _JOB_LIMITS_CLASS, limits, len(limits)))

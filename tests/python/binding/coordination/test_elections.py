@@ -165,7 +165,7 @@ async def test_an_election_retries_after_a_refusal(raft_cluster: RaftCluster, mo
             return await enter(standing)
 
         monkeypatch.setattr(type(election._election), "__aenter__", refuse)
-        monkeypatch.setattr(_drop_in, "_PAUSE_S", 0.01)
+        monkeypatch.setattr(_drop_in, "_RETRY_S", 0.01)
         await election.start()
         await until(lambda: election.is_leader, "it leads")
         await election.stop()

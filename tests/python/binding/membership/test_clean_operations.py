@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 import aioraft
-from aioraft._binding._cluster._workers._shared_lifetime import MachineRun
+from aioraft._binding._cluster._workers._shared_lifetime import SharedLifetime
 from aioraft.objects import Counter
 from aioraft.testing import World
 from scenarios.drains import drain, voters
@@ -105,7 +105,7 @@ def test_v5_a_member_that_was_removed_during_a_long_takeover_joins_drained():
 @pytest.mark.slow
 def test_v5_a_drain_succeeds_only_once_it_is_recorded():
     async def script(one, *_):
-        with mock.patch.object(MachineRun, "_record", side_effect=OSError):
+        with mock.patch.object(SharedLifetime, "_record", side_effect=OSError):
             assert "record" in await drain(one)
         assert await drain(one) is None
 

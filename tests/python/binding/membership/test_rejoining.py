@@ -151,7 +151,7 @@ async def test_a_web_server_ends_if_only_a_new_process_can_join(
 ) -> None:
     has_exited = asyncio.Event()
     monkeypatch.setattr(_shutdown, "_exit", has_exited.set)
-    monkeypatch.setattr("aioraft._binding._cluster._startup.set_aside", lambda *_: 1 / 0)
+    monkeypatch.setattr("aioraft._binding._cluster._startup.archive_files", lambda *_: 1 / 0)
     first, node = (pair.node(it, state_machine=Adder()) if has_machine else pair.node(it) for it in (1, 2))
     lifespan: Any = aioraft.asgi.lifespan(node)
     async with first, lifespan(None):

@@ -15,7 +15,7 @@ import pytest_asyncio
 import aioraft
 import aioraft.sync
 from aioraft._binding._cluster._env_settings import make_config, parse_environment
-from aioraft._binding._cluster._removed_node import finish_setting_aside, is_retired
+from aioraft._binding._cluster._removed_node import finish_archiving, is_retired
 from aioraft._cli._server._settings import read_settings
 from aioraft._core import AdminClient, recorded
 from aioraft.objects import Counter
@@ -150,7 +150,7 @@ def test_setting_aside_continues_after_a_crash(tmp_path: pathlib.Path) -> None:
     (tmp_path / "forgotten-3-a.part" / "log").mkdir(parents=True)
     for name in ("guard", "own.db"):
         (tmp_path / name).touch()
-    assert finish_setting_aside(str(tmp_path))
+    assert finish_archiving(str(tmp_path))
     assert sorted(it.name for it in (tmp_path / "forgotten-3-a").iterdir()) == ["guard", "log"]
     assert (tmp_path / "own.db").exists()
 

@@ -234,7 +234,7 @@ async def test_a_group_waits_for_members_without_a_copy_too(as_given, tmp_path):
         kinds = [await run(number, Stock) for number in (1, 2, 3)]
         shop = await kinds[0].open("north")
         await shop.propose(b"5")
-        (home,) = [it.id for it in cluster.nodes if it._groups.kinds["shops"].copies]
+        (home,) = [it.id for it in cluster.nodes if it._groups.kinds["shops"].local_replicas]
         near, last = {1, 2, 3} - {home}
         await run(home, Stock2)
         shop = await (await run(near, Stock2)).open("north")

@@ -12,7 +12,7 @@ import pytest_asyncio
 import aioraft
 from aioraft._binding._cluster import _moved_directory
 from aioraft._binding._cluster._endpoint_file import EndpointFile
-from aioraft._binding._cluster._workers._admission_record import Admission
+from aioraft._binding._cluster._workers._admission_record import AdmissionRecord
 from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict
 from processes import DEADLINE_S, reserved_addresses
@@ -173,32 +173,32 @@ def recorded(tmp_path, monkeypatch):
     monkeypatch.setattr(_moved_directory, "hardware_addresses", lambda: frozenset("ab"))
     (tmp_path / "data" / "processes").mkdir(parents=True)
     settings = {"id": 1, "members": {1: "one:1", 2: "two:1"}, "data_dir": str(tmp_path / "data")}
-    Admission(settings).record()
+    AdmissionRecord(settings).record()
     return settings
 
 
 @pytest.mark.parametrize("changed", [{"id": 2}, {"members": {1: "other:1"}}, {"listen": "a:1"}, {"advertise": "a:1"}])
 def test_a_record_is_void_for_another_member_or_address(recorded, changed):
-    assert not Admission(recorded | changed).is_valid()
+    assert not AdmissionRecord(recorded | changed).is_valid()
 
 
 def test_a_record_outlasts_other_peers_and_one_new_network_card(recorded, monkeypatch):
     monkeypatch.setattr(_moved_directory, "hardware_addresses", lambda: frozenset("bc"))
-    assert Admission(recorded | {"members": {1: "one:1", 3: "three:1"}}).is_valid()
+    assert AdmissionRecord(recorded | {"members": {1: "one:1", 3: "three:1"}}).is_valid()
 
 
 def test_a_record_is_void_on_another_host(recorded, monkeypatch):
     monkeypatch.setattr(runtime, "host", lambda: "another")
-    assert not Admission(recorded).is_valid()
+    assert not AdmissionRecord(recorded).is_valid()
 
 
 def test_a_record_is_void_in_a_copy_at_the_path_of_the_original(recorded, tmp_path):
     os.rename(recorded["data_dir"], tmp_path / "original")
     shutil.copytree(tmp_path / "original", recorded["data_dir"])
-    assert not Admission(recorded).is_valid()
+    assert not AdmissionRecord(recorded).is_valid()
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff\xfe", b"[]", b'{"place": 1, "hardware": [[]]}'])
 def test_a_damaged_record_is_void(recorded, tmp_path, content):
     (tmp_path / "data" / "processes" / "admitted").write_bytes(content)
-    assert not Admission(recorded).is_valid()
+    assert not AdmissionRecord(recorded).is_valid()

@@ -10,7 +10,7 @@ import pytest
 import aioraft
 from aioraft._binding._cluster._endpoint_file import EndpointFile
 from aioraft._binding._cluster._workers._declaration import Build
-from aioraft._binding._cluster._workers._forwarded_calls import Operations
+from aioraft._binding._cluster._workers._forwarded_calls import ForwardedCalls
 from aioraft._web._report import why_not_ready
 from aioraft.testing import World
 
@@ -258,8 +258,8 @@ def test_w2_stale_reads_never_go_back():
 
 @pytest.mark.slow
 def test_w3_readiness_and_commands_stay_about_the_own_node(monkeypatch):
-    asked, answer = set(), Operations.answer
-    monkeypatch.setattr(Operations, "answer", lambda self, it: asked.add(self._node.id) or answer(self, it))
+    asked, answer = set(), ForwardedCalls.answer
+    monkeypatch.setattr(ForwardedCalls, "answer", lambda self, it: asked.add(self._node.id) or answer(self, it))
 
     async def script():
         worker, call = scene.app.worker, scene.guest.call

@@ -5,7 +5,7 @@ import types
 
 import pytest
 
-from aioraft._binding._cluster._workers._host_selection import Card, chosen
+from aioraft._binding._cluster._workers._host_selection import WorkerProfile, select_hosts
 from aioraft._binding._runtime._code_digest import digest_of
 
 pytestmark = pytest.mark.unit
@@ -31,8 +31,11 @@ OLD, NEW, SCRIPT = {"code": {"a": "old"}}, {"code": {"a": "new"}}, {"serves": Fa
     ],
 )
 def test_the_rule(processes, expected):
-    cards = [Card(**{"pid": n, "parents": [], "loaded_at": n, "serves": True} | it) for n, it in enumerate(processes)]
-    assert chosen(cards) == [cards[it] for it in expected] == chosen(cards[::-1])[::-1]
+    cards = [
+        WorkerProfile(**{"pid": n, "parents": [], "loaded_at": n, "serves": True} | it)
+        for n, it in enumerate(processes)
+    ]
+    assert select_hosts(cards) == [cards[it] for it in expected] == select_hosts(cards[::-1])[::-1]
 
 
 SOURCE = """

@@ -13,7 +13,7 @@ from . import Outcomes, despite_faults
 
 BUGS = {
     "copy-counts-as-admitted": (
-        mock.patch("aioraft._binding._cluster._workers._admission_record.Admission.is_valid", lambda _: True),
+        mock.patch("aioraft._binding._cluster._workers._admission_record.AdmissionRecord.is_valid", lambda _: True),
         "has reached the live cluster",
     ),
 }

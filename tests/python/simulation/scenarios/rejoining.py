@@ -12,7 +12,9 @@ from . import Outcomes, config_of, node_or_client
 
 BUGS = {
     "loops-end-at-a-removal": (
-        mock.patch("aioraft._binding._background._rejoining.Rejoining._mends", mock.AsyncMock(return_value=False)),
+        mock.patch(
+            "aioraft._binding._background._rejoining.Rejoining._wait_for_rejoin", mock.AsyncMock(return_value=False)
+        ),
         "has not survived",
     ),
 }

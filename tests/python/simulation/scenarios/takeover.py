@@ -20,7 +20,7 @@ BUGS = {
         "applied twice|differs|replay",
     ),
     "node-stays-where-it-is": (
-        mock.patch("aioraft._binding._cluster._workers._node_supervisor.chosen", list),
+        mock.patch("aioraft._binding._cluster._workers._node_supervisor.select_hosts", list),
         "wrong process",
     ),
 }

@@ -1,15 +1,16 @@
-"""Many Raft logs on the nodes of one cluster, each with its own leader, state and locks. A node's replica of a group is
-called its copy.
+"""Groups: many Raft logs on the nodes of one cluster, each with its own leader, state and locks.
 
-| module | what |
+| module | what it does |
 |---|---|
-| `_group` | `Group`, the public class |
-| `_state_factory` | makes and checks the state of each group |
-| `_remote_group` | a group through a session on a node that has a copy |
-| `_handle` | what a node's application holds: its log changes between a copy and a session |
-| `_arrival` | the copies that a node's readiness includes |
-| `_of_node`, `_of_client` | the groups of one kind, by their names |
-| `_group_table` | what these two share when they create and remove groups |
+| `_group` | defines `Group`, the public class |
+| `_of_node` | opens a node's groups by name, and starts and stops their replicas |
+| `_of_client` | opens a client's groups by name |
+| `_group_table` | has what nodes and clients share when they create and remove groups |
+| `_state_factory` | makes and checks the initial state of each group |
+| `_remote_group` | uses a group through a session on a node that has a replica |
+| `_handle` | keeps a node's `Group` usable while its replica moves here or away |
+| `_arrival` | makes a node's readiness wait for its group replicas |
+| `_ready_builds` | keeps a node from being ready while a group rejects its new build |
 """
 
 from ._group import Group

@@ -1,4 +1,6 @@
-"""`Group`: the methods of one group."""
+"""`Group`, the public class of one Raft group. Its subclasses `GroupHandle` and `RemoteGroup` decide where its calls
+go.
+"""
 
 from __future__ import annotations
 
@@ -31,9 +33,12 @@ class Group(ReplicaCalls[Any], Generic[S]):
     """
 
     def __init__(self, home: Calls[Any], log: Log, kind: str, name: str, *, is_object: bool) -> None:
-        """See `Groups.open`. `is_object`: whether the state is a single replicated object."""
+        """See `Groups.open`. `home` is the node or client that owns the group. `is_object` says whether the state is a
+        single replicated object.
+        """
         super().__init__(home.config)
-        self._cluster, self._address = home.cluster, home._address
+        self._cluster = home.cluster
+        self._address = home._address
         self._log = log
         self._kind = kind
         self._name = name
@@ -54,7 +59,8 @@ class Group(ReplicaCalls[Any], Generic[S]):
 
     @property
     def _is_started(self) -> bool:
-        return False  # `start` does nothing, and may be repeated
+        """Always False, so that code that starts what is not started yet may call `start`, which does nothing."""
+        return False
 
     @property
     def kind(self) -> str:
@@ -74,22 +80,27 @@ class Group(ReplicaCalls[Any], Generic[S]):
     @property
     def id(self) -> int:
         """The ID of this node, as in `Status.leader`. Without a replica, this process's session ID in the group."""
-        return copy.node.id if isinstance(copy := self._log.nearest, Replica) else self.status().id
+        route = self._log.nearest
+        return route.node.id if isinstance(route, Replica) else self.status().id
 
     def members(self) -> dict[int, MemberInfo]:
         """Return the nodes that have a replica of the group, as `Node.members` does for the cluster."""
         return self._copy("members()").context.members()
 
     def _lock_metrics(self) -> LockMetrics:
-        return LockMetrics() if (held := self._log.nearest.held) is None else held.metrics()
+        """Return the metrics of this process's locks in the group; all zero if it has never used one."""
+        claims = self._log.nearest.held
+        return LockMetrics() if claims is None else claims.metrics()
 
     def __repr__(self) -> str:
         return f"<aioraft.Group {self._name!r} of {self._kind!r}: {self._repr_state()}>"
 
     @property
     def _display_name(self) -> str:
+        """The name of this group in errors and logs."""
         return self._log.nearest.name
 
 
 def display_name(kind: str, name: str) -> str:
+    """Return how errors and logs name a group."""
     return f"group {name!r} of {kind!r}"

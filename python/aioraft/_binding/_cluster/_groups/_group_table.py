@@ -39,8 +39,9 @@ def check_group_id(group_id: int) -> int:
 async def outcome_timeout(
     seconds: float | None, what: str, obstacle: Callable[[], str | None] = lambda: None
 ) -> AsyncGenerator[None]:
-    """Raise `OutcomeUnknownError` if the body takes longer than `seconds`. `what` says what may still happen, unless
-    `obstacle` returns why the body could not end.
+    """Raise `OutcomeUnknownError` if the body, which creates or removes a group, takes longer than `seconds`.
+
+    The message ends with the reason that `obstacle` returns, or else with `what`, which says what may still happen.
     """
     try:
         async with asyncio.timeout(seconds):

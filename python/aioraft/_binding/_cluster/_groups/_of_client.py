@@ -1,4 +1,4 @@
-"""`ClientGroups`: a client's groups of one kind."""
+"""Opens and removes a client's groups of one kind. The client uses each group through a session of its own."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ..._runtime._failure_backoff import methods_with_failure_backoff
 from .._calls import Calls
 from ._group import Group
 from ._group_table import check_group_id, outcome_timeout, remove_group
-from ._remote_group import Connections
+from ._remote_group import GroupConnections
 from ._state_factory import StateFactory
 
 S = TypeVar("S")
@@ -34,9 +34,13 @@ class ClientGroups(Generic[S]):
         self._begin(addresses)
 
     def _begin(self, addresses: list[str]) -> None:
-        """Begin without connections, also when the client is started again."""
+        """Start with no group sessions, and open later ones at `addresses`. Also called when the client is started
+        again.
+        """
         self._addresses = addresses
-        self._connections = Connections(self._client, self._client._log.route.session_ttl, self._kind, self._states)
+        self._connections = GroupConnections(
+            self._client, self._client._log.route.session_ttl, self._kind, self._states
+        )
 
     async def open(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> Group[S]:
         """Return the group called `name`, creating it if it does not exist.
@@ -47,8 +51,8 @@ class ClientGroups(Generic[S]):
         """
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
-        again = f"{self._kind} {name!r} may still be created: call open() again"
-        async with outcome_timeout(seconds, again, lambda: self._connections.obstacle(name)):
+        advice = f"{self._kind} {name!r} may still be created: call open() again"
+        async with outcome_timeout(seconds, advice, lambda: self._connections.obstacle(name)):
             while True:
                 driver = self._client._log.running_driver()
                 if (group := self._connections.get_open(name)) is not None:
@@ -65,10 +69,10 @@ class ClientGroups(Generic[S]):
         """Remove the group called `name` with its whole state: see `Groups.remove`."""
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
-        former = self._connections.get_open(name)
+        opened = self._connections.get_open(name)
         await remove_group(_core.Groups(self._client._log.running_driver()), self._kind, name, seconds, force=force)
-        if former is not None:  # it can still look open, because its node may report the removal later
-            self._connections.forget(former)
+        if opened is not None:  # it can still look open, because its node may report the removal later
+            self._connections.forget(opened)
 
     def __repr__(self) -> str:
         return f"<aioraft.ClientGroups {self._kind!r}>"

@@ -1,4 +1,9 @@
-"""`Groups`: a node's groups of one kind. `NodeGroups` has all kinds, and follows the cluster's table of groups."""
+"""A node's groups: opens them by name, and starts and stops their replicas as the cluster's table of groups changes.
+
+The table is in the main log, and says which groups exist and which nodes have a replica of each. `NodeGroups` follows
+it for all kinds of groups. Each kind has a `Kind`, whose public face is `Groups`. The application holds a `GroupHandle`
+for each group, whose calls go to the local replica, or else through a session on another node.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +29,12 @@ from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_driver
 from .._calls import Calls
-from ._arrival import Arrival
+from ._arrival import ReplicaArrival
 from ._group import Group, display_name
 from ._group_table import check_group_id, outcome_timeout, remove_group
-from ._handle import Handle
-from ._ready_builds import KindOfBuild, ReadyBuilds
-from ._remote_group import Connections, RemoteGroup, close_all
+from ._handle import GroupHandle
+from ._ready_builds import BuildOfKind, ReadyBuilds
+from ._remote_group import GroupConnections, RemoteGroup, close_all
 from ._state_factory import StateFactory, machine_of
 
 S = TypeVar("S")
@@ -111,10 +116,12 @@ class Groups(Generic[S]):
         )
 
     def __len__(self) -> int:
+        """Return the number of groups of this kind that this node knows."""
         # Another thread may see a removal half done.
         return max(0, self._kind.routes.count(self._kind.name) - len(self._kind.failed))
 
     def __contains__(self, name: object) -> bool:
+        """Return whether this node knows a group of this kind called `name`."""
         if not isinstance(name, str) or not is_utf8(name) or name in self._kind.failed:
             return False
         return self._kind.routes.route(self._kind.name, name) is not None
@@ -124,30 +131,35 @@ class Groups(Generic[S]):
 
 
 class Kind(Generic[S]):
-    """A node's copies, sessions and handles for the groups of one kind."""
+    """A node's replicas, sessions and handles for the groups of one kind."""
 
     def __init__(self, node_groups: NodeGroups, name: str, make: Callable[[], S], replicas: int) -> None:
-        self.name, self._states, self.replicas = name, StateFactory(make), replicas
+        """`name` is the kind. `replicas` is how many nodes get a replica of each new group; 0 means all."""
+        self.name = name
+        self._states = StateFactory(make)
+        self.replicas = replicas
         self.groups = Groups(self)
         self.begin(node_groups)
 
     def begin(self, node_groups: NodeGroups) -> None:
-        """Begin without copies and connections, also when the node starts again or joins anew."""
+        """Attach to `node_groups`, without any replicas or sessions. Also called when the node restarts or rejoins."""
         self.node_groups = node_groups
         self.routes = node_groups.routes
-        self.connections = Connections(node_groups.node, _SESSION_TTL_S, self.name, self._states)
-        self.copies: dict[str, Replica] = {}
+        self.connections = GroupConnections(node_groups.node, _SESSION_TTL_S, self.name, self._states)
+        self.local_replicas: dict[str, Replica] = {}
         self._single_objects: set[str] = set()
-        """The copies whose state is one replicated object."""
-        self.handles: dict[str, Handle[S]] = {}
+        """The replicas whose state is one replicated object."""
+        self.handles: dict[str, GroupHandle[S]] = {}
         self._uninitialized_ids: dict[str, int] = {}
         """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
         node may start with thousands of groups."""
         self.failed: dict[str, Exception] = {}
-        self._has_stated_version = False
+        """The groups whose state could not be made on this node, with the error, by name."""
+        self._has_announced_version = False
 
     @property
     def can_have_groups(self) -> bool:
+        """False if the class in `make` is known to be unfit for the state of a group."""
         return self._states.known_obstacle is None
 
     def allow_clients(self) -> None:
@@ -160,16 +172,19 @@ class Kind(Generic[S]):
         else:
             self.node_groups.allow(self.name, self.replicas)
 
-    async def open(self, name: str, seconds: float | None) -> Handle[S]:
-        again = f"{self.name} {name!r} may still be created: call open() again"
-        async with outcome_timeout(seconds, again, lambda: self.connections.obstacle(name)):
+    async def open(self, name: str, seconds: float | None) -> GroupHandle[S]:
+        """Return the handle of a group, creating the group if it does not exist, within `seconds`. See
+        `Groups.open`.
+        """
+        advice = f"{self.name} {name!r} may still be created: call open() again"
+        async with outcome_timeout(seconds, advice, lambda: self.connections.obstacle(name)):
             while True:
                 driver = self.node_groups.driver  # raises if the node has ended, also for a group that exists
                 if self.replicas:
                     await self.node_groups.catch_up()
                 if (group := await self.find(name)) is not None:
-                    if isinstance(copy := group._log.nearest, Replica) and copy.replay is not None:
-                        await _wait_for_replay(copy.replay)
+                    if isinstance(replica := group._log.nearest, Replica) and replica.replay is not None:
+                        await _wait_for_replay(replica.replay)
                     return group
                 if (error := self.failed.get(name)) is not None:
                     cause = error.__cause__ or error
@@ -178,23 +193,26 @@ class Kind(Generic[S]):
                 with contextlib.suppress(AppliedWithoutResultError):
                     check_group_id(await driver.create(self.name, name, self.replicas))
 
-    def get(self, name: str) -> Handle[S] | None:
-        """Return the handle of a group, unless that needs a new connection."""
+    def get(self, name: str) -> GroupHandle[S] | None:
+        """Return a group's open handle, or a new one if this node has a replica. None if it would need a
+        new session.
+        """
         self.make_state(name)
         if (handle := self.handles.get(name)) is not None and handle.is_open:
             return handle
-        return self._new_handle(name, self.copies[name]) if name in self.copies else None
+        return self._new_handle(name, self.local_replicas[name]) if name in self.local_replicas else None
 
-    def _new_handle(self, name: str, route: Replica | RemoteGroup[S]) -> Handle[S]:
+    def _new_handle(self, name: str, route: Replica | RemoteGroup[S]) -> GroupHandle[S]:
+        """Create and store the handle of a group, whose calls first go to `route`: the local replica, or a session."""
         is_object = name in self._single_objects if isinstance(route, Replica) else route._is_object
-        handle = self.handles[name] = Handle(
-            self.node_groups.node, self.name, name, route, self._staying_copy, self._session_for, is_object=is_object
+        handle = self.handles[name] = GroupHandle(
+            self.node_groups.node, self.name, name, route, self._staying_replica, self._session_for, is_object=is_object
         )
         handle._moving.on_change()
         return handle
 
-    async def find(self, name: str) -> Handle[S] | None:
-        """Return the handle of a group, or None if there is no such group."""
+    async def find(self, name: str) -> GroupHandle[S] | None:
+        """Return the handle of a group, connecting to another node if necessary. None if there is no such group."""
         if (route := self.routes.route(self.name, name)) is None:
             return None
         group_id, is_remote, is_here_first = route
@@ -206,59 +224,84 @@ class Kind(Generic[S]):
         handle = self.handles.get(name)
         return handle if handle is not None and handle.is_open else self._new_handle(name, remote)
 
-    def _staying_copy(self, name: str, group_id: int) -> Replica | None:
-        """Return this node's copy of a group, unless it is moving away."""
-        route, copy = self.routes.route(self.name, name), self.copies.get(name)
-        stays = route is not None and route[:2] == (group_id, False)
-        return copy if stays and copy is not None and not copy.has_moved else None
+    def _staying_replica(self, name: str, group_id: int) -> Replica | None:
+        """Return this node's replica of the group with this name and ID; None if it has none, or that is
+        moving away.
+        """
+        route = self.routes.route(self.name, name)
+        replica = self.local_replicas.get(name)
+        if route is None or replica is None:
+            return None
+        current_id, is_remote, _ = route
+        stays = current_id == group_id and not is_remote and not replica.has_moved
+        return replica if stays else None
 
     def _session_for(self, name: str, group_id: int) -> RemoteGroup[S]:
-        """Return a session in a group. Its calls wait until it is connected."""
+        """Return a session in a group, for a handle without a local replica. Its calls wait until it is connected.
+
+        Raises `FatalError` if the group with this ID was removed.
+        """
         route = self.routes.route(self.name, name)
-        if route is None or route[0] != group_id:
-            raise FatalError("the group was removed, with its state", False)
-        return self.connections.get_at_once(name, group_id, self._addresses(route[2]))
+        if route is not None:
+            current_id, _, is_here_first = route
+            if current_id == group_id:
+                return self.connections.get_at_once(name, group_id, self._addresses(is_here_first))
+        raise FatalError("the group was removed, with its state", False)
 
     def on_change(self, name: str) -> None:
+        """Let a group's open handle switch between the local replica and a session, after a replica has
+        come or gone.
+        """
         if (handle := self.handles.get(name)) is not None and handle.is_open:
             handle._moving.on_change()
 
     def _addresses(self, is_here_first: bool) -> list[str]:
-        node = self.node_groups.first.context
+        """Return the addresses at which to open a session in a group: the peers', after this node's own if
+        `is_here_first`.
+        """
+        node = self.node_groups.main_replica.context
         addresses = [peer.address for peer in node.status().peers]
         if is_here_first and (own := node.members().get(node.id)) is not None:
             addresses.insert(0, own.address)
         return [address for address in addresses if address]
 
-    def add_copy(self, group_id: int, name: str) -> Callable[[], None]:
-        """Record that this node has got a copy of a group. Return the job that makes its state."""
+    def add_replica(self, group_id: int, name: str) -> Callable[[], None]:
+        """Record that this node has got a replica of a group. Return the job that makes its state."""
         self._uninitialized_ids[name] = group_id
         return functools.partial(self.make_state, name)
 
     def _has_unaccepted_build(self) -> bool:
-        return bool(self._uninitialized_ids) or any(it.applier.has_unaccepted_build for it in self.copies.values())
+        """Return whether a replica of this kind has rejected this node's build, or has yet to check it."""
+        return bool(self._uninitialized_ids) or any(
+            replica.applier.has_unaccepted_build for replica in self.local_replicas.values()
+        )
 
     def all_open(self) -> list[Route]:
-        return [*self.copies.values(), *(it.session for it in self.connections.all_open())]
+        """Return this kind's local replicas and open sessions."""
+        return [*self.local_replicas.values(), *(remote.session for remote in self.connections.all_open())]
 
     def make_first_state(self) -> None:
-        if self._uninitialized_ids and not self.copies:
+        """Start one pending replica now if none runs yet, so that a readiness check knows the types of this kind."""
+        if self._uninitialized_ids and not self.local_replicas:
             self.make_state(next(iter(self._uninitialized_ids)))
 
     def make_state(self, name: str) -> None:
-        """Make the state of a group, unless that was done."""
+        """Make the state of a group that `add_replica` has recorded, and start its replica, unless that was done.
+
+        If this fails, the error is logged and kept in `failed`.
+        """
         group_id = self._uninitialized_ids.pop(name, None)
         if group_id is None:
             return
         try:
             state: Any = self._states.make()
-            self._state_version(state)
-            self.copies[name] = self.node_groups.start(machine_of(state), group_id, self.name, name)
+            self._announce_version(state)
+            self.local_replicas[name] = self.node_groups.start(machine_of(state), group_id, self.name, name)
             if not isinstance(state, StateMachine):
                 self._single_objects.add(name)
             builds = self.node_groups.ready_builds
-            if not builds.knows(self.name) and (types := self.copies[name].applier.types_digest()):
-                builds.add(KindOfBuild(self.name, types, self._has_unaccepted_build))
+            if not builds.knows(self.name) and (types := self.local_replicas[name].applier.types_digest()):
+                builds.add(BuildOfKind(self.name, types, self._has_unaccepted_build))
             self.on_change(name)
         except (NodeClosedError, FatalError):
             pass  # the node has ended: its next call raises the error
@@ -266,26 +309,33 @@ class Kind(Generic[S]):
             self.failed[name] = error
             _log.exception("%s %r has no state on this node: %s", self.name, name, error)
 
-    def _state_version(self, state: object) -> None:
-        """Let the peers know the version of this kind, given one of its states or their class (rule E18)."""
-        if not self._has_stated_version and (version := getattr(state, "_aioraft_version", 1)) > 1:
+    def _announce_version(self, state: object) -> None:
+        """Announce to the peers, once, which state machine version this build supports for this kind (rule E18).
+
+        `state` is one of the kind's states, or their class. Version 1 needs no announcement.
+        """
+        if not self._has_announced_version and (version := getattr(state, "_aioraft_version", 1)) > 1:
             made_class = state if isinstance(state, type) else type(state)
             self.node_groups.driver.state_build(self.name, version, upgrade_digest(made_class))
-        self._has_stated_version = True
+        self._has_announced_version = True
 
-    def state_version_without_copy(self) -> None:
-        """A group's version is upgraded only once all members know it, also those without a copy."""
-        if self._has_stated_version:
+    def announce_version_without_replica(self) -> None:
+        """Announce this kind's version although this node has no replica of some group.
+
+        A group is upgraded only once all members support the version, even those without a replica.
+        """
+        if self._has_announced_version:
             return
-        # If `make` raises, this member counts for version 1. It logs the error once it gets a copy.
+        # If `make` raises, this member counts for version 1. It logs the error once it gets a replica.
         with contextlib.suppress(ConfigError, NodeClosedError, FatalError):
-            self._state_version(self._states.made_class or self._states.make())
-        self._has_stated_version = True
+            self._announce_version(self._states.made_class or self._states.make())
+        self._has_announced_version = True
 
     def forget(self, name: str) -> None:
-        if self.copies.pop(name, None) is not None:
+        """Drop this node's replica of a group, or its pending or failed state, after a move, a removal or a rebuild."""
+        if self.local_replicas.pop(name, None) is not None:
             self._single_objects.discard(name)
-            self.node_groups.first.copies.forget_group(f"{self.name}/{name}")
+            self.node_groups.main_replica.copies.forget_group(f"{self.name}/{name}")
         self._uninitialized_ids.pop(name, None)
         self.failed.pop(name, None)
 
@@ -293,23 +343,24 @@ class Kind(Generic[S]):
 class NodeGroups:
     """All groups of a node, of all kinds."""
 
-    first: Replica
-    """The node's copy of its own log, once it runs."""
+    main_replica: Replica
+    """The node's replica of the main log, once it runs."""
     ready_builds: ReadyBuilds
 
     def __init__(self, node: Calls[Any]) -> None:
         self.node = node
-        self._core: _core.Groups | None = None
-        self._slices: JobQueue | None = None
+        self._driver: _core.Groups | None = None
+        self._state_jobs: JobQueue | None = None
+        """Runs the jobs that make states, a few in each turn of the event loop."""
         self.kinds: dict[str, Kind[Any]] = {}
         self.routes = _core.GroupRoutes()
         """This node's view of the cluster's table of groups."""
         self.leftovers: dict[int, Leftovers] = {}
-        """For the groups in which this node has used locks, by their ids."""
+        """The lock claims that could not be released because a replica had moved away, by group ID."""
         self._has_caught_up = False
-        self._arrival = Arrival()
+        self._arrival = ReplicaArrival()
         self.before_start: Callable[[object], None] | None = None
-        """Gets the state machine of each copy. Set by `aioraft.testing`."""
+        """Gets the state machine of each replica. Set by `aioraft.testing`."""
 
     def offer_kinds(self, driver: _core.DriverHandle) -> None:
         """Pass the declared kinds to a starting driver. If the loop is busy, it serves clients before `attach` runs."""
@@ -317,98 +368,114 @@ class NodeGroups:
             if of_kind.can_have_groups:
                 _core.Groups(driver).offer(of_kind.name, of_kind.replicas)
 
-    def attach(self, first: Replica) -> None:
-        """Called by the node once it runs."""
-        self.first = first
-        self._core = _core.Groups(first.started_driver())
-        self.ready_builds = ReadyBuilds(first, self._core)
-        self._slices = JobQueue(asyncio.get_running_loop())
-        if first.known_version > 1:
-            self._core.state_build("", first.known_version, upgrade_digest(type(first.state_machine)))
-        self._core.follow(self._on_group_changed, self._on_rebuilt)
+    def attach(self, main_replica: Replica) -> None:
+        """Begin to follow the table of groups, and let clients create groups. The node calls this once its main log
+        runs.
+        """
+        self.main_replica = main_replica
+        self._driver = _core.Groups(main_replica.started_driver())
+        self.ready_builds = ReadyBuilds(main_replica, self._driver)
+        self._state_jobs = JobQueue(asyncio.get_running_loop())
+        if main_replica.known_version > 1:
+            self._driver.state_build("", main_replica.known_version, upgrade_digest(type(main_replica.state_machine)))
+        self._driver.follow(self._on_group_changed, self._on_rebuilt)
         for of_kind in self.kinds.values():
             of_kind.allow_clients()
 
     @property
     def driver(self) -> _core.Groups:
+        """The driver's interface for groups. Raises `NodeClosedError` or `FatalError` unless the node is running."""
         self.node._log.running_driver()
-        if self._core is None:
+        if self._driver is None:
             raise self.node._log.route.not_running_error()
-        return self._core
+        return self._driver
 
     async def catch_up(self) -> None:
         """Wait until this node's table of groups is current; only the first call waits. Otherwise `open` could return a
-        copy that moved to another node while this one was down, and calls to that copy would fail.
+        replica that moved to another node while this one was down, and calls to that replica would fail.
         """
         if not self._has_caught_up:
             await self.node._core.read_barrier(None)
             self._has_caught_up = True
 
-    def has_copies(self) -> bool:
-        """See `Arrival.is_complete`."""
+    def has_replicas(self) -> bool:
+        """Return whether the node's groups let it be ready: its assigned replicas have arrived, and accept
+        its build.
+        """
         return self._arrival.is_complete(self.node._log.running_driver(), self._may_refuse_build)
 
     def _may_refuse_build(self) -> bool:
+        """Return whether the node must not be ready, because a replica is still checking this build's types, or has
+        rejected them.
+        """
         for of_kind in self.kinds.values():
             of_kind.make_first_state()  # which shows its types
-        is_trying = any(it.applier.may_refuse_build for it in (self.first, *self) if isinstance(it, Replica))
-        return is_trying or self.ready_builds.holds_back()
+        is_checking = any(
+            route.applier.may_refuse_build for route in (self.main_replica, *self) if isinstance(route, Replica)
+        )
+        return is_checking or self.ready_builds.holds_back()
 
     def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
-        """See `Node.groups`."""
+        """Declare a kind of groups, schedule the start of its known replicas, and return its `Groups`. See
+        `Node.groups`.
+        """
         check_kind(kind, make, replicas)
         if kind in self.kinds:
             raise ConfigError(f"groups({kind!r}) was called before: reuse what that call returned")
         if not (isinstance(make, type) and StateMachine in make.__mro__):
             _objects_layer.load()  # now, and not when the first group arrives: its state may be an object
         of_kind = Kind(self, kind, make, replicas or 0)
-        if self._core is not None:
+        if self._driver is not None:
             of_kind.allow_clients()
         self.kinds[kind] = of_kind  # only now: a worker on another thread may be waiting for it
         known = self.routes.of_kind(kind)
-        self._make_states([of_kind.add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])
-        if not all(has_copy for _, _, has_copy in known):
-            of_kind.state_version_without_copy()
+        self._make_states([of_kind.add_replica(group_id, name) for group_id, name, has_replica in known if has_replica])
+        if not all(has_replica for _, _, has_replica in known):
+            of_kind.announce_version_without_replica()
         return of_kind.groups
 
     def allow(self, kind: str, replicas: int) -> None:
         """Let clients create groups of this kind."""
-        if self._core is not None:
+        if self._driver is not None:
             with contextlib.suppress(NodeClosedError, FatalError):
-                self._core.offer(kind, replicas)
+                self._driver.offer(kind, replicas)
 
-    def inherit(self, former: NodeGroups) -> None:
-        """Take over the `Groups` of a closed node, which the application still has, without their copies."""
-        self.kinds = dict(former.kinds)
+    def inherit(self, previous: NodeGroups) -> None:
+        """Take over the `Groups` of a closed node, which the application still has, without their replicas."""
+        self.kinds = dict(previous.kinds)
         for of_kind in self.kinds.values():
             of_kind.begin(self)
 
-    def handles(self) -> list[Handle[Any]]:
-        """Return those that the application has not closed."""
+    def handles(self) -> list[GroupHandle[Any]]:
+        """Return the group handles, of all kinds, that the application has not closed."""
         return [
-            it for of_kind in self.kinds.values() for it in of_kind.handles.values() if not it._log.route.is_closing
+            handle
+            for of_kind in self.kinds.values()
+            for handle in of_kind.handles.values()
+            if not handle._log.route.is_closing
         ]
 
-    def continue_handles(self, handles: list[Handle[Any]]) -> None:
-        """Make the `handles` of a removed node usable, once it has joined anew and caught up."""
+    def continue_handles(self, handles: list[GroupHandle[Any]]) -> None:
+        """Make the `handles` of a removed node usable, once it has rejoined and caught up."""
         for handle in handles:
             with contextlib.suppress(FatalError):  # the group was removed meanwhile
                 handle._moving.continue_on_new_member()
-                # If the application has opened the group again by now, the former handle stays with its session.
+                # If the application has opened the group again by now, the old handle stays with its session.
                 if self.kinds[handle.kind].handles.setdefault(handle.name, handle) is handle:
                     handle._moving.on_change()
 
     def start(self, machine: StateMachine[Any], group_id: int, kind: str, name: str) -> Replica:
-        """Start this node's copy of a group: `machine` applies its log."""
-        table, first = self.driver, self.first
+        """Start this node's replica of a group: `machine` applies its log."""
+        table = self.driver
+        main_replica = self.main_replica
         if self.before_start is not None:
             self.before_start(machine)
         leftovers = functools.partial(self.leftovers_of, group_id)
-        placement = Placement(first, group_id, kind, f"{kind}/{name}", not self.kinds[kind].replicas, leftovers)
-        copy = Replica(machine, display_name(kind, name), first.config, placement)
-        copy.open(first.node, functools.partial(table.open, group_id, copy.name))
-        copy.attach()
-        return copy
+        placement = Placement(main_replica, group_id, kind, f"{kind}/{name}", not self.kinds[kind].replicas, leftovers)
+        replica = Replica(machine, display_name(kind, name), main_replica.config, placement)
+        replica.open(main_replica.node, functools.partial(table.open, group_id, replica.name))
+        replica.attach()
+        return replica
 
     async def list_groups(
         self, kind: str | None, search: str, order: GroupOrder, limit: int
@@ -423,29 +490,33 @@ class NodeGroups:
         if not is_whole(limit, 1, 1_000_000):
             raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
         rows, total = await self.driver.table(kind or "", search, order, limit)
-        return [group_info_from_driver(row, self.first.node.id) for row in rows], total
+        return [group_info_from_driver(row, self.main_replica.node.id) for row in rows], total
 
     def leftovers_of(self, group_id: int) -> Leftovers:
+        """Return the group's record of lock claims that a departed replica could not release. It outlives
+        each replica.
+        """
         numbers_for_replica = functools.partial(self.routes.claims_for_replica, group_id)
         return self.leftovers.setdefault(group_id, Leftovers(numbers_for_replica))
 
     def why_stopped(self, group_id: int) -> str | None:
-        """Return why this node's copy of a group has stopped, if it has."""
-        group = self.copy_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
-        error = None if group is None else group.context.driver.stopped
-        return None if error is None else f"on node {self.first.node.id}, {error}"
+        """Return why this node's replica of a group has stopped, if it has."""
+        replica = self.copy_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
+        error = None if replica is None else replica.context.driver.stopped
+        return None if error is None else f"on node {self.main_replica.node.id}, {error}"
 
     def metrics(self) -> tuple[GroupMetrics, ...]:
         """Return the metrics for each kind of group. Any thread may call this."""
 
         def metrics_of(of_kind: Kind[Any]) -> GroupMetrics:
-            led = sum(group.context.driver.leads for group in list(of_kind.copies.values()))
+            """Count the groups of one kind, and those that this node leads."""
+            led = sum(replica.context.driver.leads for replica in list(of_kind.local_replicas.values()))
             return GroupMetrics(kind=of_kind.name, known=len(of_kind.groups), led=led)
 
         return tuple(metrics_of(of_kind) for of_kind in list(self.kinds.values()))
 
     def __iter__(self) -> Iterator[Route]:
-        """Iterate over the copies and sessions that this node has."""
+        """Iterate over the replicas and sessions that this node has."""
         return iter([group for of_kind in self.kinds.values() for group in of_kind.all_open()])
 
     async def close_remote(self) -> list[str]:
@@ -453,45 +524,63 @@ class NodeGroups:
         return await close_all([group for of_kind in self.kinds.values() for group in of_kind.connections.all_open()])
 
     def _make_states(self, jobs: list[Callable[[], None]]) -> None:
-        if self._slices is not None:
-            self._slices.add(jobs)
+        """Queue jobs from `Kind.add_replica`, which run a few at a time so that they do not block the event loop."""
+        if self._state_jobs is not None:
+            self._state_jobs.add(jobs)
 
     def _on_group_changed(
-        self, group_id: int, kind: str | None, name: str | None, has_copy: bool, is_leaving: bool
+        self, group_id: int, kind: str | None, name: str | None, has_replica: bool, is_leaving: bool
     ) -> None:
-        """Called by the core when a group was created or removed, or when its copy moves here or away."""
+        """Update the routes, and start or drop this node's replica, after a change in the table of groups.
+
+        The driver calls this when a group was created or removed, or its replica moves here or away. `kind` and `name`
+        are None for a removed group.
+        """
         if kind is None or name is None:
             self.leftovers.pop(group_id, None)
-            if (removed := self.routes.remove(group_id)) is not None and removed[0] in self.kinds:
-                self.kinds[removed[0]].forget(removed[1])
-                self.kinds[removed[0]].handles.pop(removed[1], None)
+            if (removed := self.routes.remove(group_id)) is not None:
+                removed_kind, removed_name = removed
+                if removed_kind in self.kinds:
+                    self.kinds[removed_kind].forget(removed_name)
+                    self.kinds[removed_kind].handles.pop(removed_name, None)
             return
-        must_open = self.routes.record(group_id, kind, name, has_copy, is_leaving)
+        must_open = self.routes.record(group_id, kind, name, has_replica, is_leaving)
         if (of_kind := self.kinds.get(kind)) is None:
             return
         if must_open:
-            self._make_states([of_kind.add_copy(group_id, name)])
-        elif must_open is not None:
+            self._make_states([of_kind.add_replica(group_id, name)])
+        elif must_open is not None:  # False: the replica must be closed
             of_kind.forget(name)
-        if not has_copy:
-            of_kind.state_version_without_copy()
+        if not has_replica:
+            of_kind.announce_version_without_replica()
         of_kind.on_change(name)
 
     def _on_rebuilt(self, group_id: int) -> None:
-        """Called by the core when a failed copy has got the state of a healthy one (rule G9)."""
-        copy, found = self.copy_of(group_id), self.routes.name_of(group_id)
-        if copy is not None and found is not None and copy.can_be_rebuilt:
-            _log.warning("this node's failed replica of %s continues with the state of a healthy replica", copy.name)
-            of_kind, name = self.kinds[found[0]], found[1]
+        """Restart a failed replica with a new state. The driver calls this once it has a healthy replica's snapshot
+        (rule G9).
+        """
+        replica = self.copy_of(group_id)
+        found = self.routes.name_of(group_id)
+        if replica is not None and found is not None and replica.can_be_rebuilt:
+            _log.warning("this node's failed replica of %s continues with the state of a healthy replica", replica.name)
+            kind, name = found
+            of_kind = self.kinds[kind]
             of_kind.forget(name)
-            self._make_states([of_kind.add_copy(group_id, name)])
+            self._make_states([of_kind.add_replica(group_id, name)])
 
-    def copies(self) -> list[tuple[tuple[str, str], Replica]]:
-        """Return this node's copies, each with the kind and name of its group."""
-        return [((kind, name), copy) for kind, of_kind in self.kinds.items() for name, copy in of_kind.copies.items()]
+    def all_replicas(self) -> list[tuple[tuple[str, str], Replica]]:
+        """Return this node's replicas, each with the kind and name of its group."""
+        return [
+            ((kind, name), replica)
+            for kind, of_kind in self.kinds.items()
+            for name, replica in of_kind.local_replicas.items()
+        ]
 
     async def find(self, path: str) -> Group[Any] | None:
-        """As `Groups.open` for KIND/NAME, but it creates no group."""
+        """Return the group that `path` names as "KIND/NAME", for the admin application; None if it does not exist.
+
+        Unlike `Groups.open`, this creates no group. Raises `ReadTimeoutError`.
+        """
         for kind, of_kind in self.kinds.items():
             if path.startswith(f"{kind}/") and (name := path[len(kind) + 1 :]) in of_kind.groups:
                 try:
@@ -502,12 +591,19 @@ class NodeGroups:
         return None
 
     def copy_of(self, group_id: int) -> Replica | None:
+        """Return this node's running replica of the group with this ID, or None."""
         found = self.routes.name_of(group_id)
-        return self.kinds[found[0]].copies.get(found[1]) if found is not None and found[0] in self.kinds else None
+        if found is None:
+            return None
+        kind, name = found
+        return self.kinds[kind].local_replicas.get(name) if kind in self.kinds else None
 
 
 async def _wait_for_replay(replay: ReplayCheck) -> None:
-    """Raise `FatalError` if the replay gives another state. If the copy ends for another reason, its calls say so."""
+    """Wait until a replica has replayed its log. Raise `FatalError` if that gave a different state than before.
+
+    If the replica ends for another reason, its calls report that.
+    """
     try:
         await replay.wait()
     except FatalError:

@@ -1,5 +1,6 @@
-"""`RemoteGroup`: a group of which this process has no copy. Nodes that have one propose its commands and answer its
-queries.
+"""Uses a group of which this process has no replica, through a client session in that group.
+
+Nodes that have a replica propose the session's commands and answer its queries.
 """
 
 from __future__ import annotations
@@ -30,16 +31,16 @@ _OBSTACLE_POLL_S: Final = 0.1
 """How often a connection that is not established yet checks why."""
 
 _SWEEP_THRESHOLD_MIN: Final = 16
-"""`Connections._add` looks for ended connections only if there are at least this many."""
+"""`GroupConnections._add` looks for ended connections only if there are at least this many."""
 
 
 @methods_with_failure_backoff
 class RemoteGroup(Group[S]):
-    """A group of which this process has no copy, or only one that is moving away."""
+    """A group of which this process has no replica, or only one that is moving away."""
 
     def __init__(
         self,
-        home: Calls[Any],
+        owner: Calls[Any],
         session_ttl: float,
         kind: str,
         name: str,
@@ -47,17 +48,22 @@ class RemoteGroup(Group[S]):
         state: S,
         forget: Callable[[RemoteGroup[S]], None],
     ) -> None:
-        """The group uses the thread and credentials of `home`, a node or client. It calls `forget` when it closes."""
-        self._home = home
+        """The group uses the thread and credentials of `owner`, the node or client that owns it.
+
+        `state`, a new result of `make`, determines the class of `Group.state`. The group calls `forget` when it closes.
+        """
+        self._owner = owner
         self._forget = forget
         self.obstacle: str | None = None
-        """Why `connect` has not ended, if a copy of the group has stopped."""
-        self.session = session = Session(display_name(kind, name), home.config, session_ttl, home._log.route, group_id)
+        """Why `connect` is still waiting, if that is because a replica of the group has stopped."""
+        self.session = session = Session(
+            display_name(kind, name), owner.config, session_ttl, owner._log.route, group_id
+        )
         # A state that has objects has loaded them, and so has a client.
         objects = _objects_layer.objects_of_group(STATE, state) if _objects_layer.is_loaded() else None
-        if objects is not None or home._log.route.is_remote:  # a client can use any object of its nodes
+        if objects is not None or owner._log.route.is_remote:  # a client can use any object of its nodes
             session.set_backend(_objects_layer.RemoteBackend(session, objects or {}))
-        super().__init__(home, session.log, kind, name, is_object=not isinstance(state, StateMachine))
+        super().__init__(owner, session.log, kind, name, is_object=not isinstance(state, StateMachine))
 
     async def connect(self, addresses: list[str]) -> None:
         """Open a session in the group, on one of the nodes at `addresses`."""
@@ -76,27 +82,37 @@ class RemoteGroup(Group[S]):
         self.session.attach()
 
     def leading(self) -> Never:
-        """A client never gets a copy, so the iteration would wait for ever. A node waits for one, in its `Handle`."""
+        """Raise `ConfigError`: only a replica can lead, and a client never gets one, so the iteration would wait
+        forever.
+
+        A node's `GroupHandle` does wait, because a replica may move to the node.
+        """
         raise ConfigError(f"lead() and leading(): this process has no replica of {self._display_name}; use an election")
 
     def _make_driver(self, addresses: list[str]) -> DriverHandle:
+        """Create the session's driver, which will connect to one of `addresses`, and runs on the owner's thread."""
         self._address = ", ".join(addresses)
-        return self.session.make_driver(addresses, self._cluster, self._home._core)
+        return self.session.make_driver(addresses, self._cluster, self._owner._core)
 
     async def _start(self, driver: DriverHandle) -> None:
-        """Wait for the session. Meanwhile find out whether it waits for copies that have stopped."""
-        asking = start_task(self._find_obstacle(driver))
+        """Wait until the session is open. Meanwhile find out whether it is waiting for replicas that have stopped."""
+        diagnosing = start_task(self._find_obstacle(driver))
         try:
             await driver.start()
         finally:
-            asking.cancel()
+            diagnosing.cancel()
 
     async def _find_obstacle(self, driver: DriverHandle) -> None:
+        """Poll until the connecting driver reports a stopped replica, then store that in `obstacle` for a timeout's
+        message.
+
+        A client also asks its host why the replica has stopped, which says more.
+        """
         while True:
             await asyncio.sleep(_OBSTACLE_POLL_S)
             if says_replica_stopped(driver.obstacle):
                 self.obstacle = driver.obstacle
-                if isinstance(client := self._home._log.route, Session):
+                if isinstance(client := self._owner._log.route, Session):
                     with contextlib.suppress(RaftError):
                         why = await client.ask(WhyStopped(self.group_id), str | None, None, stale=True)
                         self.obstacle = why or self.obstacle
@@ -104,6 +120,7 @@ class RemoteGroup(Group[S]):
 
     @property
     def is_open(self) -> bool:
+        """Whether the group's session still accepts calls."""
         return self.session.is_open
 
     async def aclose(self) -> None:
@@ -114,12 +131,17 @@ class RemoteGroup(Group[S]):
         finally:
             await self._close(runtime.monotonic() - began)
 
-    async def close_with_home(self) -> None:
-        """Close as `aclose` does, within half of `Config.close_timeout`. The node or client needs the other half."""
-        self._is_process_ending = self._home._is_process_ending
+    async def close_with_owner(self) -> None:
+        """Close the group as its node or client closes, within half of `Config.close_timeout`. The owner needs the
+        other half.
+        """
+        self._is_process_ending = self._owner._is_process_ending
         await self._close((self._config.close_timeout + self._loops.closing_s) / 2)
 
     async def _close(self, spent_s: float) -> None:
+        """Release the locks, leave the owner's connections, and close the session. `spent_s` of the close timeout is
+        already used.
+        """
         own_locks = self._release_own_locks()
         self._forget(self)
         await self._close_log(own_locks, spent_s)
@@ -130,22 +152,23 @@ class RemoteGroup(Group[S]):
         return self._log.id.group
 
 
-class Connections(Generic[S]):
+class GroupConnections(Generic[S]):
     """The connections of a node or client to the remote groups of one kind."""
 
-    def __init__(self, home: Calls[Any], session_ttl: float, kind: str, states: StateFactory[S]) -> None:
-        """The connections use the thread and credentials of `home`, a node or client."""
-        self._home = home
+    def __init__(self, owner: Calls[Any], session_ttl: float, kind: str, states: StateFactory[S]) -> None:
+        """The connections use the thread and credentials of `owner`, a node or client."""
+        self._owner = owner
         self._ttl = session_ttl
         self._kind = kind
         self._states = states
         self._open: dict[str, RemoteGroup[S]] = {}
         self._opening: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """A lock for each name that is being opened, so that concurrent calls share one session."""
         self._sweep_at = _SWEEP_THRESHOLD_MIN
         self._obstacles: dict[str, str] = {}
 
     def obstacle(self, name: str) -> str | None:
-        """Return why the last attempt to connect to a group was given up, if a copy had stopped."""
+        """Return why the last attempt to connect to a group was cancelled, if it was waiting for a stopped replica."""
         return self._obstacles.get(name)
 
     def get_open(self, name: str) -> RemoteGroup[S] | None:
@@ -157,6 +180,7 @@ class Connections(Generic[S]):
         return group
 
     def forget(self, group: RemoteGroup[S]) -> None:
+        """Drop a closed or removed group from the connections, unless a newer one has taken its name."""
         if self._open.get(group.name) is group:
             del self._open[group.name]
 
@@ -173,20 +197,22 @@ class Connections(Generic[S]):
                 try:
                     await group.connect(addresses)
                 except FatalError:
-                    self._home._log.running_driver()  # raises if it was the node or client that has ended
+                    self._owner._log.running_driver()  # raises if it was the node or client that has ended
                     return None
                 except asyncio.CancelledError:
                     if group.obstacle is not None:
                         self._obstacles[name] = f"{group.session.name} cannot be used: {group.obstacle}"
                     raise
-                if self._home._has_left_groups:  # nothing else would end this session, or release its locks
-                    await group.close_with_home()
+                if self._owner._has_left_groups:  # nothing else would end this session, or release its locks
+                    await group.close_with_owner()
                     raise NodeClosedError(f"{group.session.name} cannot be opened: its node or client is closing")
                 self._add(group)
             return group
 
     def get_at_once(self, name: str, group_id: int, addresses: list[str]) -> RemoteGroup[S]:
-        """As `get`, but the result may still be connecting."""
+        """Return a connection to the group with this name and ID without waiting. Its calls wait until it
+        is connected.
+        """
         group = self.get_open(name)
         if group is None or group.group_id != group_id:
             group = self._new(name, group_id)
@@ -195,16 +221,21 @@ class Connections(Generic[S]):
         return group
 
     def _new(self, name: str, group_id: int) -> RemoteGroup[S]:
-        return RemoteGroup(self._home, self._ttl, self._kind, name, group_id, self._states.make(), self.forget)
+        """Return a new, unconnected `RemoteGroup`, with a new state from `make`."""
+        return RemoteGroup(self._owner, self._ttl, self._kind, name, group_id, self._states.make(), self.forget)
 
     def _add(self, group: RemoteGroup[S]) -> None:
-        """Also forget ended connections, such as to removed groups, each time the number of connections has doubled."""
+        """Store a connection under its group's name.
+
+        Each time their number has doubled, ended connections, such as to removed groups, are dropped first.
+        """
         if len(self._open) >= self._sweep_at:
             self._open = {group.name: group for group in self.all_open()}
             self._sweep_at = max(2 * len(self._open), _SWEEP_THRESHOLD_MIN)
         self._open[group.name] = group
 
     def all_open(self) -> list[RemoteGroup[S]]:
+        """Return the groups whose sessions are still open."""
         return [group for group in self._open.values() if group.is_open]
 
 
@@ -212,5 +243,5 @@ async def close_all(groups: list[RemoteGroup[Any]]) -> list[str]:
     """Close connections before the node or client ends; return the calling task's locks that are lost as a result."""
     if not groups:
         return []
-    results = await asyncio.gather(*(group.close_with_home() for group in groups), return_exceptions=True)
+    results = await asyncio.gather(*(group.close_with_owner() for group in groups), return_exceptions=True)
     return [str(error) for error in results if isinstance(error, LockLostError)]

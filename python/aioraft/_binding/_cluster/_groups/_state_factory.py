@@ -17,17 +17,22 @@ STATE: Final = "state"
 
 
 class StateFactory(Generic[S]):
+    """Makes the initial state of each group of one kind, with the `make` that was passed to `groups()`."""
+
     def __init__(self, make: Callable[[], S]) -> None:
         self._make = make
         origin: object = typing.get_origin(make) or make
         self.made_class = origin if isinstance(origin, type) else None
-        """None if `make` is a function."""
+        """The class of the states; None if `make` is a function."""
         self._spare: S | None = None
         """The state that `check` has made. The next group gets it, so that `make` is not called once too often."""
 
     @property
     def known_obstacle(self) -> str | None:
-        """Why there can be no groups of this kind, if the class shows that. It may be too early to call `make`."""
+        """Why the class in `make` cannot be a group's state; None if it can, or if `make` is a function.
+
+        This does not call `make`, for which it may be too early.
+        """
         return None if self.made_class is None else _why_no_group(self.made_class)
 
     def check(self, kind: str, name: str) -> None:
@@ -42,7 +47,8 @@ class StateFactory(Generic[S]):
 
     def make(self) -> S:
         """Return the state of a new group. Raises `ConfigError`."""
-        state, self._spare = self._spare, None
+        state = self._spare
+        self._spare = None
         if state is None:
             try:
                 state = self._make()
@@ -53,6 +59,7 @@ class StateFactory(Generic[S]):
 
 
 def _why_no_group(state_class: Any) -> str | None:
+    """Return why a class cannot be a group's state: it is a state machine that stores its own data. Otherwise None."""
     if StateMachine not in state_class.__mro__ or state_class.durable_applied is StateMachine[Any].durable_applied:
         return None
     return (
@@ -62,6 +69,9 @@ def _why_no_group(state_class: Any) -> str | None:
 
 
 def _check_state(state: object) -> None:
+    """Raise `ConfigError` unless `state`, a result of `make`, is an unused state machine or replicated object fit for a
+    group.
+    """
     if not isinstance(state, StateMachine):
         _objects_layer.check_group_state(state)
         return

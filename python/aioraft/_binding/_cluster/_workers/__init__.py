@@ -1,24 +1,30 @@
 """What `Node.from_env` returns: one node for all processes that run an application on a machine.
 
-Every process is a `Worker`, which is a client, also in the process that runs the node. So no call, lock or watch ever
-changes its path, and a takeover is to each of them what the restart of a node is to any client. On the node's loop,
-a read sends only its barrier through the socket (`Session.log_here`).
+Every process is a `Worker`, which is a client, even in the process that runs the node. In a *takeover*, another process
+starts the node after the previous one has stopped it or died. No call, lock or watch changes its path then: each worker
+sees what any client sees when its node restarts. On the node's event loop, a read sends only its barrier through the
+socket (`Session.log_here`).
 
-| module | what |
+| module | what it does |
 |---|---|
-| `_worker` | `Worker` |
-| `_environment`, `_socket` | the settings; where the workers reach the node |
-| `_declaration` | what the calls of `from_env` in a process give the node |
-| `_data_directory`, `_lock_file` | which processes may run the node at all; files that show that their process lives |
-| `_host_eligibility` | keeps a process without the directory's state machine a client |
-| `_admission_record` | the record without which the workers use no other member |
-| `_host_selection`, `_host_lock` | the rule that says which of them runs it; how they agree on that through files |
-| `_takeover_signal` | wakes the others when that one leaves |
-| `_node_supervisor`, `_hosting` | waits for the turn of this process, and tries again after failures; one run of the node |
-| `_startup_errors` | which failures of a start may pass |
-| `_shared_lifetime` | what outlasts takeovers: a drain, and that the member is new |
-| `_roaming` | which other members a worker may use while its node cannot serve |
-| `_forwarded_calls`, `_orphaned_sessions` | a worker's calls of `Node`'s own methods; frees the locks of killed workers |
+| `_worker` | defines `Worker`, the public class |
+| `_environment` | reads the settings from environment variables |
+| `_socket` | names the socket through which the workers reach the node |
+| `_declaration` | collects the objects, state machine and groups of all `from_env` calls in a process |
+| `_data_directory` | creates the data directory, and checks that this process may write to it |
+| `_lock_file` | provides files whose lock shows that their process is alive |
+| `_host_eligibility` | keeps a process that lacks the directory's state machine from running the node |
+| `_host_selection` | ranks the workers, to decide which one should run the node |
+| `_host_lock` | holds the file lock of the worker that runs the node, and publishes each worker's profile |
+| `_takeover_signal` | wakes the waiting workers when that lock is released |
+| `_node_supervisor` | starts the node when this process is selected, and retries after failures |
+| `_hosting` | runs the node once, from its start to its close |
+| `_startup_errors` | tells temporary startup errors from permanent ones |
+| `_shared_lifetime` | stores what must survive a takeover: a drain, and whether the member has just joined |
+| `_roaming` | lists the members to which a worker may fail over while its node is unavailable |
+| `_admission_record` | records that the cluster has admitted this node, which failover requires |
+| `_forwarded_calls` | forwards a worker's calls of methods that only a `Node` has |
+| `_orphaned_sessions` | frees the locks of killed workers |
 """
 
 from ._declaration import Declaration

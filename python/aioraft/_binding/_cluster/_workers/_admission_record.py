@@ -1,4 +1,5 @@
-"""`Admission`: the record that a peer has admitted this machine's node. Only with it do workers use other members.
+"""`AdmissionRecord`: the record that a peer has admitted this machine's node. Only with it do workers use other
+members.
 
 A copy of a data directory names the members of the live cluster. They refuse the node of an outdated copy, but a worker
 would turn to them before that: its node may still be loading. So the record says where the admitted node ran, and is
@@ -18,19 +19,23 @@ from typing import Any, NamedTuple
 from ..._runtime import runtime
 from ..._system import files
 from .._endpoint_file import FOLDER
-from .._moved_directory import Location
+from .._moved_directory import DirectoryLocation
 from ._environment import member_of
 
 
 class _Record(NamedTuple):
+    """The content of the file: where the admitted node ran, and the MAC addresses of its machine."""
+
     place: dict[str, Any]
     hardware: frozenset[str]
 
 
-class Admission:
+class AdmissionRecord:
+    """Reads and writes the admission record of one data directory."""
+
     def __init__(self, settings: Mapping[str, Any]) -> None:
         """`settings` are the arguments of the machine's `Node`, whose data directory exists."""
-        self._location = here = Location.of(settings["data_dir"])
+        self._location = here = DirectoryLocation.of(settings["data_dir"])
         self._path = pathlib.Path(here.path, FOLDER, "admitted")
         members: Any = settings.get("members")
         own_entry: Any = members.get(settings.get("id")) if hasattr(members, "get") else None
@@ -38,8 +43,9 @@ class Admission:
             "directory": [here.path, here.inode],
             "host": runtime.host(),
             "member": member_of(settings),
-            "addresses": [str(it) for it in (settings.get("listen"), settings.get("advertise"), own_entry)],
+            "addresses": [str(address) for address in (settings.get("listen"), settings.get("advertise"), own_entry)],
         }
+        """What the record must match: the directory, the host name, the member and its configured addresses."""
         self._is_recorded = False
 
     def is_valid(self) -> bool:
@@ -48,6 +54,7 @@ class Admission:
         return found is not None and found.place == self._place and self._location.is_on_machine(found.hardware)
 
     def _read(self) -> _Record | None:
+        """Return the stored record, or None if the file is missing or damaged."""
         try:
             found = json.loads(self._path.read_bytes())
             return _Record(dict(found["place"]), frozenset(found["hardware"]))
@@ -55,7 +62,9 @@ class Admission:
             return None
 
     def record(self) -> None:
-        """Call this whenever a peer is connected. If the disk is full, the next call tries again."""
+        """Write the record, unless this object has done so. Call this whenever a peer is connected, which shows that it
+        has admitted the node. If the disk is full, the next call tries again.
+        """
         if self._is_recorded:
             return
         with contextlib.suppress(OSError):
@@ -64,6 +73,9 @@ class Admission:
             self._is_recorded = True
 
     def delete(self) -> None:
+        """Delete the record, so that the workers stop using other members. Call this when the cluster
+        rejects the node.
+        """
         self._is_recorded = False
         with contextlib.suppress(OSError):
             self._path.unlink()

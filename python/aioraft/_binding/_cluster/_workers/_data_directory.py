@@ -23,7 +23,11 @@ _log: Final = logging.getLogger("aioraft.node")
 
 
 def prepare_directory(data_dir: str, environment: Environment) -> None:
-    """Raises OSError."""
+    """Create the data directory and the workers' folder in it. Raises OSError.
+
+    Warns of two likely mistakes: a test that uses the application's real data, and a new, empty store at a path that no
+    variable has given in full.
+    """
     if (
         os.path.isdir(data_dir)
         and runtime.is_under_test()
@@ -44,18 +48,22 @@ def prepare_directory(data_dir: str, environment: Environment) -> None:
 
 
 def is_log_locked(data_dir: str) -> bool:
+    """Return whether some process, possibly this one, holds the lock that a node takes on its data directory."""
     with contextlib.suppress(OSError), open(os.path.join(data_dir, "LOCK"), "r+b") as file:
         return not try_lock(file.fileno())
     return False
 
 
-def why_unfit(data_dir: str, environment: Environment, *, is_main: bool) -> str | None:
-    """Return why this process may only use a node that another one runs."""
+def why_must_not_host(data_dir: str, environment: Environment, *, is_main: bool) -> str | None:
+    """Return why this process must not run the node of `data_dir`, but only connect to it; None if it may run it.
+
+    `is_main` says that a web application uses the worker.
+    """
     with contextlib.suppress(OSError):  # there is no directory yet, or the start reports the error
         if (owner := _other_owner(data_dir, is_main=is_main)) is not None:
             return f"it belongs to user {owner}, who could not open files created by root: run this as that user"
-    if not environment.has_peers and _is_of_member(data_dir):
-        seeds, members = (variable_name(environment.variables, it) for it in ("seeds", "members"))
+    if not environment.has_peers and _belongs_to_member(data_dir):
+        seeds, members = (variable_name(environment.variables, key) for key in ("seeds", "members"))
         return (
             f"it belongs to a member of a cluster, and this process has neither {seeds} nor "
             f"{members}: give it the member's variables"
@@ -63,10 +71,11 @@ def why_unfit(data_dir: str, environment: Environment, *, is_main: bool) -> str 
     return None
 
 
-def _is_of_member(data_dir: str) -> bool:
-    notice = EndpointFile.read(data_dir)
-    if notice is not None:
-        return notice.has_peers and len(notice.members) > 1
+def _belongs_to_member(data_dir: str) -> bool:
+    """Return whether the directory belongs to a member of a cluster with several nodes."""
+    endpoint = EndpointFile.read(data_dir)
+    if endpoint is not None:
+        return endpoint.has_peers and len(endpoint.members) > 1
     with contextlib.suppress(RaftError, OSError):
         return (found := recorded(data_dir)) is not None and len(found["founders"]) > 1
     return False
@@ -75,16 +84,20 @@ def _is_of_member(data_dir: str) -> bool:
 if sys.platform == "win32":
 
     def _other_owner(data_dir: str, *, is_main: bool) -> int | None:
+        """Return None: the check for root, below, does not apply to Windows."""
         return None
 
 else:
     import pwd
 
     def _other_owner(data_dir: str, *, is_main: bool) -> int | None:
-        """Permissions stop all other users, but not root."""
+        """If this process is root and the directory's files belong to another user, return that user's ID.
+
+        Files that root created there would lock that user out. File permissions stop all other users, but not root.
+        """
         if os.geteuid() != 0:
             return None
-        used = [path for it in ("LOCK", LOCK_FILE) if os.path.exists(path := os.path.join(data_dir, it))]
+        used = [path for name in ("LOCK", LOCK_FILE) if os.path.exists(path := os.path.join(data_dir, name))]
         owner = os.stat(used[0] if used else data_dir).st_uid
         # In a container, a service often runs as root, on an empty volume that belongs to a user of the host.
         if owner == 0 or (not used and (is_main or runtime.serves() or not _has_account(owner))):
@@ -93,6 +106,7 @@ else:
             return None if os.fstat(probe.fileno()).st_uid == owner else owner
 
     def _has_account(user: int) -> bool:
+        """Return whether this system has an account with the user ID. A container has none for its host's users."""
         try:
             pwd.getpwuid(user)
         except KeyError:

@@ -1,4 +1,8 @@
-"""`Declaration`: what one call of `Node.from_env` gives the node. `Build`: what all of them in a process give it."""
+"""Collects the objects, state machine and kinds of groups that a process gives to its machine's node.
+
+Each call of `Node.from_env` makes one `Declaration`. Several calls can share a node, such as those of an application
+and of a library. A `Build` merges their declarations, and creates the node from them.
+"""
 
 from __future__ import annotations
 
@@ -17,39 +21,44 @@ from .._failure_log import LastFailure
 from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
 from ._environment import Defaults, Environment, read_environment
-from ._host_selection import MACHINE
+from ._host_selection import MACHINE_KEY
 
 _all: Final[list[weakref.ref[Declaration]]] = []
+"""The declarations of this process that are still in use."""
 
 
 class Declaration:
-    """A forked child goes on with its parent's."""
+    """The arguments of one call of `Node.from_env`, and the state of its worker. A forked child inherits it."""
 
     def __init__(
         self, objects: Mapping[str, Any] | None, make_machine: Callable[[], StateMachine[Any]] | None, given: Defaults
     ) -> None:
-        """Raises `ConfigError`."""
+        """Check the arguments and the environment, and register this declaration. Raises `ConfigError`."""
         if make_machine is not None and not callable(make_machine):
             raise ConfigError(
                 f"state_machine = {safe_repr(make_machine)}: each start of the node needs a new instance: pass its "
                 "class, or a function that creates it"
             )
         self.blueprint = None if objects is None else _objects_layer.ObjectFactory(objects)
+        """Makes new instances of the declared objects for each start of the node."""
         self.classes: dict[str, type] = {} if self.blueprint is None else self.blueprint.classes()
         self.make_machine = make_machine
         self.kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}
+        """The `make` function and the number of replicas of each kind of groups."""
         self.loaded_at = runtime.monotonic()
         digests = {} if self.blueprint is None else self.blueprint.code_digests()
         self.code = {f"object {name}": digest for name, digest in digests.items()}
-        """As `Card.code`. Taken now, before the running program changes its global variables."""
+        """A digest of each object, kind of groups and state machine, for comparison with other workers. It is taken
+        now, before the running program changes its global variables.
+        """
         if make_machine is not None:
-            self.code[MACHINE] = digest_of(make_machine)
+            self.code[MACHINE_KEY] = digest_of(make_machine)
         self.data_dir: str | None = None
-        """That of its last start."""
+        """The data directory of its worker's last start."""
         self.is_closed = False
         self.last_failure = LastFailure()
         self.is_main = False
-        """As `Card.is_main`."""
+        """Whether a web application uses its worker."""
         self.has_own_loop = False
         """Whether its worker's event loop runs none of the application's tasks, as under `aioraft.sync`."""
         self.beside_node: Callable[[str], Coroutine[Any, Any, None]] | None = None
@@ -64,10 +73,17 @@ class Declaration:
         _all.append(weakref.ref(self, _all.remove))
 
     def environment(self) -> Environment:
-        """Read the variables. Without defaults of its own, as in a library, this has those of the application."""
-        lent = [it for it in self._others() if it._given and not it.is_closed]
-        first, *rest = [read_environment(self._given)] if self._given or not lent else [it.environment() for it in lent]
-        if any(it.addresses != first.addresses for it in rest):
+        """Return the worker's settings from the current environment variables. Raises `ConfigError`.
+
+        A declaration without defaults of its own, as in a library, uses those of the process's other declarations.
+        """
+        with_defaults = [other for other in self._others() if other._given and not other.is_closed]
+        first, *rest = (
+            [read_environment(self._given)]
+            if self._given or not with_defaults
+            else [other.environment() for other in with_defaults]
+        )
+        if any(other.addresses != first.addresses for other in rest):
             raise ConfigError("other calls of from_env in this process name several nodes: give this one a data_dir")
         known = self._environment  # a relative path keeps its meaning if the process changes its folder
         if known is None or (known.variables, known.defaults) != (first.variables, first.defaults):
@@ -75,7 +91,9 @@ class Declaration:
         return known
 
     def add_kind(self, kind: str, make: Callable[[], Any], replicas: int | None) -> None:
-        """May be called from any thread."""
+        """Declare a kind of groups. Raises `ConfigError` if it was declared with other arguments. Any thread may call
+        this.
+        """
         check_kind(kind, make, replicas)
         if self.kinds.setdefault(kind, (make, replicas)) != (make, replicas):
             raise ConfigError(f"groups({kind!r}) was called before with other arguments: reuse what that call returned")
@@ -83,31 +101,41 @@ class Declaration:
             self.code = self.code | {key: digest_of(make, replicas)}
 
     def siblings(self) -> list[Declaration]:
-        """Return the others of this process that have the same data directory, or will have it."""
-        return [it for it in self._others() if (it.data_dir or it._future_data_dir) == self.data_dir]
+        """Return the other declarations of this process that have the same data directory, or will have it once
+        started.
+        """
+        return [other for other in self._others() if (other.data_dir or other._future_data_dir) == self.data_dir]
 
     @functools.cached_property
     def _future_data_dir(self) -> str | None:
+        """The data directory that its worker will use when it starts; None if it has none, or its settings
+        are invalid.
+        """
         with contextlib.suppress(ConfigError):
             return self.environment().data_dir
         return None
 
     def _others(self) -> list[Declaration]:
+        """Return the other declarations of this program. In a simulation, several programs share one process."""
         found = (reference() for reference in _all.copy())
-        return [it for it in found if it is not None and it is not self and it._program is self._program]
+        return [other for other in found if other is not None and other is not self and other._program is self._program]
 
 
 class Build:
-    """The declarations of a process for one node. For a name that several have, the first one counts."""
+    """The declarations of a process for one node. If several declare the same name, the first one wins."""
 
     def __init__(self, own: Declaration) -> None:
-        """Raises `ConfigError` if an open worker has one of the names for something else."""
+        """Merge `own`, the calling worker's declaration, with its siblings.
+
+        Raises `ConfigError` if an open worker uses one of its object names for an unrelated class.
+        """
         self.own = own
-        self._parts = [own]
+        self._declarations = [own]
         self.refresh()
-        for other in (it for it in self._parts if it.data_dir and not it.is_closed):
+        for other in (part for part in self._declarations if part.data_dir and not part.is_closed):
             for name in sorted(own.classes.keys() & other.classes.keys()):
-                one, another = own.classes[name], other.classes[name]
+                one = own.classes[name]
+                another = other.classes[name]
                 if not (one.__name__ == another.__name__ or issubclass(one, another) or issubclass(another, one)):
                     raise ConfigError(
                         f"objects has {name!r} as a {one.__name__}, and another from_env of this process has it as a "
@@ -117,60 +145,70 @@ class Build:
     def refresh(self) -> None:
         """Add the declarations that were made since. None is dropped, because the log may have its commands."""
         for sibling in self.own.siblings():
-            if sibling not in self._parts:
-                self._parts.append(sibling)
+            if sibling not in self._declarations:
+                self._declarations.append(sibling)
 
     @property
     def code(self) -> dict[str, str]:
-        return {key: digest for it in reversed(self._parts) for key, digest in it.code.items()}
+        """The code digests of all declarations, by the name of each object, kind of groups and state machine."""
+        return {key: digest for part in reversed(self._declarations) for key, digest in part.code.items()}
 
     @property
     def loaded_at(self) -> float:
-        """That of the oldest part: a library that an old process imports late does not make its code new."""
-        times = {key: it.loaded_at for it in reversed(self._parts) for key in it.code}
+        """When the oldest declaration in use was loaded: a library that an old process imports late does not make its
+        code new.
+        """
+        times = {key: part.loaded_at for part in reversed(self._declarations) for key in part.code}
         return min([self.own.loaded_at, *times.values()])
 
     @property
     def has_main(self) -> bool:
-        return any(it.is_main and not it.is_closed for it in self._parts)
+        """Whether a web application uses one of the open workers of this build."""
+        return any(part.is_main and not part.is_closed for part in self._declarations)
 
     @property
     def runs_own_code(self) -> bool:
         """Whether the node would call the application: a state machine, a class, or a function that makes a group."""
         return any(
-            it.make_machine is not None
+            part.make_machine is not None
             or not all(
                 map(
                     _objects_layer.is_ready_made,
-                    [*it.classes.values(), *(make for make, _ in it.kinds.copy().values())],
+                    [*part.classes.values(), *(make for make, _ in part.kinds.copy().values())],
                 )
             )
-            for it in self._parts
+            for part in self._declarations
         )
 
     def make(self, settings: dict[str, Any]) -> Node[Any]:
-        in_use = {name for it in self._parts if it is self.own or not it.is_closed for name in it.classes}
+        """Return a new `Node` with `settings`, and with new instances of all declared objects and of the state machine.
+
+        Objects that only closed workers declare are included as left over, because the log may have their commands.
+        """
+        in_use = {
+            name for part in self._declarations if part is self.own or not part.is_closed for name in part.classes
+        }
         made = [
-            it.blueprint.make(left_over=it.classes.keys() - in_use)
-            for it in reversed(self._parts)
-            if it.blueprint is not None
+            part.blueprint.make(left_over=part.classes.keys() - in_use)
+            for part in reversed(self._declarations)
+            if part.blueprint is not None
         ]
-        objects = {name: target for it in made for name, target in it.items()}
-        machine: Any = next((it.make_machine() for it in self._parts if it.make_machine is not None), None)
+        objects = {name: target for of_part in made for name, target in of_part.items()}
+        machine: Any = next((part.make_machine() for part in self._declarations if part.make_machine is not None), None)
         node: Node[Any] = Node(**settings, objects=objects if made else None, state_machine=machine)
         if runtime.is_under_test():
             node._use_in_test()
         return node
 
-    def offer_kinds(self, groups: NodeGroups, *, is_apart: bool) -> dict[str, str]:
+    def offer_kinds(self, groups: NodeGroups, *, is_on_own_thread: bool) -> dict[str, str]:
         """Give a node the kinds of groups that it lacks, which needs no new start. Return the code of all kinds.
 
-        A node that `is_apart` from the application's loop gets only ready-made classes.
+        A node that `is_on_own_thread` from the application's loop gets only ready-made classes.
         """
         code = {key: digest for key, digest in self.code.items() if key.startswith("groups ")}
-        for part in self._parts:
+        for part in self._declarations:
             for kind, (make, replicas) in part.kinds.copy().items():
-                if is_apart and not _objects_layer.is_ready_made(make):
+                if is_on_own_thread and not _objects_layer.is_ready_made(make):
                     groups.allow(kind, replicas or 0)  # the other workers then wait for the node's move
                 elif kind not in groups.kinds:
                     groups.of_kind(kind, make, replicas)

@@ -26,12 +26,12 @@ from .._env_settings import (
     variable_name,
     warn_if_unprocessed,
 )
-from .._startup import founder_count, is_among_founders
+from .._startup import founder_count, is_initial_member
 from .._voter_policy import PolicySettings
 from ._socket import socket_path
 
 CONNECT: Final = "AIORAFT_CONNECT"
-"""The variable with the addresses of nodes that run apart from the application."""
+"""The variable with the addresses of nodes that run separately from the application."""
 
 _PREFIX: Final = "AIORAFT_"
 _OF_COMMAND_LINE: Final = ("NODE", "CLUSTER", "TLS_CA", "TLS_CERT", "TLS_KEY", "LOCK", "TOKEN")
@@ -57,68 +57,78 @@ class Defaults(PolicySettings, total=False):
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
+    """The checked settings of one worker: its environment variables, merged with the defaults given to `from_env`."""
+
     variables: Mapping[str, str] = dataclasses.field(repr=False)
     defaults: Defaults
     node: dict[str, Any] | None
-    """The arguments of `Node`, except its state. None if the nodes run apart."""
+    """The arguments of `Node`, except its state. None with AIORAFT_CONNECT, where the nodes run separately."""
     has_peers: bool
     """Whether the nodes of other machines rely on this machine's."""
     names_directory: bool
     """Whether a variable has the whole path of the data directory."""
     addresses: list[str]
+    """The addresses to which the worker's client connects."""
     cluster: str
     config: Config
 
     @property
     def data_dir(self) -> str | None:
+        """The data directory of the machine's node; None if the nodes run separately from the application."""
         return None if self.node is None else str(self.node["data_dir"])
 
     @property
     def names_founder(self) -> bool:
-        """Whether the settings list this node among those without which the cluster does not form."""
+        """Whether the settings list this node among the initial members, without which the cluster cannot form."""
         node = self.node
         if node is None or not self.has_peers:
             return False
         if "seeds" not in node:  # it is one of the `members`
             return True
-        return is_among_founders(node["name"], node["seeds"], node["bootstrap_expect"], node.get("advertise"))
+        return is_initial_member(node["name"], node["seeds"], node["bootstrap_expect"], node.get("advertise"))
 
 
 def member_of(settings: Mapping[str, Any]) -> str:
     """Return which member the arguments of a `Node` describe.
 
-    Messages show this text. `EndpointFile` and `Admission` also store and compare it, so its wording must stay.
+    Messages show this text. `EndpointFile` and `AdmissionRecord` also store and compare it, so its wording must stay.
     """
     return f"node {settings['name']!r}" if "name" in settings else f"node {settings.get('id')}"
 
 
 def own_variables() -> dict[str, str]:
+    """Return this process's environment variables that begin with AIORAFT_."""
     return {name: text for name, text in runtime.environment().items() if name.startswith(_PREFIX)}
 
 
 def read_environment(defaults: Defaults) -> Environment:
-    """Raises `ConfigError`."""
+    """Return the settings of a worker: the environment variables, and `defaults` where none is set.
+
+    Without members or seeds, they describe a single-node cluster on loopback. Raises `ConfigError`.
+    """
     variables = own_variables()
     _refuse_near_misses(variables)
-    given, is_apart = parse_environment(variables), CONNECT in variables
-    of_variables = node_arguments(given.get("node", {}))
-    node = _applicable(defaults, of_variables) | of_variables
-    has_peers = ("members" in node or "seeds" in node) and not is_apart
-    if is_apart:
+    given = parse_environment(variables)
+    is_client_only = CONNECT in variables
+    from_variables = node_arguments(given.get("node", {}))
+    node = _applicable_defaults(defaults, from_variables) | from_variables
+    has_peers = ("members" in node or "seeds" in node) and not is_client_only
+    if is_client_only:
         warn_if_unprocessed(CONNECT, variables[CONNECT])
     else:
         _check_identity(node, variables, has_peers=has_peers)
     if not has_peers:
         address = node.get("advertise") or node.get("listen", "127.0.0.1:0")
         node = {"id": 1, "members": {1: address}, "data_dir": DEFAULT_DIR} | node
-    given["node"], placeholders = node, {key: node.get(key) for key in ("id", "name")}
+    given["node"] = node
+    placeholders = {key: node.get(key) for key in ("id", "name")}
     sections = {section: fill_placeholders(given.get(section, {}), placeholders) for section in SECTIONS}
     node = sections["node"]
     no_ca = f"the environment has no {variable_name(variables, 'ca', 'tls')}"
     node["config"] = make_config(sections["config"], sections["tls"], node.get("config"), no_ca=no_ca)
     node["data_dir"] = check_data_dir(node["data_dir"])
     client_socket = node.get("client_socket") or socket_path(str(node["data_dir"]))
-    if is_apart:
+    if is_client_only:
         addresses = _check_addresses(split_list(CONNECT, variables[CONNECT]))
     else:
         node["client_socket"] = check_socket_path("client_socket", client_socket)
@@ -130,17 +140,21 @@ def read_environment(defaults: Defaults) -> Environment:
     return Environment(
         variables=variables,
         defaults=defaults,
-        node=None if is_apart else node,
+        node=None if is_client_only else node,
         has_peers=has_peers,
-        names_directory=os.path.isabs(of_variables.get("data_dir", "")),
+        names_directory=os.path.isabs(from_variables.get("data_dir", "")),
         addresses=addresses,
         cluster=node.get("cluster", "default"),
         config=node["config"],
     )
 
 
-def _applicable(defaults: Mapping[str, Any], of_variables: Mapping[str, Any]) -> dict[str, Any]:
-    """Check the defaults. Leave out those that place the node in another way than the variables do."""
+def _applicable_defaults(defaults: Mapping[str, Any], from_variables: Mapping[str, Any]) -> dict[str, Any]:
+    """Check the defaults of `from_env`, and return those that fit the settings from variables.
+
+    A node has either `id` and `members`, or `name` and `seeds`. If the variables use one set, the defaults of the other
+    set are dropped.
+    """
     for key in defaults:
         if key not in Defaults.__optional_keys__:
             raise TypeError(f"from_env() got an unexpected keyword argument {key!r}")
@@ -149,24 +163,32 @@ def _applicable(defaults: Mapping[str, Any], of_variables: Mapping[str, Any]) ->
     if not isinstance(defaults.get("config"), Config | None):
         raise ConfigError(f"config = {safe_repr(defaults['config'])}: it must be an aioraft.Config")
     replaced = {"seeds": ("id", "members"), "members": ("name", "seeds", "bootstrap_expect")}
-    dropped = {key for it in of_variables for key in replaced.get(it, ())}
+    dropped = {key for given in from_variables for key in replaced.get(given, ())}
     return {key: value for key, value in defaults.items() if value is not None and key not in dropped}
 
 
 def _check_identity(node: Mapping[str, Any], variables: Mapping[str, str], *, has_peers: bool) -> None:
+    """Raise `ConfigError` if a node with peers lacks its ID, name or data directory, or one without peers has an ID or
+    name.
+
+    `node` has the arguments of `Node`. `variables` only decide which variable names the messages use.
+    """
     named = functools.partial(variable_name, variables)
-    identifying = [it for it in ("id", "name") if it in node]
+    identifying = [key for key in ("id", "name") if key in node]
     if has_peers and not identifying:
         needed = named("name" if "seeds" in node else "id")
         raise ConfigError(f"the environment does not specify which node this is: set {needed}")
     if has_peers and "data_dir" not in node:
         raise ConfigError(f"the environment has no {named('data_dir')}: specify a dedicated directory for this node")
-    if identifying and not has_peers:  # each machine would found a cluster of its own
+    if identifying and not has_peers:  # each machine would bootstrap a cluster of its own
         raise ConfigError(f"this node's {identifying[0]} is set: set {named('seeds')} or {named('members')} as well")
 
 
 def _refuse_near_misses(variables: Mapping[str, str]) -> None:
-    """Refuse variables such as AIORAFT_SEED. `parse_environment` checks only those that have the whole prefix."""
+    """Raise `ConfigError` for a variable that looks like a misspelled setting, such as AIORAFT_SEED.
+
+    `parse_environment` checks only those with the long prefix AIORAFT_SERVE_.
+    """
     meant = {CONNECT.removeprefix(_PREFIX): CONNECT}
     for section, keys in SECTIONS.items():
         for key in keys:

@@ -1,8 +1,10 @@
 """Lets any worker call the methods that only a `Node` has, such as `snapshot`.
 
-A worker repeats the question `Operate` until the answer has the result. After a takeover, that begins the operation
-again, which all of them allow. A node that has removed itself answers no more, so it leaves its last answers in its
-`EndpointFile`.
+The worker picks a random number for its call, and polls the node with the query `Operate` until the answer has the
+result. After a takeover, the next poll starts the call again, which all these methods allow. A node that has removed
+itself from the cluster can no longer answer, so it leaves its last answers in its `EndpointFile`.
+
+An *answer* is a pair: "" and the result, or the name of an error class and the error's arguments.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import asyncio
 import hmac
 import json
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from ... import _errors
 from ..._codec._type_hints import msgspec
@@ -25,41 +27,55 @@ from ..._wire._queries import Operate
 from .._endpoint_file import EndpointFile
 from .._node import Node
 
-_PAUSE_S: Final = 0.02
+_Answer: TypeAlias = tuple[str, object]
+
+_POLL_S: Final = 0.02
+"""The time between two polls."""
 _ANSWER_S: Final = 1.0
 """How long after its deadline a worker waits for the node's own error, which says more."""
-_NOTICE_PAUSE_S: Final = 0.1
-"""How often a waiting worker looks whether its node was removed."""
+_REMOVAL_CHECK_S: Final = 0.1
+"""How often a waiting worker checks whether its node was removed."""
 _KEPT_S: Final = 60.0
+"""How long the node keeps the answer of a finished call."""
 
 
-class Operations:
-    """The node's side."""
+class ForwardedCalls:
+    """Runs the forwarded calls in the process that has the node, each in its own task."""
 
     def __init__(self, node: Node[Any], publish: Callable[[], None]) -> None:
-        """`publish` is called before a worker gets a result, so that its `members()` is up to date."""
+        """`publish` rewrites the `EndpointFile`. It is called before a worker gets a result, so that the worker's
+        `members()` is up to date.
+        """
         self.secret = f"{runtime.random.getrandbits(128):032x}"
-        self._node, self._publish = node, publish
-        self._tasks: dict[int, asyncio.Task[object]] = {}
+        """Authenticates workers, which read it from the `EndpointFile`. Other clients must not operate the node."""
+        self._node = node
+        self._publish = publish
+        self._tasks: dict[int, asyncio.Task[_Answer | None]] = {}
 
-    def answer(self, question: Operate) -> object:
-        """Return the name of the error or "", with its arguments or the result; None if the worker must ask again."""
-        secret, number, method, *arguments = json.loads(question.call)
+    def answer(self, query: Operate) -> _Answer | None:
+        """Start the call that a worker polls for, unless it has begun. Return its answer, or None if the worker must
+        poll again.
+        """
+        secret, number, method, *arguments = json.loads(query.call)
         if not hmac.compare_digest(secret, self.secret):
-            return None  # it may be that of the node's former run
+            return None  # the worker may have read the secret of the node's previous run
         if (task := self._tasks.get(number)) is None:
             task = self._tasks[number] = start_task(self._run(method, *arguments), name=method)
             task.add_done_callback(lambda done: done.get_loop().call_later(_KEPT_S, self._tasks.pop, number))
         return task.result() if task.done() and not task.cancelled() else None
 
     async def last_answers(self) -> list[tuple[int, object]]:
-        """Return the answers to changes of the members. Call this once the node has stopped, which ends all calls."""
+        """Return the number and answer of each membership change, for the `EndpointFile` of a removed node.
+
+        Call this once the node has stopped, which ends all calls.
+        """
         tasks = {number: task for number, task in self._tasks.items() if task.get_name() == "change_members"}
         if tasks:
             await asyncio.wait(tasks.values())
         return [(number, task.result()) for number, task in tasks.items() if has_succeeded(task) and task.result()]
 
-    async def _run(self, method: str, seconds: float | None, *args: Any) -> object:
+    async def _run(self, method: str, seconds: float | None, *args: Any) -> _Answer | None:
+        """Run one forwarded call, and return its answer. Return None if the node stopped first."""
         try:
             result = await self._call(method, seconds, *args)
         except (NodeClosedError, FatalError):
@@ -70,69 +86,81 @@ class Operations:
         return "", result
 
     async def _call(self, method: str, seconds: float | None, *args: Any) -> object:
+        """Call the node's method of this name, with a timeout of `seconds` and the arguments that the
+        worker has sent.
+        """
         match method:
             case "snapshot":
                 return await self._node.snapshot(timeout=seconds)
             case "transfer_leader":
-                return await self._node.transfer_leader(args[0], timeout=seconds)
+                to = args[0]
+                return await self._node.transfer_leader(to, timeout=seconds)
             case "list_groups":
-                return await self._node.list_groups(args[0], **args[1])
+                kind, options, *_ = args
+                return await self._node.list_groups(kind, **options)
             case "read_barrier":
                 return await self._node.read_barrier(timeout=seconds)
             case "change_members":
-                return await self._node._change([tuple(it) for it in args[0]], seconds, args[1])
+                changes, force, *_ = args
+                return await self._node._change([tuple(change) for change in changes], seconds, force)
             case _:
                 raise _unknown_error(method)
 
 
 def _unknown_error(method: str) -> ConfigError:
+    """Return the error for a method that the node's process does not know, because it runs an older release."""
     return ConfigError(f"{method} needs a newer aioraft in the process that runs the node: restart it")
 
 
 async def operate(session: Session, data_dir: str, hint: Any, seconds: float | None, method: str, *args: object) -> Any:
-    """Return the result, which has the type `hint`. Raises the method's errors, or `ReadTimeoutError`."""
+    """Call `method` on the machine's node, in whichever process it runs, and return the result as the type `hint`.
+
+    Raises the method's errors, or `ReadTimeoutError` if there is no answer after `seconds`.
+    """
     number = runtime.random.getrandbits(63)
-    asking = start_task(_ask_until_answered(session, data_dir, number, seconds, method, args))
-    ignore_failure(asking)
+    polling = start_task(_poll_until_answered(session, data_dir, number, seconds, method, args))
+    ignore_failure(polling)
     try:
         answer = None
         while answer is None:
-            await asyncio.wait([asking], timeout=_NOTICE_PAUSE_S)
-            is_answered = asking.done() and has_succeeded(asking)
-            answer = asking.result() if is_answered else _answer_of_removed(data_dir, number)
-            if answer is None and asking.done():
-                asking.result()  # raises
+            await asyncio.wait([polling], timeout=_REMOVAL_CHECK_S)
+            is_answered = polling.done() and has_succeeded(polling)
+            answer = polling.result() if is_answered else _answer_of_removed(data_dir, number)
+            if answer is None and polling.done():
+                polling.result()  # raises
     finally:
-        asking.cancel()
+        polling.cancel()
     error, result = answer
     if error:
         raise getattr(_errors, error, RaftError)(*result)
     return msgspec().convert(result, hint)
 
 
-async def _ask_until_answered(
+async def _poll_until_answered(
     session: Session, data_dir: str, number: int, seconds: float | None, method: str, args: tuple[object, ...]
 ) -> Any:
+    """Poll the node for the call `number` until it answers. Raises `ReadTimeoutError` shortly after `seconds`."""
     deadline = Deadline(seconds)
-    patience = Deadline(None if seconds is None else seconds + _ANSWER_S)
-    while patience.seconds() != 0:
-        secret = "" if (notice := EndpointFile.read(data_dir)) is None else notice.secret
-        question = Operate(json.dumps([secret, number, method, deadline.seconds(), *args], default=repr))
+    answer_deadline = Deadline(None if seconds is None else seconds + _ANSWER_S)
+    while answer_deadline.seconds() != 0:
+        endpoint = EndpointFile.read(data_dir)
+        secret = "" if endpoint is None else endpoint.secret
+        query = Operate(json.dumps([secret, number, method, deadline.seconds(), *args], default=repr))
         try:
-            answer = await session.ask(question, Any, patience.seconds(), stale=True, local=True)
+            answer = await session.ask(query, Any, answer_deadline.seconds(), stale=True, local=True)
         except ValueError:  # its text has the secret
             raise _unknown_error(method) from None
         if answer is not None:
             return answer
-        await asyncio.sleep(_PAUSE_S)
+        await asyncio.sleep(_POLL_S)
     raise ReadTimeoutError(f"the node did not respond to {method} within {seconds:g} s")
 
 
 def _answer_of_removed(data_dir: str, number: int) -> Any:
     """Return the answer that a removed node has left, or None. Raises `RemovedError` if no answer will ever come."""
-    if (notice := EndpointFile.read(data_dir)) is None:
+    if (endpoint := EndpointFile.read(data_dir)) is None:
         return None
-    answer = dict(notice.last_answers).get(number)
-    if answer is None and notice.removal is not None:
-        raise RemovedError(notice.removal)
+    answer = dict(endpoint.last_answers).get(number)
+    if answer is None and endpoint.removal is not None:
+        raise RemovedError(endpoint.removal)
     return answer

@@ -1,4 +1,8 @@
-"""Whether a process without the directory's state machine may run the node, and its wait if it may not (rule D7)."""
+"""Decides whether a process without the directory's state machine may run the node (rule D7).
+
+Such a node could not apply the state machine's commands. A process that must not run the node stays a client, and logs
+that it is waiting for another one.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from typing import Final
 
 from ..._replica._machine_record import MANUAL_PAGE, MachineRecord
 from ..._session._session import Session
-from ._host_selection import Card
+from ._host_selection import WorkerProfile
 
 _POLL_S: Final = 1.0
 _POLLS_PER_WARNING: Final = 30
@@ -20,6 +24,8 @@ _log: Final = logging.getLogger("aioraft.node")
 
 
 class Eligibility(enum.Enum):
+    """Whether a process may run its machine's node."""
+
     HOST = enum.auto()
     """The process competes for the node as usual."""
     LAST_RESORT = enum.auto()
@@ -29,7 +35,8 @@ class Eligibility(enum.Enum):
     """It never runs the node."""
 
 
-def eligibility_of(own: Card, others: Iterable[Card], data_dir: str) -> Eligibility:
+def eligibility_of(own: WorkerProfile, others: Iterable[WorkerProfile], data_dir: str) -> Eligibility:
+    """Return whether the worker `own` may run the node, given the directory's `MachineRecord` and the other workers."""
     if own.has_machine:
         return Eligibility.HOST
     try:
@@ -38,7 +45,7 @@ def eligibility_of(own: Card, others: Iterable[Card], data_dir: str) -> Eligibil
         return Eligibility.LAST_RESORT
     if record is MachineRecord.REQUIRED:
         return Eligibility.CLIENT_ONLY
-    if any(card.has_machine and card.has_started for card in others):
+    if any(other.has_machine and other.has_started for other in others):
         # A host of a release before 0.5.0 does not record that itself.
         record = MachineRecord.ADDED
         with contextlib.suppress(OSError):
@@ -49,7 +56,7 @@ def eligibility_of(own: Card, others: Iterable[Card], data_dir: str) -> Eligibil
 
 
 class WaitForHost:
-    """Says what a `CLIENT_ONLY` worker waits for while no node serves it. Create it in the session's event loop."""
+    """Reports why a `CLIENT_ONLY` worker is waiting while no node serves it. Create it in the session's event loop."""
 
     def __init__(self, session: Session, data_dir: str) -> None:
         self._session = session
@@ -59,7 +66,7 @@ class WaitForHost:
 
     @property
     def reason(self) -> str | None:
-        """None while the worker is connected, to its own node or to another member."""
+        """The message for logs and health checks; None if the worker is closed, or connected to any member."""
         if not self._session.is_open or not self._session.started_driver().obstacle:
             return None
         return (
@@ -68,6 +75,9 @@ class WaitForHost:
         )
 
     def _poll(self, polls_waited: int) -> None:
+        """Log the reason when a wait begins, and at every `_POLLS_PER_WARNING`th poll after that, until the session
+        closes.
+        """
         reason = self.reason
         if reason is not None and polls_waited % _POLLS_PER_WARNING == 0:
             _log.warning("%s", reason)

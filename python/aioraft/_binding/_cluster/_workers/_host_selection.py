@@ -1,6 +1,7 @@
-"""Which process runs a machine's node: preferably a serving one, with a state machine, and the code loaded last.
+"""Selects the worker process that should run a machine's node.
 
-Every process computes this from the same cards, whichever runs the node now. So they never pass it round in a circle.
+Each worker publishes a `WorkerProfile`. All workers compute the selection from the same profiles, regardless of which
+one runs the node now. So they never pass the node around in a circle.
 """
 
 from __future__ import annotations
@@ -9,49 +10,62 @@ import dataclasses
 from collections.abc import Iterable
 from typing import Final
 
-MACHINE: Final = "state machine"
-"""The key of the state machine in `Card.code`."""
+MACHINE_KEY: Final = "state machine"
+"""The key of the state machine in `WorkerProfile.code`."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Card:
-    """What a worker publishes about itself."""
+class WorkerProfile:
+    """What a worker publishes about itself to the other workers of its data directory. It is stored as JSON."""
 
     pid: int
     parents: list[int]
+    """The IDs of the processes that may have started it."""
     loaded_at: float
     """When its code was loaded, by the machine's monotonic clock. A forked child has its parent's."""
     code: dict[str, str]
     """A digest for each object, kind of groups and state machine of the node that it runs, or would run."""
     serves: bool
+    """Whether its process is a server, which has a web application or a listening socket, rather than a script."""
     is_main: bool = False
     """Whether a web application has this worker. Within a process, the node belongs in that event loop."""
     has_failed: bool = False
     """Whether the node has failed in it lately, or is likely to."""
     has_node: bool = False
+    """Whether it holds the `HostLock`, and so starts or runs the node."""
     has_started: bool = False
+    """Whether the node has finished its start in this worker."""
 
     @property
     def has_machine(self) -> bool:
-        return MACHINE in self.code
+        """Whether the worker's code includes a state machine."""
+        return MACHINE_KEY in self.code
 
 
-def chosen(cards: Iterable[Card]) -> list[Card]:
-    """Return those that are equally fit to run the node. It moves only if it runs in none of them."""
-    fit = [it for it in cards if not it.has_failed]
-    fit = [it for it in fit if it.serves] or fit
-    fit = [it for it in fit if it.has_machine] or fit
-    if not fit:
+def select_hosts(profiles: Iterable[WorkerProfile]) -> list[WorkerProfile]:
+    """Return the workers that are best suited to run the node. The node moves only if it runs in none of them.
+
+    Workers in which the node has failed are left out. Of the others, prefer in this order: servers; those with a state
+    machine; those with the most recently loaded code; those with the most code; and, within one process, the worker of
+    the web application.
+    """
+    best = [worker for worker in profiles if not worker.has_failed]
+    best = [worker for worker in best if worker.serves] or best
+    best = [worker for worker in best if worker.has_machine] or best
+    if not best:
         return []
-    last = max(fit, key=lambda it: (it.loaded_at, sorted(it.code.items())))
-    fit = [it for it in fit if it.code.items() >= last.code.items()]
-    fit = [it for it in fit if not any(_has_reloaded(it, other) for other in fit)]
-    most = max(len(it.code) for it in fit)
-    fit = [it for it in fit if len(it.code) == most]
-    with_main = {it.pid for it in fit if it.is_main}
-    return [it for it in fit if it.is_main or it.pid not in with_main]
+    newest = max(best, key=lambda worker: (worker.loaded_at, sorted(worker.code.items())))
+    best = [worker for worker in best if worker.code.items() >= newest.code.items()]
+    best = [worker for worker in best if not any(_has_reloaded(worker, other) for other in best)]
+    most_code = max(len(worker.code) for worker in best)
+    best = [worker for worker in best if len(worker.code) == most_code]
+    pids_with_main = {worker.pid for worker in best if worker.is_main}
+    return [worker for worker in best if worker.is_main or worker.pid not in pids_with_main]
 
 
-def _has_reloaded(parent: Card, child: Card) -> bool:
-    """A reloader may own the listening socket, but its child serves."""
+def _has_reloaded(parent: WorkerProfile, child: WorkerProfile) -> bool:
+    """Return whether `parent` is a reloader that has started `child` to serve with newer code.
+
+    A reloader may own the listening socket, and so look like a server, but the node belongs in its child.
+    """
     return parent.pid in child.parents and child.serves and child.loaded_at > parent.loaded_at

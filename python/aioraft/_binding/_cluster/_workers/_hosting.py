@@ -1,4 +1,8 @@
-"""`Hosting`: one run of the machine's node in this process, with what it does for the other workers."""
+"""One run of the machine's node in this process, and what it does for the other workers.
+
+It publishes the node's `EndpointFile`, answers the workers' forwarded calls, and closes the node when another worker
+requests it.
+"""
 
 from __future__ import annotations
 
@@ -18,72 +22,98 @@ from ..._runtime._tasks import start_task
 from ..._wire._members import MemberInfo, members_from_status
 from ..._wire._queries import HasCode, Operate
 from .._endpoint_file import EndpointFile
-from ._admission_record import Admission
+from ._admission_record import AdmissionRecord
 from ._declaration import Build
 from ._environment import member_of
-from ._forwarded_calls import Operations
+from ._forwarded_calls import ForwardedCalls
 from ._host_lock import HostLock
 from ._orphaned_sessions import end_sessions_of_killed
-from ._shared_lifetime import MachineRun
+from ._shared_lifetime import SharedLifetime
 
 _POLL_S: Final = 0.2
 
 _log: Final = logging.getLogger("aioraft.node")
 
 
-class Hosting:
+class HostedNode:
+    """Owns one `Node` from its creation to its close. The worker must hold the `HostLock` for that time."""
+
     def __init__(
         self,
         build: Build,
-        seat: HostLock,
-        run: MachineRun,
+        host_lock: HostLock,
+        lifetime: SharedLifetime,
         settings: dict[str, Any],
         *,
         has_peers: bool,
-        is_apart: bool,
+        is_on_own_thread: bool,
     ) -> None:
-        """`is_apart`: this is the node's own thread, on which the application's code must not run."""
-        self._build, self._seat, self._settings, self._has_peers = build, seat, settings, has_peers
-        self._run, self._is_apart = run, is_apart
+        """Create the node, without starting it.
+
+        `is_on_own_thread` says that this is the node's own thread, on which the application's code must not run.
+        """
+        self._build = build
+        self._host_lock = host_lock
+        self._settings = settings
+        self._has_peers = has_peers
+        self._lifetime = lifetime
+        self._is_on_own_thread = is_on_own_thread
         self._published: EndpointFile | None = None
         self._must_move: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """Done once the build has application code, so the node must move from its thread to the application's loop."""
         self.node = build.make(settings)
-        self._operations = Operations(self.node, self._publish)
-        self._admission = Admission(settings)
+        self._forwarded_calls = ForwardedCalls(self.node, self._publish)
+        self._admission = AdmissionRecord(settings)
         self._removal: str | None = None
-        # This run may begin before a worker has read them.
-        former = EndpointFile.read(settings["data_dir"])
-        self._last_answers = [] if former is None else former.last_answers
-        self.standing = self.node._use_in_worker(self)
-        self.standing.drain = run.drain
+        # Keep the answers that a removed node has left: this run may begin before a worker has read them.
+        previous = EndpointFile.read(settings["data_dir"])
+        self._last_answers = [] if previous is None else previous.last_answers
+        self.intent = self.node._use_in_worker(self)
+        self.intent.drain = lifetime.drain
         self.offer_kinds()
 
-    def answer(self, question: Operate | HasCode) -> object:
-        if isinstance(question, HasCode):
-            return question.code.items() <= self._seat.card.code.items()
-        return self._operations.answer(question)
+    def answer(self, query: Operate | HasCode) -> object:
+        """Answer a worker's query: whether this node runs all of that worker's replicated code, or a poll for a
+        forwarded call.
+        """
+        if isinstance(query, HasCode):
+            return query.code.items() <= self._host_lock.profile.code.items()
+        return self._forwarded_calls.answer(query)
 
     def on_driver(self, driver: DriverHandle, *, has_joined: bool) -> None:
-        self._run.on_driver(self.standing, driver, has_joined=has_joined)
+        """Begin to record the member's drains for the next run. The node calls this when its driver has started."""
+        self._lifetime.on_driver(self.intent, driver, has_joined=has_joined)
 
     def offer_kinds(self) -> None:
+        """Give the node the kinds of groups that were declared since the last call, and add their code to this worker's
+        profile.
+
+        If one has application code that must not run on this thread, make `run` return.
+        """
         self._build.refresh()
-        self._seat.publish(
-            code=self._build.offer_kinds(self.node._groups, is_apart=self._is_apart) | self._seat.card.code
+        self._host_lock.publish(
+            code=self._build.offer_kinds(self.node._groups, is_on_own_thread=self._is_on_own_thread)
+            | self._host_lock.profile.code
         )
-        if self._is_apart and self._build.runs_own_code and not self._must_move.done():
+        if self._is_on_own_thread and self._build.runs_own_code and not self._must_move.done():
             self._must_move.set_result(None)
 
     async def run(self, on_start: Callable[[], None], on_poll: Callable[[], None]) -> None:
-        """Return when the node belongs to another worker or loop, and is closed. Raises the errors of the node."""
+        """Run the node until it must move to another worker or event loop, then close it. Raises the node's errors.
+
+        `on_start` is called once the node has started, and `on_poll` every `_POLL_S`.
+        """
         running = start_task(self._run_node(on_start))
         try:
             ends = [running, self._must_move]
-            while running not in (await asyncio.wait(ends, timeout=_POLL_S, return_when=asyncio.FIRST_COMPLETED))[0]:
-                if self._must_move.done() or self._seat.is_asked_for():
-                    heir = "its application's event loop" if self._must_move.done() else "another worker"
-                    _log.info("process %d is handing the node over to %s", runtime.pid(), heir)
-                    self.standing.leaves = False  # the member stays
+            while True:
+                done, _ = await asyncio.wait(ends, timeout=_POLL_S, return_when=asyncio.FIRST_COMPLETED)
+                if running in done:
+                    break
+                if self._must_move.done() or self._host_lock.is_asked_for():
+                    successor = "its application's event loop" if self._must_move.done() else "another worker"
+                    _log.info("process %d is handing the node over to %s", runtime.pid(), successor)
+                    self.intent.leaves = False  # the member stays
                     return
                 self.offer_kinds()
                 self._publish()
@@ -93,29 +123,35 @@ class Hosting:
             self._admission.delete()
             raise
         except asyncio.CancelledError:
-            if self._seat.card.has_started:
-                self._run.lend_if_last(self._seat.name, self.standing)
+            if self._host_lock.profile.has_started:
+                self._lifetime.lend_if_last(self._host_lock.name, self.intent)
             raise
         finally:
             running.cancel()
             await wait_uninterrupted(start_task(self._close(running)))
 
     async def _close(self, running: asyncio.Task[None]) -> None:
-        self._seat.publish(has_started=False)
+        """Wait for the cancelled task `running` to end, then close the node."""
+        self._host_lock.publish(has_started=False)
         await wait_uninterrupted(running)
         await self.node.aclose()
 
     async def _run_node(self, on_start: Callable[[], None]) -> None:
+        """Start the node, announce it to the workers, and wait until it stops. Meanwhile free the locks of killed
+        workers.
+
+        If the node is removed from the cluster, leave its last answers and the reason in the `EndpointFile`.
+        """
         await self.node.start()
         _log.info("process %d runs node %d for the workers of this machine", runtime.pid(), self.node.id)
         self._publish()
-        self._seat.publish(has_started=True)
+        self._host_lock.publish(has_started=True)
         on_start()
         ending = start_task(end_sessions_of_killed(self.node, self._settings["data_dir"]))
         try:
             await self.node.wait_stopped()
         except RemovedError as error:
-            self._last_answers = await self._operations.last_answers() or self._last_answers
+            self._last_answers = await self._forwarded_calls.last_answers() or self._last_answers
             self._removal = None if self.node._can_join_anew else str(error)
             self._publish()
             raise
@@ -123,42 +159,48 @@ class Hosting:
             ending.cancel()
 
     def _publish(self) -> None:
-        """Also during the start: `aioraft status` says why a node waits."""
+        """Rewrite the `EndpointFile` if its content has changed, and update the admission record.
+
+        This also runs during the start, so that `aioraft status` can reach a node that waits, and say why.
+        """
         with contextlib.suppress(NodeClosedError, OSError):  # the next poll tries again
-            listen, status = self.node.address, self.node.status()
+            listen = self.node.address
+            status = self.node.status()
             if self.node._log.driver().is_refused:
                 self._admission.delete()
-            elif any(it.connected for it in status.peers):
+            elif any(peer.connected for peer in status.peers):
                 self._admission.record()
-            notice = EndpointFile(
-                card=self._seat.name,
+            connected_first = sorted(status.peers, key=lambda peer: not peer.connected)
+            endpoint = EndpointFile(
+                card=self._host_lock.name,
                 cluster=self.node.cluster,
                 has_peers=self._has_peers,
                 identity=status.identity,
                 socket=self._settings["client_socket"],
                 listen=listen,
-                address=status.address if self.node.config.tls else _dialled(listen),  # as in its certificate
-                members=[(id, _fields_of(it)) for id, it in members_from_status(status).items()],
-                secret=self._operations.secret,
+                address=status.address if self.node.config.tls else _local_address(listen),  # as in its certificate
+                members=[(id, _fields_of(member)) for id, member in members_from_status(status).items()],
+                secret=self._forwarded_calls.secret,
                 lineage=self.node._log.driver().lineage,
-                peers=[it.address for it in sorted(status.peers, key=lambda it: not it.connected) if it.address],
+                peers=[peer.address for peer in connected_first if peer.address],
                 id=status.id,
                 configured_as=member_of(self._settings),
                 removal=self._removal,
                 last_answers=self._last_answers,
             )
-            if notice != self._published:
-                notice.write(self._settings["data_dir"])
-                self._published = notice
+            if endpoint != self._published:
+                endpoint.write(self._settings["data_dir"])
+                self._published = endpoint
 
 
 def _fields_of(member: MemberInfo) -> dict[str, object]:
-    """`dataclasses.asdict` makes deep copies, which is slow for each poll."""
+    """Return a member's fields for JSON. `dataclasses.asdict` makes deep copies, which is too slow for each poll."""
     return {name: getattr(member, name) for name in member.__slots__}
 
 
 @functools.lru_cache(64)
-def _dialled(listen: str) -> str:
+def _local_address(listen: str) -> str:
+    """Return the address at which a process on this machine reaches `listen`: loopback in place of a wildcard."""
     host, port = parse_address("listen", listen)
     if (ip := parse_ip(host)) is None or not ip.is_unspecified:
         return listen

@@ -1,7 +1,10 @@
-"""`NodeSupervisor` runs a machine's node in this process whenever it is its turn, and starts it again after a failure.
+"""Runs a machine's node in this worker whenever the worker is selected for it, and restarts it after a failure.
 
-It does so on a thread of its own, so that the other workers do not depend on this one's event loop. Only a node that
-runs the application's code stays on that loop: such code need not be safe for threads.
+The workers of a data directory compete for the `HostLock`, whose holder runs the node. Each publishes a
+`WorkerProfile`, from which `select_hosts` selects those that should hold the lock.
+
+The supervisor has a thread of its own, so that the other workers do not depend on this one's event loop. Only a node
+that runs the application's code stays on the application's loop, because such code need not be thread-safe.
 """
 
 from __future__ import annotations
@@ -23,46 +26,49 @@ from ..._shortages import mentions_shortage
 from ..._system.serving import LOOKS_S, listener_of
 from .._failure_log import log_stops_once
 from .._node import Node
-from .._voter_policy import Standing
+from .._voter_policy import MembershipIntent
 from ._data_directory import is_log_locked, prepare_directory
 from ._declaration import Build
 from ._environment import Environment
 from ._host_eligibility import Eligibility, WaitForHost, eligibility_of
 from ._host_lock import HostLock
-from ._host_selection import MACHINE, Card, chosen
-from ._hosting import Hosting
-from ._shared_lifetime import MachineRun
+from ._host_selection import MACHINE_KEY, WorkerProfile, select_hosts
+from ._hosting import HostedNode
+from ._shared_lifetime import SharedLifetime
 from ._socket import prepare_socket
 from ._startup_errors import StartupErrors
 from ._takeover_signal import TakeoverSignal
 
 _POLL_S: Final = 0.05
-"""The pause between two looks at the lock, while no `TakeoverSignal` can be awaited."""
+"""The time between two checks of the host lock, while no `TakeoverSignal` can be awaited."""
 _REVIEW_S: Final = 1.0
-"""The pause between two looks at the other workers, while the node runs."""
+"""The time between two readings of the other workers' profiles, while the node runs."""
 _VACANT_S: Final = 1.0
-"""How long the node is left to the chosen workers, which may hang. Then any worker takes it."""
+"""How long a free host lock is left to the selected workers, which may hang. Then any worker takes it."""
 _RETRY_MAX_S: Final = 15.0
+"""After this long, a worker in which the node has failed takes a vacant host lock, even during its backoff."""
 _STABLE_S: Final = 60.0
-"""After a run of this length, the pauses between attempts begin anew."""
+"""A run of this length resets the backoff between attempts."""
 _EXIT_S: Final = 2.0
 """How long the application has to close its worker after a failure of the disk."""
 
 _log: Final = logging.getLogger("aioraft.node")
 
-_counts: Final = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int]()
-"""How many keepers each loop has."""
+_supervisor_counts: Final = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int]()
+"""How many supervisors run on each of the application's event loops."""
 
 
 def may_run_node_here() -> bool:
     """Whether this thread's event loop runs a machine's node, or may take it over."""
     try:
-        return bool(_counts.get(asyncio.get_running_loop()))
+        return bool(_supervisor_counts.get(asyncio.get_running_loop()))
     except RuntimeError:
         return False
 
 
 class NodeSupervisor:
+    """One worker's task that waits for the host lock, runs the node, releases the lock, and waits again."""
+
     def __init__(
         self,
         build: Build,
@@ -70,58 +76,78 @@ class NodeSupervisor:
         settings: dict[str, Any],
         session: Session,
     ) -> None:
-        """Begin in the running loop. Raises `ConfigError`."""
-        self._build, self._settings, self._has_peers = build, settings, environment.has_peers
-        data_dir, pid, parents = settings["data_dir"], runtime.pid(), runtime.parents()
-        card = Card(pid=pid, parents=parents, loaded_at=build.loaded_at, code=build.code, serves=self._serves())
+        """Publish this worker's profile, and start the task in the running loop. Raises `ConfigError`.
+
+        `settings` are the arguments of `Node`, and `session` is the worker's client session.
+        """
+        self._build = build
+        self._settings = settings
+        self._has_peers = environment.has_peers
+        data_dir = settings["data_dir"]
+        pid = runtime.pid()
+        parents = runtime.parents()
+        profile = WorkerProfile(
+            pid=pid, parents=parents, loaded_at=build.loaded_at, code=build.code, serves=self._is_server()
+        )
         try:
             prepare_directory(data_dir, environment)
             prepare_socket(settings["client_socket"])
-            self._run = MachineRun(data_dir)
-            self._seat = HostLock(data_dir, card)
+            self._lifetime = SharedLifetime(data_dir)
+            self._host_lock = HostLock(data_dir, profile)
         except OSError as error:
             raise ConfigError(
                 f"data_dir = {data_dir!r} cannot be used ({error}): specify a writable directory"
             ) from error
-        self._bell = TakeoverSignal(settings["client_socket"])
+        self._takeover_signal = TakeoverSignal(settings["client_socket"])
         self._session = session
-        self._obstacles = StartupErrors(settings, build.code.get(MACHINE)) if self._has_peers else None
-        self._loop = self._callers_loop = asyncio.get_running_loop()
-        """Where the work is done; and where the futures and the task below belong."""
-        self._hosting: Hosting | None = None
-        self._is_closing = self._is_settled = False
+        self._startup_errors = StartupErrors(settings, build.code.get(MACHINE_KEY)) if self._has_peers else None
+        self._application_loop = asyncio.get_running_loop()
+        """The application's event loop, to which `failure`, `settled` and `task` belong."""
+        self._loop = self._application_loop
+        """The event loop that runs the node: the application's, or that of the supervisor's thread."""
+        self._hosting: HostedNode | None = None
+        self._is_closing = False
+        self._is_settled = False
+        """Whether `Worker.start` has stopped waiting for this supervisor, or is about to: see `settled`."""
         self._is_client_only = False
         self._wait_for_host: WaitForHost | None = None
         """Set once this process has withdrawn, because it lacks the state machine."""
-        self._pause_s = 0.0
-        self._looks_at: list[float] = []
-        self._failed_at = self._described_at = -math.inf
+        self._backoff_s = 0.0
+        """For how long after a failure this worker leaves the node to the others."""
+        self._socket_scans_at: list[float] = []
+        """The loop times at which to scan this process for a listening socket, which would make it a server."""
+        self._failed_at = self._role_published_at = -math.inf
         self.trouble: str | None = None
         """Why the node has failed here, until it runs again in any process."""
         self.failure: asyncio.Future[Exception] = self._loop.create_future()
         """Gets the next error that the application should know of. Replaced when the node runs again."""
         self.settled: asyncio.Future[None] = self._loop.create_future()
-        """Done once the node runs where it should, or has failed here."""
-        self.task = start_task(self._keep_on_right_loop())
+        """`Worker.start` waits for this. It is done once the node runs in a suitable process, or has failed here."""
+        self.task = start_task(self._supervise_on_suitable_loop())
         self.task.add_done_callback(self._on_end)
 
     @property
     def node(self) -> Node[Any] | None:
         """The node, from the end of its start until it closes."""
         hosting = self._hosting
-        return hosting.node if hosting is not None and self._seat.card.has_started else None
+        return hosting.node if hosting is not None and self._host_lock.profile.has_started else None
 
     def why_down(self) -> str | None:
+        """Return why this worker has no node, for health checks: its last failure here, or the wait for
+        another host.
+        """
         return self.trouble if self._wait_for_host is None else self._wait_for_host.reason
 
-    def _standing(self) -> Standing | None:
+    def _intent(self) -> MembershipIntent | None:
+        """Return the node's `MembershipIntent` if it has started in this process, otherwise None."""
         hosting = self._hosting
-        return hosting.standing if hosting is not None and self._seat.card.has_started else None
+        return hosting.intent if hosting is not None and self._host_lock.profile.has_started else None
 
     def offer_kinds(self) -> None:
-        """Any thread may call this."""
+        """Pass newly declared kinds of groups to the node, if it runs here. Any thread may call this."""
 
         def offer() -> None:
+            """Run on the node's event loop."""
             if self._hosting is not None:
                 self._hosting.offer_kinds()
 
@@ -139,45 +165,55 @@ class NodeSupervisor:
             try:
                 if not self.task.done():
                     timeout = self._settings["config"].close_timeout
-                    await self._run.prepare_close(self._seat.name, self._standing, timeout)
+                    await self._lifetime.prepare_close(self._host_lock.name, self._intent, timeout)
             finally:
                 self.task.cancel()
         await asyncio.wait([self.task])
 
     @property
-    def _is_apart(self) -> bool:
-        return self._loop is not self._callers_loop
+    def _is_on_own_thread(self) -> bool:
+        """Whether the supervisor runs on its own thread, where the application's code must not run."""
+        return self._loop is not self._application_loop
 
-    async def _keep_on_right_loop(self) -> None:
+    async def _supervise_on_suitable_loop(self) -> None:
+        """Supervise on a separate thread if possible, and otherwise on the application's event loop.
+
+        The thread returns if the build later gains application code, such as a new kind of groups. The supervision then
+        continues on the application's loop.
+        """
         if not (self._build.own.has_own_loop or self._build.runs_own_code or runtime.green_threads()):
-            await run_on_thread("aioraft-node", self._keep)
-        _counts[self._callers_loop] = _counts.get(self._callers_loop, 0) + 1
+            await run_on_thread("aioraft-node", self._supervise)
+        _supervisor_counts[self._application_loop] = _supervisor_counts.get(self._application_loop, 0) + 1
         try:
-            await self._keep()
+            await self._supervise()
         finally:
-            _counts[self._callers_loop] -= 1
+            _supervisor_counts[self._application_loop] -= 1
 
-    async def _keep(self) -> None:
+    async def _supervise(self) -> None:
+        """Wait for the host lock, run the node until it moves or fails, release the lock, and repeat.
+
+        Returns when `_wait_for_turn` gives up.
+        """
         self._loop = asyncio.get_running_loop()
         log_stops_once(self._build.own.last_failure)
-        self._looks_at = [self._loop.time() + it for it in LOOKS_S]
+        self._socket_scans_at = [self._loop.time() + delay_s for delay_s in LOOKS_S]
         while not self._is_client_only and await self._wait_for_turn():
             began = self._loop.time()
-            self._bell.hold()
+            self._takeover_signal.hold()
             try:
-                self._hosting = Hosting(
+                self._hosting = HostedNode(
                     self._build,
-                    self._seat,
-                    self._run,
+                    self._host_lock,
+                    self._lifetime,
                     self._settings,
                     has_peers=self._has_peers,
-                    is_apart=self._is_apart,
+                    is_on_own_thread=self._is_on_own_thread,
                 )
-                if self._obstacles is not None:
-                    self._obstacles.check_room()
-                await self._host(self._hosting)
+                if self._startup_errors is not None:
+                    self._startup_errors.check_disk_space()
+                await self._run_node(self._hosting)
             except Exception as error:
-                if isinstance(error.__cause__, MachineMissing) and not self._seat.card.has_machine:
+                if isinstance(error.__cause__, MachineMissing) and not self._host_lock.profile.has_machine:
                     self._withdraw()
                 else:
                     self._on_failure(error, self._loop.time() - began)
@@ -186,146 +222,207 @@ class NodeSupervisor:
                     self._report(error)
             self._hosting = None
             self._session.forget_log_here()
-            self._bell.close()
-            self._seat.leave()
-            await asyncio.sleep(2 * _POLL_S)  # the worker that has asked comes first
+            self._takeover_signal.close()
+            self._host_lock.leave()
+            await asyncio.sleep(2 * _POLL_S)  # lets a worker that has requested the node take the lock first
 
-    async def _host(self, hosting: Hosting) -> None:
-        beside: list[asyncio.Task[None]] = []
+    async def _run_node(self, hosting: HostedNode) -> None:
+        """Run the node until it moves or fails, together with the admin application's task
+        (`Declaration.beside_node`).
+        """
+        admin_tasks: list[asyncio.Task[None]] = []
 
-        def begin_beside() -> None:
-            """A blocking worker starts by itself, perhaps before the program has made its admin application."""
-            if not beside and (run := self._build.own.beside_node) is not None:
-                beside.append(start_task(run(self._settings["client_socket"])))
+        def start_admin_task() -> None:
+            """Start the admin application's task, if there is one and it does not run yet.
 
-        def review() -> None:
-            begin_beside()
-            self._describe()
+            This is repeated: a blocking worker starts by itself, perhaps before the program has made its admin
+            application.
+            """
+            if not admin_tasks and (run := self._build.own.beside_node) is not None:
+                admin_tasks.append(start_task(run(self._settings["client_socket"])))
+
+        def on_poll() -> None:
+            """Do the periodic work of a worker that runs the node."""
+            start_admin_task()
+            self._publish_role()
 
         try:
-            begin_beside()
-            await hosting.run(self._on_running, review)
+            start_admin_task()
+            await hosting.run(self._on_running, on_poll)
         finally:
-            if beside and beside[0].cancel():
-                await asyncio.wait(beside)
+            if admin_tasks and admin_tasks[0].cancel():
+                await asyncio.wait(admin_tasks)
 
     async def _wait_for_turn(self) -> bool:
-        """Take the seat. Return False if this process takes no part any more, or not on this loop."""
-        taken_at, reviewed_at = self._loop.time(), -math.inf
+        """Wait until this worker should run the node, take the host lock, and return True.
+
+        Meanwhile keep this worker's profile up to date, and request the node if it runs in a less suitable process.
+        Return False if this process must never run the node, or must do so on the application's event loop.
+        """
+        taken_at = self._loop.time()
+        reviewed_at = -math.inf
         while True:
-            now, is_free = self._loop.time(), self._seat.is_free()
+            now = self._loop.time()
+            is_free = self._host_lock.is_free()
             if not is_free:
                 taken_at = now
             if is_free or not self._is_settled or now >= reviewed_at + _REVIEW_S:
                 reviewed_at = now
                 self._build.refresh()
-                if self._is_apart and self._build.runs_own_code:
+                if self._is_on_own_thread and self._build.runs_own_code:
                     return False
-                has_failed = now < self._failed_at + self._pause_s
-                self._seat.publish(code=self._build.code, loaded_at=self._build.loaded_at)
-                self._describe()
-                others = self._seat.others()
-                eligibility = eligibility_of(self._seat.card, others, self._settings["data_dir"])
+                has_failed = now < self._failed_at + self._backoff_s
+                self._host_lock.publish(code=self._build.code, loaded_at=self._build.loaded_at)
+                self._publish_role()
+                others = self._host_lock.others()
+                eligibility = eligibility_of(self._host_lock.profile, others, self._settings["data_dir"])
                 if eligibility is Eligibility.CLIENT_ONLY:
                     self._withdraw()
                     return False
-                self._seat.publish(has_failed=has_failed or eligibility is Eligibility.LAST_RESORT)
-                own = self._seat.card
-                if self._is_master and any(own.pid in it.parents for it in others):
+                self._host_lock.publish(has_failed=has_failed or eligibility is Eligibility.LAST_RESORT)
+                own = self._host_lock.profile
+                if self._is_master and any(own.pid in other.parents for other in others):
                     return False  # it forks again and again, which a process with a node should not
-                fit = chosen([own, *others])
+                selected = select_hosts([own, *others])
                 is_overdue = now >= taken_at + _VACANT_S and (not has_failed or now >= self._failed_at + _RETRY_MAX_S)
                 if not is_free:
-                    self._review(next((it for it in others if it.has_node), None), fit)
-                elif (own in fit or is_overdue) and self._seat.take():
+                    self._check_holder(next((other for other in others if other.has_node), None), selected)
+                elif (own in selected or is_overdue) and self._host_lock.take():
                     return True
-            if not is_free and self._is_settled and await self._bell.wait(_REVIEW_S + _POLL_S):
+            if not is_free and self._is_settled and await self._takeover_signal.wait(_REVIEW_S + _POLL_S):
                 taken_at = self._loop.time()
             else:
                 await asyncio.sleep(_POLL_S)
 
     def _withdraw(self) -> None:
-        """Continue only as a client. The card stays until the application's loop ends the task, which may take long."""
-        self._is_client_only = True
-        self._seat.publish(has_failed=True)
+        """Continue only as a client, and mark this worker as failed so that the others do not select it.
 
-    def _review(self, holder: Card | None, fit: list[Card]) -> None:
-        """Ask for the node if it runs in the wrong process."""
-        own = self._seat.card
+        Its profile stays until the application's loop ends the task, which may take long.
+        """
+        self._is_client_only = True
+        self._host_lock.publish(has_failed=True)
+
+    def _check_holder(self, holder: WorkerProfile | None, selected: list[WorkerProfile]) -> None:
+        """While another process holds the host lock, request the node if it should run here, or else let `Worker.start`
+        proceed.
+
+        `holder` is that process's profile, or None if it has published none. `selected` are the selected workers.
+        """
+        own = self._host_lock.profile
         if holder is not None:
-            if own in fit and holder not in fit:
-                self._seat.ask_for(holder.pid)
+            if own in selected and holder not in selected:
+                self._host_lock.ask_for(holder.pid)
             elif holder.has_started:
                 self._on_running()
         elif not own.serves:
             self._settle()
-        # Workers of the former release have no cards. Those that come later than this one are a rollback.
+        # Workers of an earlier release publish no profile. Request the node from one only during this worker's
+        # start: if it has started later than this worker, it is a rollback.
         elif not self._is_settled and (pid := listener_of(self._settings["client_socket"])) is not None:
-            self._seat.ask_for(pid)
+            self._host_lock.ask_for(pid)
 
     @property
     def _is_master(self) -> bool:
+        """Whether this is a pre-fork server's master process, which loads the application only to fork its workers."""
         return self._build.own.master_pid == runtime.pid()
 
-    def _serves(self, *, looks: bool = True) -> bool:
-        return not self._is_master and (self._build.has_main or (looks and runtime.serves()))
+    def _is_server(self, *, scans_sockets: bool = True) -> bool:
+        """Return whether this process is a server, which is preferred over a script for running the node.
 
-    def _describe(self) -> None:
-        """A server may begin to listen only after it has started the application."""
-        card, now = self._seat.card, self._loop.time()
-        if now >= self._described_at + _REVIEW_S and card.has_node == card.has_started:  # else a socket is the node's
-            looks = any(self._described_at < it <= now for it in self._looks_at)
-            self._described_at = now
-            self._seat.publish(serves=card.serves or self._serves(looks=looks), is_main=self._build.own.is_main)
+        It is one if it has a web application, or a listening socket. The sockets are scanned only with `scans_sockets`,
+        because that visits every open file.
+        """
+        return not self._is_master and (self._build.has_main or (scans_sockets and runtime.serves()))
+
+    def _publish_role(self) -> None:
+        """Update whether this worker's profile shows it as a server, at most once per `_REVIEW_S`.
+
+        This is repeated because a server may begin to listen only after it has started the application.
+        """
+        profile = self._host_lock.profile
+        now = self._loop.time()
+        is_starting_node = profile.has_node != profile.has_started  # its socket would count as the application's
+        if now >= self._role_published_at + _REVIEW_S and not is_starting_node:
+            scans_sockets = any(self._role_published_at < scan_at <= now for scan_at in self._socket_scans_at)
+            self._role_published_at = now
+            self._host_lock.publish(
+                serves=profile.serves or self._is_server(scans_sockets=scans_sockets), is_main=self._build.own.is_main
+            )
 
     def _on_running(self) -> None:
+        """Clear this worker's failure and let its start proceed, now that the node runs, here or in another process.
+
+        If it runs here, also record the successful start, and let reads on the node's loop use its replica directly.
+        """
         if self.trouble is not None:
             self.trouble = None
-            post(self._callers_loop, self._forget_failure)
+            post(self._application_loop, self._forget_failure)
         if self.node is not None:
-            self._session.log_here = None if self._is_apart else self.node._log
-            if self._obstacles is not None:
-                self._obstacles.note_start()
+            self._session.log_here = None if self._is_on_own_thread else self.node._log
+            if self._startup_errors is not None:
+                self._startup_errors.record_start()
             self._failed_at = -math.inf
-            self._seat.publish(has_failed=False)
+            self._host_lock.publish(has_failed=False)
         self._settle()
 
     def _on_failure(self, error: Exception, ran_s: float) -> None:
-        """The pause has no limit, because each attempt takes the node from a process in which it may work."""
-        self._pause_s = max(0.5, 0 if ran_s > _STABLE_S else 2 * self._pause_s)
-        self._failed_at, self.trouble = self._loop.time(), str(error)
-        self._seat.publish(has_failed=True)
+        """Log that the node has failed here after running for `ran_s` seconds, and double this worker's backoff.
+
+        The backoff has no limit, because each attempt takes the node from a process in which it may work.
+        """
+        self._backoff_s = max(0.5, 0 if ran_s > _STABLE_S else 2 * self._backoff_s)
+        self._failed_at = self._loop.time()
+        self.trouble = str(error)
+        self._host_lock.publish(has_failed=True)
         if isinstance(error.__cause__, BuildRefusal):  # dozens of lines of aioraft's own code would hide the reason
             error.__traceback__ = error.__cause__.__traceback__ = None
         if self._build.own.last_failure.record(str(error)):
             _log.error("the node has failed in process %d: %s", runtime.pid(), error)
 
     def _report(self, error: Exception) -> None:
-        """Let `start` or `wait_stopped` raise the error, unless it is likely to pass."""
+        """Let the worker's `start` or `wait_stopped` raise the node's error, unless the error is likely to be
+        temporary, or another worker can run the node instead.
+        """
         if isinstance(error, RemovedError) and self._hosting is not None and self._hosting.node._can_join_anew:
             return
-        may_pass = self._obstacles is not None and self._hosting is not None and self._obstacles.may_pass(error)
+        is_temporary_at_start = (
+            self._startup_errors is not None and self._hosting is not None and self._startup_errors.is_temporary(error)
+        )
         needs_new_process = isinstance(error, FatalError) and error.needs_new_process
-        if may_pass and not needs_new_process:
+        if is_temporary_at_start and not needs_new_process:
             return self._settle()
         if self._is_settled:
-            is_passing = isinstance(error, ConfigError)  # a killed process has lost the lock, but not yet its port
-            is_passing |= mentions_shortage(error) and not needs_new_process
-        elif is_passing := self._can_rely_on_others():
-            self._pause_s = math.inf
-        if not is_passing:
+            is_temporary = isinstance(error, ConfigError)  # a killed process has lost the lock, but not yet its port
+            is_temporary |= mentions_shortage(error) and not needs_new_process
+        else:
+            is_temporary = self._can_rely_on_others()
+            if is_temporary:
+                self._backoff_s = math.inf
+        if not is_temporary:
             self._settle(error)
 
     def _can_rely_on_others(self) -> bool:
-        """A script need not have all the code, nor need a server that uses only a part of another process's."""
-        own, others = self._seat.card, [it for it in self._seat.others() if not it.has_failed]
-        return any(not own.serves or it.code.items() > own.code.items() for it in others)
+        """Return whether this worker may leave the node to another one, instead of failing its own start.
+
+        A script may, if any worker has not failed. A server may only if that worker has all of its code and more. In
+        both cases the node may have failed here merely because this process lacks some of the code.
+        """
+        own = self._host_lock.profile
+        others = [other for other in self._host_lock.others() if not other.has_failed]
+        return any(not own.serves or other.code.items() > own.code.items() for other in others)
 
     def _blocks_log(self, error: FatalError) -> bool:
-        """A log whose write has failed, even during the start, stays locked until its process ends."""
+        """Return whether this process keeps all others from opening the log after the node's failure.
+
+        A log whose write has failed, even during the start, stays locked until its process ends.
+        """
         return error.needs_new_process or is_log_locked(self._settings["data_dir"])
 
     async def _end_process(self, error: FatalError) -> None:
+        """Exit this process, which holds the lock of a failed log, so that another one can restart the node.
+
+        The application first gets `_EXIT_S` to close its worker, in which case the exit is left to it.
+        """
         if error.needs_new_process and self._is_settled:  # after a failed `start`, a server may live on
             self._report(error)
         await asyncio.sleep(_EXIT_S)
@@ -334,27 +431,32 @@ class NodeSupervisor:
             runtime.exit(1)
 
     def _settle(self, error: Exception | None = None) -> None:
-        """Let the worker's start end."""
+        """Let `Worker.start` stop waiting, and pass it `error` if there is one. Call this on the node's event loop."""
         if error is not None or not self._is_settled:
             self._is_settled = True
-            post(self._callers_loop, self._resolve, error)
+            post(self._application_loop, self._complete_futures, error)
 
-    def _resolve(self, error: Exception | None) -> None:
+    def _complete_futures(self, error: Exception | None) -> None:
+        """Complete the futures `failure` and `settled`, on the application's event loop."""
         if error is not None and not self.failure.done():
             self.failure.set_result(error)
         if not self.settled.done():
             self.settled.set_result(None)
 
     def _forget_failure(self) -> None:
+        """Replace a completed `failure` future, so that later waits do not raise an outdated error."""
         if self.failure.done():
-            self.failure = self._callers_loop.create_future()
+            self.failure = self._application_loop.create_future()
 
     def _on_end(self, task: asyncio.Task[None]) -> None:
+        """Release the host lock and this worker's files when the supervisor's task has ended, and unblock
+        `Worker.start`.
+        """
         self._hosting = None
         self._session.forget_log_here()
-        self._bell.close()
-        self._seat.close()
-        self._run.close()
+        self._takeover_signal.close()
+        self._host_lock.close()
+        self._lifetime.close()
         if self._is_client_only:
             self._forget_failure()
             self._wait_for_host = WaitForHost(self._session, self._settings["data_dir"])

@@ -18,12 +18,14 @@ NOWHERE = f"unix:{WORKERS_PIPE_PREFIX if sys.platform == 'win32' else os.devnull
 
 
 def _digest(path: str) -> str:
+    """Return a short name for a path, for a socket or pipe whose name cannot contain the path itself."""
     return hashlib.sha256(os.fsencode(path)).hexdigest()[:32]
 
 
 if sys.platform == "win32":
 
     def socket_path(data_dir: str) -> str:
+        """Return the name of the pipe on which the node of `data_dir` listens for its workers."""
         return WORKERS_PIPE_PREFIX + _digest(os.path.normcase(os.path.realpath(data_dir)))
 
     def prepare_socket(path: str) -> None:
@@ -36,6 +38,9 @@ else:
         return f"/tmp/aioraft-{os.geteuid()}"  # noqa: S108 - `prepare_socket` checks its owner
 
     def socket_path(data_dir: str) -> str:
+        """Return the path of the node's socket: in `data_dir`, or in `sockets_folder` if that would be too long to
+        bind.
+        """
         path = os.path.join(os.path.realpath(data_dir), "workers.sock")
         return path if len(os.fsencode(path)) <= _SOCKET_PATH_BYTES_MAX else f"{sockets_folder()}/{_digest(path)}.sock"
 

@@ -1,8 +1,8 @@
-"""`TakeoverSignal` wakes the waiting workers when the holder of the `HostLock` leaves it, or is killed.
+"""Wakes the waiting workers when the holder of the `HostLock`, which runs the node, releases it or is killed.
 
-A thread that waited for the seat's lock could not be cancelled. So the holder listens on a Unix socket, and accepts
-nothing: the system resets the waiting connections when that socket closes. Where there is none, as on Windows or beside
-a former release, the workers poll.
+A thread that waited for the lock itself could not be cancelled. So the holder listens on a Unix socket, and accepts
+nothing: the system resets the waiting connections when that socket closes. Where there is no such socket, as on Windows
+or with a holder of an earlier release, the workers poll.
 """
 
 from __future__ import annotations
@@ -18,17 +18,21 @@ from ..._system.serving import BELL_SUFFIX
 from ._lock_file import remove
 
 _RELEASE_S: Final = 0.01
-"""How long a holder has after its bell to release the lock and, if it was killed, its port and its log."""
+"""How long a holder has after the signal to release the lock and, if it was killed, its port and its log."""
 
 
 class TakeoverSignal:
+    """One worker's end of the signal: a listening socket while it holds the host lock, otherwise a connection to it."""
+
     def __init__(self, client_socket: str) -> None:
         self._path = client_socket.removesuffix(".sock") + BELL_SUFFIX
         self._listener: int | None = None
         self._connection: socket.socket | None = None
 
     def hold(self) -> None:
-        """Call this after taking the seat, and `close` before leaving it."""
+        """Listen, so that other workers can wait. Call this after taking the host lock, and `close` before releasing
+        it.
+        """
         self.close()
         with contextlib.suppress(OSError), _unix_socket() as listener:
             remove(self._path)
@@ -37,7 +41,10 @@ class TakeoverSignal:
             self._listener = runtime.own_file(listener.detach())
 
     async def wait(self, seconds: float) -> bool:
-        """Wait at most so long for the holder to leave. Return False at once if it has no bell."""
+        """Wait at most `seconds` for the holder to release the host lock, and return True, even after a timeout.
+
+        Return False at once if the holder does not listen. The caller must then poll.
+        """
         try:
             if self._connection is None:
                 self._connection = _unix_socket()
@@ -54,6 +61,7 @@ class TakeoverSignal:
         return True
 
     def close(self) -> None:
+        """Close this worker's socket. If it is the listener, this wakes all waiting workers."""
         if self._connection is not None:
             self._connection.close()
         if self._listener is not None:
@@ -63,6 +71,7 @@ class TakeoverSignal:
 
 
 def _unix_socket() -> socket.socket:
+    """Return a new non-blocking Unix socket. Raises OSError on Windows and in simulations, which have none."""
     if sys.platform == "win32" or not runtime.has_sockets:
         raise OSError("there are no Unix sockets here")
     made = socket.socket(socket.AF_UNIX)

@@ -29,13 +29,13 @@ from .._endpoint_file import EndpointFile
 from .._groups import ClientGroups
 from .._groups._arrival import host_has_replicas, wait_for_replicas
 from .._node import Node
-from ._data_directory import why_unfit
+from ._data_directory import why_must_not_host
 from ._declaration import Build, Declaration
 from ._environment import member_of
 from ._forwarded_calls import operate
 from ._node_supervisor import NodeSupervisor
 from ._orphaned_sessions import OrphanedSessions
-from ._roaming import Roaming, wait_for_own_node
+from ._roaming import FailoverTargets, wait_for_own_node
 
 S = TypeVar("S")
 
@@ -62,12 +62,14 @@ class Worker(Client, ChangesMembers):
     def __init__(self, declaration: Declaration, objects: Mapping[str, Any] | None) -> None:
         """Private: use `Node.from_env`."""
         self._declaration = declaration
-        found = self._environment = declaration.environment()
+        environment = self._environment = declaration.environment()
         self._keeper: NodeSupervisor | None = None
-        self._marks: OrphanedSessions | None = None
-        self._roaming: Roaming | None = None
+        """Runs the node in this process when it is selected. None if this worker is only a client."""
+        self._session_records: OrphanedSessions | None = None
+        """Records the sessions that hold locks, so that the node can free them if this process is killed."""
+        self._failover: FailoverTargets | None = None
         self._was_ready = False
-        super().__init__(found.addresses, objects=objects, cluster=found.cluster, config=found.config)
+        super().__init__(environment.addresses, objects=objects, cluster=environment.cluster, config=environment.config)
 
     async def start(self) -> None:
         """Start the machine's node if this process should run it, and connect. `async with` does this.
@@ -83,61 +85,79 @@ class Worker(Client, ChangesMembers):
                 f"{self._display_name} has been started already: start it once, or use `async with` alone. "
                 'For `raft_world`, name the application, as app="service:app", or make it inside `main`'
             )
-        found, declaration, deadline = self._declaration.environment(), self._declaration, Deadline(_START_S)
-        data_dir, addresses, cluster = found.data_dir, found.addresses, found.cluster
-        unfit = None if data_dir is None else why_unfit(data_dir, found, is_main=declaration.is_main)
-        if unfit and data_dir and (notice := EndpointFile.read(data_dir)):
-            cluster = notice.cluster
-            if notice.is_current(data_dir):  # that of a copied directory never is, and names the live node's socket
-                addresses = [f"unix:{notice.socket}"]
-        if self._closing or (found, addresses, cluster) != (self._environment, self._addresses, self._cluster):
+        environment = self._declaration.environment()
+        declaration = self._declaration
+        deadline = Deadline(_START_S)
+        data_dir = environment.data_dir
+        addresses = environment.addresses
+        cluster = environment.cluster
+        why_client_only = (
+            None if data_dir is None else why_must_not_host(data_dir, environment, is_main=declaration.is_main)
+        )
+        if why_client_only and data_dir and (endpoint := EndpointFile.read(data_dir)):
+            cluster = endpoint.cluster
+            if endpoint.is_current(data_dir):  # a copied directory's file names the live node's socket
+                addresses = [f"unix:{endpoint.socket}"]
+        if self._closing or (environment, addresses, cluster) != (self._environment, self._addresses, self._cluster):
             self._addresses, self._cluster = _check_addresses(addresses), check_cluster(cluster)
-            self._environment, self._config, self._closing = found, found.config, True
+            self._environment = environment
+            self._config = environment.config
+            self._closing = True
             self._renew()
-        declaration.data_dir, declaration.is_closed = data_dir, False
+        declaration.data_dir = data_dir
+        declaration.is_closed = False
         self._event_loop = asyncio.get_running_loop()
         try:
-            if found.node is not None and not unfit:
-                await self._take_part(found.node, deadline)
+            if environment.node is not None and not why_client_only:
+                await self._start_supervisor(environment.node, deadline)
             connected = self._start_for_stale_queries()
             self._address = ", ".join(self._addresses)
-            if found.node is not None and found.has_peers and not unfit:
-                self._roaming = Roaming(self._session, Build(declaration), found.node)
+            if environment.node is not None and environment.has_peers and not why_client_only:
+                self._failover = FailoverTargets(self._session, Build(declaration), environment.node)
             await asyncio.wait([connected], timeout=deadline.seconds())
-            if found.node is not None and found.has_peers and not unfit:
-                _check_member(found.node, is_connected=connected.done())
+            if environment.node is not None and environment.has_peers and not why_client_only:
+                _check_member(environment.node, is_connected=connected.done())
             if connected.done():
                 connected.result()
-            elif unfit:
-                raise ConfigError(f"no node responds in {data_dir}, and this process must not run it, because {unfit}")
-            elif found.node is None:
+            elif why_client_only:
+                raise ConfigError(
+                    f"no node responds in {data_dir}, and this process must not run it, because {why_client_only}"
+                )
+            elif environment.node is None:
                 self._session.started_driver().keep_dialling()
         except BaseException:
             await self.aclose()
             raise
 
-    async def _take_part(self, settings: dict[str, Any], deadline: Deadline) -> None:
-        """Connect only after this, so that no call reaches a node with outdated code."""
+    async def _start_supervisor(self, settings: dict[str, Any], deadline: Deadline) -> None:
+        """Begin to compete for running the node, and wait until it runs in a suitable process, or until `deadline`.
+
+        Raises the node's error if it has failed here. The worker connects only after this, so that no call reaches a
+        node with outdated code.
+        """
         build = Build(self._declaration)
-        keeper = self._keeper = NodeSupervisor(build, self._environment, settings, self._session)
+        supervisor = self._keeper = NodeSupervisor(build, self._environment, settings, self._session)
         if self._config.release_locks_on_exit:
-            self._marks = OrphanedSessions(settings["data_dir"])
-            self._loops.on_claim = self._marks.add
-        await asyncio.wait([keeper.settled], timeout=deadline.seconds())
+            self._session_records = OrphanedSessions(settings["data_dir"])
+            self._loops.on_claim = self._session_records.add
+        await asyncio.wait([supervisor.settled], timeout=deadline.seconds())
         if self._closing:
             raise self._session.not_running_error()
-        if keeper.failure.done():
-            raise keeper.failure.result()
+        if supervisor.failure.done():
+            raise supervisor.failure.result()
 
     def _renew(self) -> None:
+        """Reset this worker, so that it can start again after a close, or with changed settings."""
         super()._renew()
-        self._keeper = self._marks = None
+        self._keeper = self._session_records = None
         self._was_ready = False
 
     def _serve(self) -> None:
+        """Record that a web application uses this worker, which makes it a preferred place for the node."""
         self._declaration.is_main = True
 
     def _why_down(self) -> str | None:
+        """Return why this process cannot serve, for health checks. A failure of its node comes first."""
         trouble = None if self._keeper is None else self._keeper.why_down()
         return trouble or super()._why_down()
 
@@ -147,18 +167,20 @@ class Worker(Client, ChangesMembers):
         `leave` is as for `Node.aclose`, and takes effect only in the process that runs the node: pass it in the last
         process to close.
         """
-        keeper, marks = self._keeper, self._marks
+        supervisor = self._keeper
+        session_records = self._session_records
         self._declaration.is_closed = True
         self._leave_if(leave)
         try:
             await super().aclose()  # first, because it needs a node to release its locks
         finally:
-            if keeper is not None and keeper.task.get_loop() is asyncio.get_running_loop():
-                if marks is not None:
-                    marks.close()
-                await keeper.aclose()
+            if supervisor is not None and supervisor.task.get_loop() is asyncio.get_running_loop():
+                if session_records is not None:
+                    session_records.close()
+                await supervisor.aclose()
 
     def _leave_if(self, leave: bool) -> None:
+        """If `leave` is set and the node runs in this process, make it leave the cluster permanently when it closes."""
         if (node := self._node) is not None:
             node._leave_if(leave)
 
@@ -171,6 +193,9 @@ class Worker(Client, ChangesMembers):
         self._was_ready = True
 
     async def _wait_until_ready(self, deadline: Deadline) -> None:
+        """Wait until the worker has caught up, is connected to its machine's node, and that node has its group
+        replicas.
+        """
         await super().ready(timeout=deadline.timeout)
         if self._environment.has_peers:
             await wait_for_own_node(self._session, deadline)
@@ -178,6 +203,11 @@ class Worker(Client, ChangesMembers):
             await wait_for_replicas("the node", lambda: host_has_replicas(self._session, deadline.seconds()), deadline)
 
     async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
+        """Ask the machine's node for its part of a readiness probe (`Readiness.answer_probe`), within `seconds`.
+
+        The first value is why the node is not ready, or None. Without a local node, or with one too old for this query,
+        the result reports no problem.
+        """
         answer: tuple[str | None, bool] = None, False
         if self._environment.node is not None:
             with contextlib.suppress(ValueError):  # during a reload, the node may still run release 0.3.0
@@ -195,9 +225,11 @@ class Worker(Client, ChangesMembers):
         await self._unless_node_fails(super().wait_stopped())
 
     async def _unless_node_fails(self, waiting: Coroutine[object, object, None]) -> None:
+        """Await `waiting`, but cancel it and raise the node's error if the node fails in this process first."""
         if self._keeper is None or self._keeper.task.get_loop() is not asyncio.get_running_loop():
             return await waiting
-        failure, task = self._keeper.failure, asyncio.ensure_future(waiting)
+        failure = self._keeper.failure
+        task = asyncio.ensure_future(waiting)
         try:
             ends: list[asyncio.Future[Any]] = [task, failure]
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
@@ -210,13 +242,16 @@ class Worker(Client, ChangesMembers):
     def groups(self, kind: str, make: Callable[[], S], *, replicas: int | None = None) -> ClientGroups[S]:
         """Return the groups of this kind, as with `Node.groups`. Call it in every process, ideally at import time."""
         self._declaration.add_kind(kind, make, replicas)
-        if (keeper := self._keeper) is not None and not keeper.task.done():
-            keeper.offer_kinds()
-        if self._roaming is not None:
-            self._roaming.refresh()
+        if (supervisor := self._keeper) is not None and not supervisor.task.done():
+            supervisor.offer_kinds()
+        if self._failover is not None:
+            self._failover.refresh()
         return super().groups(kind, make)
 
     async def _wait_for_kind(self, kind: str) -> None:
+        """Wait until a node in this process has received this kind of groups. Before that, it would refuse to create
+        one.
+        """
         if self._keeper is not None:
             await self._keeper.wait_for_kind(kind)
 
@@ -229,12 +264,12 @@ class Worker(Client, ChangesMembers):
         The machine's node is the leader if `status().leader == member_id`. Raises `NodeClosedError` before its node has
         started.
         """
-        return self._notice().id
+        return self._read_endpoint().id
 
     @property
     def address(self) -> str:
         """The address on which the machine's node listens, "host:port"."""
-        return self._notice().listen
+        return self._read_endpoint().listen
 
     def members(self) -> dict[int, MemberInfo]:
         """Return the cluster members by ID, from the machine's node. The result may be slightly stale. Never blocks.
@@ -243,7 +278,7 @@ class Worker(Client, ChangesMembers):
         """
         if (node := self._node) is not None:
             return node.members()
-        return {id: MemberInfo(**fields) for id, fields in self._notice().members}
+        return {id: MemberInfo(**fields) for id, fields in self._read_endpoint().members}
 
     async def snapshot(self, *, timeout: Duration | None = None) -> int:
         """Like `Node.snapshot`, for the machine's node."""
@@ -268,6 +303,9 @@ class Worker(Client, ChangesMembers):
         return await self._operate(list[GroupInfo], self._config.read_timeout, "list_groups", kind, options)
 
     async def _change(self, changes: list[EncodedChange], seconds: float | None, force: bool) -> tuple[int, list[int]]:
+        """Forward a membership change to the machine's node. Return the index of its entry, and the changed
+        member IDs.
+        """
         try:
             return await self._operate(tuple[int, list[int]], seconds, "change_members", changes, force)
         except ReadTimeoutError as error:
@@ -276,22 +314,28 @@ class Worker(Client, ChangesMembers):
             raise NodeClosedError(str(error), None) from error
 
     async def _catch_up(self, seconds: float | None) -> None:
+        """Wait until the machine's node has applied all committed entries, so that `members` is up to date."""
         await self._operate(int, seconds, "read_barrier")
 
     async def _operate(self, hint: type[S], seconds: float | None, method: str, *args: object) -> S:
+        """Call `method` on the machine's node, in whichever process it runs. Return the result as the type `hint`."""
         result: S = await operate(self._session, self._data_dir(), hint, seconds, method, *args)
         return result
 
     def _data_dir(self) -> str:
+        """Return the data directory of the machine's node. Raises `ConfigError` if this machine has no node."""
         if (data_dir := self._environment.data_dir) is None:
             raise ConfigError("with AIORAFT_CONNECT this machine has no node: use the command `aioraft` for this")
         return data_dir
 
-    def _notice(self) -> EndpointFile:
+    def _read_endpoint(self) -> EndpointFile:
+        """Return what the machine's node has last published. Raises `NodeClosedError` if it or this worker has not
+        started.
+        """
         self._session.started_driver()
-        if (notice := EndpointFile.read(self._data_dir())) is None:
+        if (endpoint := EndpointFile.read(self._data_dir())) is None:
             raise NodeClosedError("the node of this machine has not started yet: wait for ready()")
-        return notice
+        return endpoint
 
     @property
     def _node(self) -> Node[Any] | None:
@@ -299,6 +343,9 @@ class Worker(Client, ChangesMembers):
         return None if self._keeper is None else self._keeper.node
 
     def _node_or_self(self) -> Calls[Any]:
+        """Return the node if it runs in this process, otherwise this worker. Monitoring uses it to report
+        on the node.
+        """
         return self._node or self
 
     def __repr__(self) -> str:
@@ -306,13 +353,18 @@ class Worker(Client, ChangesMembers):
 
 
 def _check_member(settings: dict[str, Any], *, is_connected: bool) -> None:
-    """Processes with one data directory share one node, so a second id or name there starts no second member."""
-    data_dir, member = settings["data_dir"], member_of(settings)
-    notice = EndpointFile.read(data_dir)
-    if notice is None or notice.configured_as in ("", member) or not notice.is_current(data_dir):
+    """Report that another member already runs in this process's data directory: raise `ConfigError`, or only warn if
+    the worker is connected.
+
+    Processes with one data directory share one node, so a second ID or name there starts no second member.
+    """
+    data_dir = settings["data_dir"]
+    member = member_of(settings)
+    endpoint = EndpointFile.read(data_dir)
+    if endpoint is None or endpoint.configured_as in ("", member) or not endpoint.is_current(data_dir):
         return
     problem = (
-        f"this process is set up as {member}, but {notice.configured_as} runs in its data directory {data_dir}, and "
+        f"this process is set up as {member}, but {endpoint.configured_as} runs in its data directory {data_dir}, and "
         "all processes with one directory share one node: give each member a separate data directory"
     )
     if not is_connected:  # the cluster may be waiting for this very member
