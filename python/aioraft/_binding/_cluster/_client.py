@@ -174,7 +174,7 @@ class Client(Calls[Any]):
         """Begin to connect, and allow stale queries of objects at once: a node answers them without a quorum.
 
         The returned future ends when the client has a session, or cannot get one. With `keeps_host`, the client does
-        not fail over to other members.
+        not move to the leader, because the caller asks about the node that it has named.
         """
         driver = self._session.make_driver(self._addresses, self._cluster, keeps_host=keeps_host)
         started = driver.start()

@@ -159,21 +159,21 @@ class _Listing:
                 }
             )
 
-    async def _add_replica(self, replica: Replica, in_group: InGroup) -> None:
+    async def _add_replica(self, replica: Replica, place: InGroup) -> None:
         """Add the objects and builds of one replica, and record whether this node leads its log."""
         await self.pace()
         if replica.context.driver.leads:
-            self.found["led"].append(in_group["group"])
-        await replica.applier.describe(self, in_group)
+            self.found["led"].append(place["group"])
+        await replica.applier.describe(self, place)
 
-    def add_builds(self, in_group: InGroup, digests_of: Callable[[int], dict[str, str] | None]) -> None:
+    def add_builds(self, place: InGroup, digests_of: Callable[[int], dict[str, str] | None]) -> None:
         """Add a row with the build of each member, once per kind of groups. A replica's applier calls this.
 
         `digests_of` returns the code digests that a member has announced, by object name; None if it has announced
         none.
         """
         found = self.found
-        kind = in_group["group_kind"]  # a node runs one build for all groups of a kind
+        kind = place["group_kind"]  # a node runs one build for all groups of a kind
         for node in (member["id"] for member in found["members"] if (kind, member["id"]) not in self._with_build):
             if (digests := digests_of(node)) is not None:
                 self._with_build.add((kind, node))

@@ -496,9 +496,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._loops.rejoining.watch(self._core, functools.partial(self._join_anew, self._seeds, self._blueprint))
 
     async def _bind(self, listen: str | socket.socket, *, insecure: bool) -> socket.socket:
-        """Return the node's bound socket: the one that a test or simulation supplies, or else a new one for
-        `listen`.
-        """
+        """Return the node's bound socket: the one that a simulation supplies, or else a new one for `listen`."""
         return runtime.given_socket(self) or await bind(listen, insecure=insecure)
 
     @property
@@ -780,16 +778,19 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 return self._answer_probe()
 
     def _answer_probe(self) -> tuple[str | None, bool]:
-        """Return the main log's part of a readiness probe (`Readiness.answer_probe`).
+        """Return why the main log's replica is not ready, or None; and whether a readiness probe should ask again
+        before it reports success.
 
-        The first value is why the node is not ready, or None. A node without that check reports no problem.
+        A node without that check (`Readiness.answer_probe`) reports no problem.
         """
         driver = self._log.driver()
         readiness = self._copy("a readiness probe").node.health.readiness
         return (None, False) if readiness is None else readiness.answer_probe(driver)
 
     async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
-        """Answer a readiness probe locally. Only a `Worker`, which must ask its node, needs the timeout `seconds`."""
+        """Answer a readiness probe locally, by `_answer_probe`. Only a `Worker`, which must ask its node, needs
+        `seconds`.
+        """
         return self._answer_probe()
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:

@@ -252,7 +252,7 @@ class Seeds:
         self._config = config
         self._tls = config.tls
         self._split_brain_guard = SplitBrainGuard(cluster, config.tls, advertise)
-        self._founders = dict(enumerate(seeds[:expect], start=1))
+        self._initial_members = dict(enumerate(seeds[:expect], start=1))
         """The addresses of the initial members, by the IDs that they get when they bootstrap the cluster."""
         self._other_seeds = [seed for seed in seeds if not is_same_address(seed, advertise)]
         self.is_seed = len(self._other_seeds) < len(seeds)
@@ -324,7 +324,7 @@ class Seeds:
         Otherwise removed initial members that return with empty disks could bootstrap a second cluster, because the
         driver dials only current members. `status` is weak so that a dropped node still ends.
         """
-        initial_members = list(self._founders.values())
+        initial_members = list(self._initial_members.values())
         if not initial_members or self._initial_member_id() is not None:
             return
         while (read_status := status()) is not None:
@@ -367,7 +367,7 @@ class Seeds:
 
         The name of an initial member always stands for one node.
         """
-        if self._tls is not None or seed in self._founders.values():  # a certificate is checked against the name
+        if self._tls is not None or seed in self._initial_members.values():  # a certificate is checked against the name
             return [seed]
         try:
             async with asyncio.timeout(_JOIN_TIMEOUT_S):
@@ -381,16 +381,17 @@ class Seeds:
         """Return this node's place as an initial member of a new cluster; None if it is not an initial member."""
         if (node_id := self._initial_member_id()) is None:
             return None
-        if len(self._founders) == 1 and not self._config.join_only:
+        if len(self._initial_members) == 1 and not self._config.join_only:
             _log.info("%s", f"{self.name!r} will form cluster {self._cluster!r} alone: bootstrap_expect = 1")
-        return InitialMembership(node_id, self.name, dict(self._founders), identity, is_new=True, is_final=False)
+        return InitialMembership(node_id, self.name, dict(self._initial_members), identity, is_new=True, is_final=False)
 
     def _initial_member_id(self) -> int | None:
         """Return the ID that this node has as an initial member, which is its position in the seeds; None if it is not
         one.
         """
         return next(
-            (node_id for node_id, address in self._founders.items() if is_same_address(address, self.advertise)), None
+            (node_id for node_id, address in self._initial_members.items() if is_same_address(address, self.advertise)),
+            None,
         )
 
     async def _admit_lone_directory(self, data_dir: str) -> None:
@@ -401,11 +402,11 @@ class Seeds:
         before it have turned out to be empty, so only the first one serves, even in a network partition (rule M6).
         """
         own = self._initial_member_id() or 0
-        if self._founders and not own:
+        if self._initial_members and not own:
             raise lone_directory_error(data_dir, "it is not among the seeds that bootstrap the cluster")
         before = [
             address
-            for node_id, address in self._founders.items()
+            for node_id, address in self._initial_members.items()
             if node_id < own or (node_id > own and self._config.join_only)
         ]
         await self._split_brain_guard.admit_lone_directory(data_dir, self._addresses, before)
@@ -427,7 +428,11 @@ class Seeds:
         if len(found["founders"]) == 1 and not found["peers"]:
             await self._admit_lone_directory(data_dir)
         node_id = found["id"]
-        members = self._founders if node_id in self._founders else self._members_with_self(node_id, self._founders)
+        members = (
+            self._initial_members
+            if node_id in self._initial_members
+            else self._members_with_self(node_id, self._initial_members)
+        )
         is_final = found["stage"] != "unformed"
         return InitialMembership(
             node_id, self.name, dict(members), int(found["identity"], 16), is_new=False, is_final=is_final

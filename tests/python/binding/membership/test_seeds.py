@@ -168,7 +168,7 @@ async def test_join_expects_three_founders() -> None:
     node = aioraft.Node.join(name="app-0", seeds=seeds, data_dir=None, state_machine=Adder())
     assert repr(node) == "<aioraft.Node 'app-0' of 'default': not started>"
     assert node._seeds is not None
-    assert node._seeds._founders == {1: "app-0.app:1", 2: "app-1.app:1", 3: "app-2.app:1"}
+    assert node._seeds._initial_members == {1: "app-0.app:1", 2: "app-1.app:1", 3: "app-2.app:1"}
     with pytest.raises(aioraft.ConfigError, match=r"bootstrap_expect = 3: .* from 1 to 2"):
         aioraft.Node.join(name="app-0", seeds=seeds[:2], data_dir=None, state_machine=Adder())
 

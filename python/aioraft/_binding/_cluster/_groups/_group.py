@@ -59,7 +59,7 @@ class Group(ReplicaCalls[Any], Generic[S]):
 
     @property
     def _is_started(self) -> bool:
-        """Always False, so that code that starts what is not started yet may call `start`, which does nothing."""
+        """Whether `start` would refuse a second call. It never does for a group, where it does nothing."""
         return False
 
     @property

@@ -6,7 +6,7 @@ Each fact is an empty marker file, which needs no sync, because a power failure 
 - A *drain* (`aioraft drain`) moves a member's votes to other members before it is shut down. The next node must start
   drained, or it would vote again.
 - A member that has just joined a cluster without `voters=` *lends its vote* when its last worker closes: the leader may
-  demote it until it returns. So a machine that was only tried out does not count towards the quorum.
+  demote it until it returns. It does so only if the cluster can spare that vote.
 """
 
 from __future__ import annotations

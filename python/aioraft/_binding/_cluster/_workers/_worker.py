@@ -203,10 +203,10 @@ class Worker(Client, ChangesMembers):
             await wait_for_replicas("the node", lambda: host_has_replicas(self._session, deadline.seconds()), deadline)
 
     async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
-        """Ask the machine's node for its part of a readiness probe (`Readiness.answer_probe`), within `seconds`.
+        """Ask the machine's node, within `seconds`, why it is not ready (None if it is), and whether the probe should
+        ask again before it reports success.
 
-        The first value is why the node is not ready, or None. Without a local node, or with one too old for this query,
-        the result reports no problem.
+        Without a local node, or with one too old for this query, the result reports no problem.
         """
         answer: tuple[str | None, bool] = None, False
         if self._environment.node is not None:
