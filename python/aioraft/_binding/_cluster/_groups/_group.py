@@ -1,4 +1,4 @@
-"""`Group`, the public class of one Raft group. Its subclasses `GroupHandle` and `RemoteGroup` decide where its calls
+"""`Group`, the public class of one Raft group. Its subclasses `Handle` and `RemoteGroup` decide where its calls
 go.
 """
 

@@ -21,7 +21,7 @@ S = TypeVar("S")
 
 
 @methods_with_failure_backoff
-class GroupHandle(Group[S]):
+class Handle(Group[S]):
     """A group as a node's application holds it, wherever its replicas are."""
 
     def __init__(

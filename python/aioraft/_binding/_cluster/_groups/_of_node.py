@@ -1,7 +1,7 @@
 """A node's groups: opens them by name, and starts and stops their replicas as the cluster's table of groups changes.
 
 The table is in the main log, and says which groups exist and which nodes have a replica of each. `NodeGroups` follows
-it for all kinds of groups. Each kind has a `Kind`, whose public face is `Groups`. The application holds a `GroupHandle`
+it for all kinds of groups. Each kind has a `Kind`, whose public face is `Groups`. The application holds a `Handle`
 for each group, whose calls go to the local replica, or else through a session on another node.
 """
 
@@ -32,7 +32,7 @@ from .._calls import Calls
 from ._arrival import ReplicaArrival
 from ._group import Group, display_name
 from ._group_table import check_group_id, outcome_timeout, remove_group
-from ._handle import GroupHandle
+from ._handle import Handle
 from ._ready_builds import BuildOfKind, ReadyBuilds
 from ._remote_group import GroupConnections, RemoteGroup, close_all
 from ._state_factory import StateFactory, machine_of
@@ -149,7 +149,7 @@ class Kind(Generic[S]):
         self.local_replicas: dict[str, Replica] = {}
         self._single_objects: set[str] = set()
         """The replicas whose state is one replicated object."""
-        self.handles: dict[str, GroupHandle[S]] = {}
+        self.handles: dict[str, Handle[S]] = {}
         self._uninitialized_ids: dict[str, int] = {}
         """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
         node may start with thousands of groups."""
@@ -172,7 +172,7 @@ class Kind(Generic[S]):
         else:
             self.node_groups.allow(self.name, self.replicas)
 
-    async def open(self, name: str, seconds: float | None) -> GroupHandle[S]:
+    async def open(self, name: str, seconds: float | None) -> Handle[S]:
         """Return the handle of a group, creating the group if it does not exist, within `seconds`. See
         `Groups.open`.
         """
@@ -193,7 +193,7 @@ class Kind(Generic[S]):
                 with contextlib.suppress(AppliedWithoutResultError):
                     check_group_id(await driver.create(self.name, name, self.replicas))
 
-    def get(self, name: str) -> GroupHandle[S] | None:
+    def get(self, name: str) -> Handle[S] | None:
         """Return a group's open handle, or a new one if this node has a replica. None if it would need a
         new session.
         """
@@ -202,16 +202,16 @@ class Kind(Generic[S]):
             return handle
         return self._new_handle(name, self.local_replicas[name]) if name in self.local_replicas else None
 
-    def _new_handle(self, name: str, route: Replica | RemoteGroup[S]) -> GroupHandle[S]:
+    def _new_handle(self, name: str, route: Replica | RemoteGroup[S]) -> Handle[S]:
         """Create and store the handle of a group, whose calls first go to `route`: the local replica, or a session."""
         is_object = name in self._single_objects if isinstance(route, Replica) else route._is_object
-        handle = self.handles[name] = GroupHandle(
+        handle = self.handles[name] = Handle(
             self.node_groups.node, self.name, name, route, self._staying_replica, self._session_for, is_object=is_object
         )
         handle._moving.on_change()
         return handle
 
-    async def find(self, name: str) -> GroupHandle[S] | None:
+    async def find(self, name: str) -> Handle[S] | None:
         """Return the handle of a group, connecting to another node if necessary. None if there is no such group."""
         if (route := self.routes.route(self.name, name)) is None:
             return None
@@ -446,7 +446,7 @@ class NodeGroups:
         for of_kind in self.kinds.values():
             of_kind.begin(self)
 
-    def handles(self) -> list[GroupHandle[Any]]:
+    def handles(self) -> list[Handle[Any]]:
         """Return the group handles, of all kinds, that the application has not closed."""
         return [
             handle
@@ -455,7 +455,7 @@ class NodeGroups:
             if not handle._log.route.is_closing
         ]
 
-    def continue_handles(self, handles: list[GroupHandle[Any]]) -> None:
+    def continue_handles(self, handles: list[Handle[Any]]) -> None:
         """Make the `handles` of a removed node usable, once it has rejoined and caught up."""
         for handle in handles:
             with contextlib.suppress(FatalError):  # the group was removed meanwhile

@@ -85,7 +85,7 @@ class RemoteGroup(Group[S]):
         """Raise `ConfigError`: only a replica can lead, and a client never gets one, so the iteration would wait
         forever.
 
-        A node's `GroupHandle` does wait, because a replica may move to the node.
+        A node's `Handle` does wait, because a replica may move to the node.
         """
         raise ConfigError(f"lead() and leading(): this process has no replica of {self._display_name}; use an election")
 
