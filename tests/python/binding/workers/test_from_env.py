@@ -7,6 +7,7 @@ import contextlib
 import os
 import pathlib
 import re
+import tempfile
 from typing import Any
 
 import fastapi
@@ -83,12 +84,12 @@ async def test_each_start_follows_the_variables(monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.asyncio
 async def test_a_socket_is_not_put_where_others_can_write(monkeypatch: pytest.MonkeyPatch) -> None:
-    os.mkdir("open")
-    os.chmod("open", 0o777)
-    monkeypatch.setattr(_socket, "sockets_folder", lambda: "open")
     monkeypatch.setenv("AIORAFT_SERVE_NODE_DATA_DIR", "long" * 30)
-    with pytest.raises(aioraft.ConfigError, match="CLIENT_SOCKET"):
-        await aioraft.Node.from_env().start()
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # a longer path would be refused for its length
+        os.chmod(folder, 0o777)
+        monkeypatch.setattr(_socket, "sockets_folder", lambda: folder)
+        with pytest.raises(aioraft.ConfigError, match=r"does not belong to this user.*CLIENT_SOCKET"):
+            await aioraft.Node.from_env().start()
 
 
 @pytest.mark.asyncio
