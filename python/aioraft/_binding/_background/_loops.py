@@ -12,8 +12,10 @@ import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextvars import ContextVar
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
+from ..._core import DriverHandle
+from .._config import Duration
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from .._runtime import runtime
 from .._runtime._cancel_scope import acted_for
@@ -57,6 +59,25 @@ def _shielded_from_anyio() -> contextlib.AbstractContextManager[object]:
 
 OF_ONE_CALL: Final[list[ContextVar[Any]]] = []
 """Context variables that describe a running call. A loop is no part of the call that has started it, so it has None."""
+
+
+class LockClaims(Protocol):
+    """The lock requests of a node or client in one log: what `Loops.on_claim` sees of `Claims`, from a higher layer."""
+
+    driver: DriverHandle
+
+    @property
+    def has_claims(self) -> bool:
+        """Whether any lock is held or awaited."""
+        ...
+
+
+class TestTime(Protocol):
+    """The clock of a cluster under test. `aioraft.testing` gives one to each of its nodes."""
+
+    async def advance(self, seconds: Duration, timeout: Duration) -> None:
+        """Move the cluster's time forward, and wait until its timers and consumers have acted."""
+        ...
 
 
 class LoopTask:
@@ -167,9 +188,9 @@ class Loops:
         """The names of the application's `tasks=` that have ended before their node."""
         self.addresses: list[str] = []
         """The node addresses that a client was given. `aioraft.testing` finds the clients of a cluster by them."""
-        self.on_claim: Callable[[int, Any], None] = lambda group, claims: None
+        self.on_claim: Callable[[int, LockClaims], None] = lambda group, claims: None
         """Called when the cluster has accepted a claim. Set by a `Worker`."""
-        self.test_time: Any = None  # a node's `ClusterTime`, set by aioraft.testing
+        self.test_time: TestTime | None = None
 
     async def run(
         self, what: str, group: int, step: Callable[[LoopTask], Awaitable[object]], concurrency: int = 1

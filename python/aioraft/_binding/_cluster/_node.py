@@ -634,7 +634,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         driver's start on, the node is closed for good.
         """
         is_restored = self._data_dir is not None and await has_yet_to_serve(self._data_dir)
-        presence = self._machine_presence()
+        presence = self.__machine_presence()
         machine_check = None
         if self._data_dir is not None:
             machine_check = StateMachineCheck(self._data_dir, has_machine=presence is not MachinePresence.ABSENT)
@@ -732,7 +732,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             replica.driver = None
             raise
 
-    def _machine_presence(self) -> MachinePresence:
+    def __machine_presence(self) -> MachinePresence:
         """Return whether the node has the application's state machine, and whether replicated objects run beside it."""
         state = self._state_machine
         if not (_objects_layer.is_loaded() and isinstance(state, _objects_layer.Objects)):

@@ -28,10 +28,6 @@ class Backend(Protocol):
         """The replicated objects by name, as `Calls.objects` returns them."""
         ...
 
-    def serve(self, log: Any) -> None:
-        """Make the objects send their further requests through this `Log`."""
-        ...
-
     def unfinished_calls(self) -> set[asyncio.Task[None]]:
         """Return the calls that continue although their callers were cancelled. A closing node waits for them."""
         ...

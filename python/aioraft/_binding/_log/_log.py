@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 
 from ..._core import DriverHandle, ProposalOptions
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
@@ -54,6 +54,14 @@ T = TypeVar("T")
 BlockingRun: TypeAlias = Callable[[float | None, Callable[[object], bool] | None], T]
 """`run(seconds, begin)` makes a proposal of `aioraft.sync`, and blocks until it ends. It first calls `begin`, if there
 is one, with the waiting call. Unless that returns True, it proposes on the event loop."""
+
+
+class ServingBackend(Backend, Protocol):
+    """A `Backend` as its replica or session knows it: that connects it to a `Log`, which the back end then calls."""
+
+    def serve(self, log: Log) -> None:
+        """Make the objects send their further requests through `log`."""
+        ...
 
 
 class Log:

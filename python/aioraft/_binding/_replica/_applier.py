@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from .._errors import ConfigError
-from .._log._backend import Backend
+from .._log._log import ServingBackend
 from .._log._route import Route
 from .._shortages import DescriptorShortage
 from .._state_machine import StateMachine
@@ -38,7 +38,7 @@ class Applier(abc.ABC):
     """Compares this replica's state with the other replicas, to detect divergence."""
     has_digests: bool
     """Whether the state has digests, so that replicas can be compared without the result of a command."""
-    backend: Backend | None = None
+    backend: ServingBackend | None = None
     """Serves the calls of replicated objects on this replica; None if it has only a state machine."""
     restored: asyncio.Event | None = None
     """Exists while a thread restores the state, and is set when that has ended."""

@@ -150,8 +150,8 @@ class Replica(Route):
     def serve(self, log: Log) -> None:
         """Make `log` the one through which this replica's replicated objects send their calls."""
         self.log = log
-        if self.backend is not None:
-            self.backend.serve(log)
+        if self.applier.backend is not None:
+            self.applier.backend.serve(log)
 
     def open(
         self, node: NodeParts, make_driver: Callable[[object, bool, bool], DriverHandle], durable_index: int = 0

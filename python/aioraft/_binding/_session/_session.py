@@ -15,8 +15,7 @@ from .._codec._values import decoder_of
 from .._compat.errors import from_node, says_result_unsendable
 from .._config import Config
 from .._errors import ApplyError, NotCommittedError, RaftError, UnreadableResultError, name_nodes
-from .._log._backend import Backend
-from .._log._log import Log
+from .._log._log import Log, ServingBackend
 from .._log._route import Route
 from .._memory import fit_to_memory
 from .._runtime import runtime
@@ -36,7 +35,7 @@ _OLD_HOST_POLL_S: Final = 0.25
 """How often a watch polls a host of 0.2.0, which cannot wait for another answer."""
 
 
-class SessionBackend(Backend, Protocol):
+class SessionBackend(ServingBackend, Protocol):
     """The back end of a session, which follows its start."""
 
     def use(self, driver: DriverHandle) -> None:

@@ -13,8 +13,8 @@ import re
 from typing import Any, Final
 
 from .... import _core
+from ..._background._loops import LockClaims
 from ..._errors import RaftError
-from ..._log._claims import Claims
 from .._endpoint_file import EndpointFile
 from .._node import Node
 from ._lock_file import LockFile, file_id, read_all, remove
@@ -35,12 +35,12 @@ class OrphanedSessions:
     def __init__(self, data_dir: str) -> None:
         self._data_dir = data_dir
         self._file: LockFile | None = None
-        self._records: dict[Claims, tuple[int, bytes]] = {}
+        self._records: dict[LockClaims, tuple[int, bytes]] = {}
         """The session ID and the written record for the claims (lock requests) of each log."""
         self._appends_left = 0
         """How many more records are appended before the file is rewritten without the sessions that have no claims."""
 
-    def add(self, group: int, claims: Claims) -> None:
+    def add(self, group: int, claims: LockClaims) -> None:
         """Record the session of `claims` in this group, unless that was done. Called for each claim that the cluster
         accepts.
         """
