@@ -12,17 +12,26 @@ This package is the objects layer of aioraft: it is built on `aioraft._binding`,
 the package loads the entire layer. A subpackage imports only those below it in this table, and its `__init__.py` lists
 its modules.
 
-| subpackage or module | what |
+| subpackage or module | contents |
 |---|---|
-| `_for_binding`, `_top_level` | the interface used by the binding; the names that `aioraft` re-exports |
-| `_replica`, `_session` | the objects on a node, where their entries are applied; on a client |
+| `_for_binding` | the interface that the binding uses |
+| `_top_level` | the names that `aioraft` re-exports |
+| `_replica` | the objects on a node, where their entries are applied |
+| `_session` | the objects on a client |
 | `_transactions` | the caller's side of transactions |
-| `_evolution` | changing types: the registry, custom classes, rollouts. All may import `_describe` and `_convert` |
-| `_ready_made_bases`, `_replica_context` | the ready-made class that a class extends; the objects' node context |
-| `_queues`, `_topics`, `_collections` | the ready-made objects |
-| `_watching`, `_classes`, `_tables` | waiting for changes; what a class declares; rows on a replica |
-| `_log`, `_progress` | how calls reach a log of the binding; how far a replica has applied it |
-| `_wire`, `_compat` | entries and read requests; their formats in previous releases |
+| `_evolution` | schema evolution: the registry, custom classes, rollouts. All may import `_describe` and `_convert` |
+| `_ready_made_bases` | finds the ready-made class that a class extends |
+| `_replica_context` | what the objects know about their node |
+| `_queues` | the ready-made `Queue` |
+| `_topics` | the ready-made `Topic` |
+| `_collections` | the other ready-made objects, such as `Dict` |
+| `_watching` | waiting for changes |
+| `_classes` | `Replicated`, and what its subclasses declare |
+| `_tables` | the rows of an object on a replica |
+| `_log` | how calls reach a log of the binding |
+| `_progress` | how far a replica has applied its log |
+| `_wire` | the formats of entries and read requests |
+| `_compat` | the formats of earlier releases |
 | `_codec` | hooks, sizes and formatting of values |
 """
 

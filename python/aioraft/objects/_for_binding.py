@@ -62,14 +62,14 @@ def begin_transaction(
     fingerprint: str | bytes | None,
     name: str | None,
 ) -> Awaitable[Any]:
-    """See `Calls.transact`. Await the result at once."""
+    """Implement `Calls.transact`: check the options, and return the transaction's run, which must be awaited at once."""
     check_options(function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name)
     keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
     return transact(new_run(log, function, keyed, holding, timeout), function, args)
 
 
 async def drop_object(log: Log, name: str, timeout: Timeout) -> bool:
-    """See `Calls.drop_object`."""
+    """Implement `Calls.drop_object`: delete a registered object. Return whether there was one to delete."""
     check_object_name(name)
     limit = asyncio.timeout(resolve_timeout(timeout, log.config.propose_timeout))
     try:
@@ -99,8 +99,9 @@ def check_group_state(state: object) -> None:
 
 
 def objects_of_group(name: str, state: object) -> Mapping[str, Replicated] | None:
-    """Return the objects in a group's state, for a session. A single object gets this name. None for a plain state
-    machine.
+    """Return the objects in a group's state, for a session.
+
+    A single object gets this name. Return None for a plain state machine.
     """
     if isinstance(state, Replicated):
         return {name: state}
@@ -112,7 +113,7 @@ def objects_of_group(name: str, state: object) -> Mapping[str, Replicated] | Non
 
 
 def is_ready_made(make: object) -> bool:
-    """Whether this is a class whose objects run none of the application's code."""
+    """Whether `make` is a ready-made class itself, so that its objects run none of the application's code."""
     cls = typing.get_origin(make) or make
     return isinstance(cls, type) and ready_made_base(cls) is cls
 

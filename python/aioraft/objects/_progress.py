@@ -1,4 +1,4 @@
-"""`Progress`: how far the objects of a replica have applied their log."""
+"""`Progress`: which entry the objects of a replica have applied last, and whether they are in the middle of one."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from .._core import DriverHandle, Entry
 
 
 class Progress:
-    """`Objects` advances it. Its parts and its objects only read it."""
+    """The objects' position in their log. `Objects` advances it, and its components and objects only read it."""
 
     __slots__ = ("driver", "entry", "is_midway")
 
@@ -16,7 +16,7 @@ class Progress:
         self.is_midway = False
         """Whether `entry` is applied only in part, so that the state must not be shown (rule C8)."""
         self.driver: DriverHandle | None = None
-        """That of the replica, once it runs."""
+        """The replica's driver, or None before the replica runs."""
 
     async def entry_ended(self) -> None:
         """Wait until no entry is applied only in part. Raises `NodeClosedError` and `FatalError`."""

@@ -29,14 +29,16 @@ ready_made_base: Callable[[Any], Any] = functools.cache(_base_of)
 
 def _methods_of(cls: Any) -> frozenset[str]:
     """Return the commands and queries of a class that do exactly what those of a ready-made class do."""
-    bases = [it for it in (ready_made_base(cls) or object).__mro__ if it not in Replicated.__mro__]
-    inherited, own = members_of(ready_made_base(cls) or object), members_of(cls)
+    bases = [base for base in (ready_made_base(cls) or object).__mro__ if base not in Replicated.__mro__]
+    inherited, actual = members_of(ready_made_base(cls) or object), members_of(cls)
     members = {name: inherited[name] for base in bases for name in vars(base)}
-    functions = {name: it for name, it in members.items() if inspect.isfunction(it) and not name.startswith("__")}
-    replaced = {name for name, it in functions.items() if own[name] is not it}
+    functions = {
+        name: member for name, member in members.items() if inspect.isfunction(member) and not name.startswith("__")
+    }
+    replaced = {name for name, function in functions.items() if actual[name] is not function}
     if any(name.startswith("_") for name in replaced):
         return frozenset()
-    return frozenset(name for name, it in functions.items() if hasattr(it, "made_by")) - replaced
+    return frozenset(name for name, function in functions.items() if hasattr(function, "made_by")) - replaced
 
 
 ready_made_methods: Callable[[Any], frozenset[str]] = functools.cache(_methods_of)

@@ -1,4 +1,4 @@
-"""`ObjectContext`: what the objects of a running copy know of their node, and of the other members."""
+"""`ObjectContext`: what the objects of a running replica know about their node and the other members."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from .._binding._runtime._futures import ignore_failure
 
 @dataclasses.dataclass(slots=True)
 class ObjectContext(ReplicaContext):
+    """The binding's `ReplicaContext`, extended by helpers that only the objects layer needs."""
+
     @classmethod
     def of(cls, context: ReplicaContext) -> ObjectContext:
         return cls(**{field.name: getattr(context, field.name) for field in dataclasses.fields(ReplicaContext)})
@@ -25,7 +27,7 @@ class ObjectContext(ReplicaContext):
         return leader is not None
 
     def unawaited(self, begin: Callable[[], asyncio.Future[Any]]) -> None:
-        """Begin a call of the core after `apply` has returned, and ignore its outcome."""
+        """Start a call to the driver once the running `apply` has returned, and ignore its outcome."""
 
         def run() -> None:
             with contextlib.suppress(RaftError):
@@ -34,7 +36,7 @@ class ObjectContext(ReplicaContext):
         asyncio.get_running_loop().call_soon(run)
 
     def next_entry(self) -> asyncio.Future[None]:
-        """Return a future that ends once this copy has applied a further entry, and fails when the copy ends."""
+        """Return a future that ends once this replica has applied a further entry, and fails when the replica ends."""
         return self.driver.wait_applied(self.driver.applied)
 
     def unreachable_nodes(self) -> Container[int]:

@@ -1,4 +1,4 @@
-"""The names of this layer that the package `aioraft` has too. It loads them when the first one is used."""
+"""The names of this layer that the package `aioraft` re-exports. It imports this module when one is first used."""
 
 from ._classes._commands import command, query
 from ._classes._replicated import Replicated

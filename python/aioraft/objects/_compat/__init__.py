@@ -1,11 +1,12 @@
-"""The data of former releases. It is translated here, so that other modules know today's forms only.
+"""Translates the data formats of earlier releases of aioraft, so that other modules deal only with the current ones.
 
 Release c65567d6 has format 5, and a25c7c7c format 6.
 
-| module | what |
+| module | job |
 |---|---|
-| `snapshots`, `announcements` | completes theirs, and keeps their tools from misreading our snapshots |
-| `classes` | completes the types that they describe; the shorter arguments of their queries |
-| `digests` | keeps the digests of a state comparable with theirs |
-| `queue_errors` | the error of a full queue, which they know by its text |
+| `snapshots` | completes the snapshots of earlier releases, and keeps their tools from misreading ours |
+| `announcements` | completes the announcements of earlier releases |
+| `classes` | completes the types that earlier releases describe, and sends query arguments in their shorter form |
+| `digests` | keeps the digests of a state comparable with those of earlier releases |
+| `queue_errors` | recognises the error of a full queue by its text |
 """

@@ -1,4 +1,4 @@
-"""What the announcements of former releases say about their builds."""
+"""Reads the announcements of earlier releases, which record less about their builds than this release does."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ ANY_DEFAULTS: Final = -1
 """Stands for the digest of a build's defaults, which format 6 does not record."""
 
 _LATER_COMMANDS: Final = {"Dict": ("increment", "delete_prefix", "replace"), "Queue": ("_put_exported", "_take_as")}
-"""The first release lacks these. The state of its objects is the same."""
+"""The commands that the first release lacks, by class. The state of its objects is the same."""
 
 
-def todays_announcement(attributes: dict[str, Any]) -> dict[str, Any]:
+def complete_announcement(attributes: dict[str, Any]) -> dict[str, Any]:
     """Add to the attributes of an `Announcement` what its release has not recorded."""
     types, fingerprints = attributes.get("types", {}), attributes.get("fingerprints", {})
     return attributes | {

@@ -1,4 +1,4 @@
-"""The types and arguments of replicated classes, as former releases describe and send them."""
+"""The types and arguments of replicated classes, as earlier releases describe and send them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ F = TypeVar("F", bound=Callable[..., object])
 _WITHOUT_TYPES: Final[dict[str, Any]] = {"generation": 0, "version": 1, "shapes": [{}, {}, {}]}
 
 
-def todays_types(described: bytes | None) -> dict[str, Any]:
+def decode_types(described: bytes | None) -> dict[str, Any]:
     """Decode `LocalTypes.encoded`. Format 5 has three of the four sections, and earlier ones have none."""
     stored: dict[str, Any] = _WITHOUT_TYPES if described is None else decoder(Any)(described)
     if len(stored["shapes"]) > 3:
@@ -23,21 +23,23 @@ def todays_types(described: bytes | None) -> dict[str, Any]:
 
 
 def infer_arguments(arguments: Schema, *sections: tuple[Mapping[str, Schema], Mapping[str, Schema]]) -> Schema:
-    """A former release has not stored builtin arguments. Assume that they have changed as the state has.
+    """Infer the schema of a command's arguments in a release that did not announce arguments of builtin types.
 
-    `sections` are the shapes of the state and of its keys, each in this build and in the former one.
+    They are assumed to have changed in the same way as the state.
+
+    `sections` are the schemas of the state and of its keys, each in this build and in the previous one.
     """
-    pairs = [(own, theirs.get(name, own)) for ours, theirs in sections for name, own in ours.items()]
-    pairs += [it for own, old in pairs for it in zip(own.parts.values(), old.parts.values(), strict=False)]
-    before = {str(own): old for own, old in pairs if dump(own, {}) != dump(old, {})}
+    pairs = [(local, theirs.get(name, local)) for ours, theirs in sections for name, local in ours.items()]
+    pairs += [pair for local, old in pairs for pair in zip(local.parts.values(), old.parts.values(), strict=False)]
+    before = {str(local): old for local, old in pairs if dump(local, {}) != dump(old, {})}
     inferred = load(dump(arguments, {}), [])
-    for schema in [it for it in inferred.walk() if it.kind != "union"]:
+    for schema in [part for part in inferred.walk() if part.kind != "union"]:
         schema.parts = {key: before.get(str(part), part) for key, part in schema.parts.items()}
     return inferred
 
 
 def first_had(count: int) -> Callable[[F], F]:
-    """Decorate a query of which former releases know only this many arguments. Calls omit the others if they can."""
+    """Decorate a query of which earlier releases know only this many arguments. Calls omit the others if they can."""
 
     def decorate(function: F) -> F:
         vars(function)["_former_count"] = count

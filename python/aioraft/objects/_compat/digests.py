@@ -1,8 +1,10 @@
-"""Keeps the digests of a state comparable with those of former releases. Otherwise copies would differ after an
-upgrade, and a replay would fail after a rollback.
+"""Keeps the digests of a state comparable with those of earlier releases.
 
-They store a time with an offset as a timestamp. Both are the same moment, so digests are computed in UTC. Where they
-have another state after the same commands, that part of the state is *revised*, and is not compared with theirs.
+Otherwise replicas would seem to diverge after an upgrade, and a replay would fail after a rollback.
+
+Earlier releases store a time with a UTC offset as a plain timestamp. Both forms are the same instant, so digests are
+computed in UTC. Where an earlier release has another state after the same commands, that part of the state is
+*revised*, and its digest is not compared with that release's.
 """
 
 from __future__ import annotations
@@ -18,21 +20,21 @@ from ..._core import Rows
 
 
 def revision_of(schema: Schema, *, compares_floats: bool) -> int:
-    """Return what to add to the number of a part's type.
+    """Return what to add to the number that identifies a part's type: `REVISED` if the part is revised, otherwise 0.
 
-    Former releases let hooks change stored fields, leave out hidden ones, and tell 0 from 0.0 in comparisons.
+    Earlier releases let hooks change stored fields, leave out hidden ones, and tell 0 from 0.0 in comparisons.
     """
     return REVISED * (compares_floats or schema.has_hooks or any(part.has_hidden_fields for part in schema.walk()))
 
 
 class UtcDigest:
-    """The digest that a table's rows would have `in_utc`, as a correction of their own."""
+    """Tracks the digest that a table would have if its rows were `in_utc`, as a correction to its actual digest."""
 
     def __init__(self) -> None:
         self._sum = self._weighted_sum = 0
 
     def put(self, rows: Rows, key: Any, data: bytes | None) -> None:
-        """Call this before a row changes. None removes it."""
+        """Update the correction. Call this before the row of `key` becomes `data`. None removes the row."""
         for sign, row in (-1, rows.get(key)), (1, data):
             if row is not None and HEADER in row:
                 number = row_number(key if isinstance(key, str) else int(key))
@@ -45,17 +47,23 @@ class UtcDigest:
             self.put(rows, key, data)
 
     def of(self, rows: Rows) -> tuple[int, int]:
+        """Return the digest of `rows` as it would be with all times in UTC."""
         plain, weighted = rows.digest()
         return plain + self._sum, weighted + self._weighted_sum
 
 
 class UtcListDigest:
-    """The same for a `List`. One insertion changes many keys, so from the first offset on it keeps all rows in UTC."""
+    """Tracks the digest that a `List` would have if its rows were `in_utc`.
+
+    One insertion changes many keys, so a running correction would not do. From the first time with an offset on, it
+    keeps a second set of all rows, in UTC.
+    """
 
     def __init__(self) -> None:
         self.twin: Rows | None = None
 
     def twin_for(self, rows: Rows, data: bytes) -> Rows | None:
+        """Return the rows in UTC, creating them if `data` is the first row with an offset. None while none has one."""
         if self.twin is None and ZONED.search(data):
             self.twin = copy.deepcopy(rows)
         return self.twin

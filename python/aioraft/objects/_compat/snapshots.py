@@ -1,7 +1,7 @@
-"""Snapshots of replicated objects, between this release and former ones.
+"""Keeps the snapshots of replicated objects compatible between this release and earlier ones.
 
-Those refuse a snapshot with a chunk that they do not know. So a *barrier*, a chunk without content, keeps them from
-misreading one.
+Earlier releases refuse a snapshot with a chunk that they do not know. So a *barrier*, a chunk without content, keeps
+them from misreading one. The *head* is a snapshot's first chunk, which has its metadata.
 """
 
 from __future__ import annotations
@@ -13,24 +13,36 @@ from ..._binding._codec._values import decoder, encoder
 from .announcements import ANY_DEFAULTS, digest_of_commands
 
 REGISTRY_BARRIER: Final = ("catalog",)
-"""It must follow the objects, since a former `aioraft export` ends at the first unknown chunk."""
+"""Marks a snapshot with a registry.
+
+It must follow the objects, since an old `aioraft export` ends at the first unknown chunk.
+"""
 MIGRATION_BARRIER: Final = ("migrated",)
 
 _TAGS_TABLE: Final = "(tagged values)"
 
 
 def export_barrier(name: str) -> bytes:
-    """A former `aioraft export` would write tags as values. It refuses an object with an unknown table."""
+    """Return a chunk that makes an old `aioraft export` refuse the object `name`, as one with an unknown table.
+
+    That release would export the schema prefixes as a part of the values.
+    """
     return encoder()(("rows", name, _TAGS_TABLE, (), ()))
 
 
-def originals_chunk(*content: object) -> bytes:
-    """Format 5 takes this for the history of an unknown object, and ignores it."""
+def full_rows_chunk(*content: object) -> bytes:
+    """Return a chunk with rows of `UnknownFields`.
+
+    Format 5 takes it for an unknown object's history, and ignores it.
+    """
     return encoder()(("transactions", "history", "/originals", content))
 
 
 def read_chunks(chunks: Iterable[bytes]) -> Iterator[Any]:
-    """Decode the chunks after the head, one at a time. Leave out the barriers, and give "originals" their name."""
+    """Decode the chunks after the head, one at a time, and skip the barriers.
+
+    A `full_rows_chunk` is yielded with the tag "originals".
+    """
     for content in map(decoder(Any), chunks):
         match content:
             case ["catalog" | "migrated"]:
@@ -49,20 +61,23 @@ def todays_head(head: dict[str, Any]) -> dict[str, Any]:
     head["types"] = {"own": {}, "nodes": {}, "new": {}, **head.get("types", {})}
     registry: dict[str, Any] = head.setdefault("catalog", {"is_new": False, "stamps": {}})
     objects, fingerprints = registry.get("held", {}), registry["stamps"]
-    if "accepted" not in registry:  # every shape may have run, with any defaults
+    if "accepted" not in registry:  # every schema may have run, with any defaults
         digests = {
             name: {fingerprint: [ANY_DEFAULTS] for fingerprint, *_ in revisions}
             for name, (_, _, revisions, _) in objects.items()
         }
-        running = {name: {node: it[name][0] for node, it in fingerprints.items() if name in it} for name in objects}
+        running = {
+            name: {node: announced[name][0] for node, announced in fingerprints.items() if name in announced}
+            for name in objects
+        }
         registry["accepted"] = digests, running, {}
     if "uses" not in registry:
-        own_classes = [
+        custom_classes = [
             (name, digest_of_commands(commands))
             for node, announced in head["nodes"].items()
             for name, commands in announced.items()
             if name not in fingerprints.get(node, ())
         ]
-        registry["uses"] = {"former": own_classes}
+        registry["uses"] = {"former": custom_classes}
     registry["uses"] = {"accepted": [], "former": [], "used": {}, **registry["uses"]}
     return head

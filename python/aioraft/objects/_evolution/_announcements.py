@@ -1,4 +1,4 @@
-"""`Announcements`: what the members have announced about their builds, as far as this copy has applied the log.
+"""`Announcements`: what the members have announced about their builds, as far as this replica has applied the log.
 
 At its start, each node writes an `Announcement` into the log: the commands, types and initial values of its objects.
 All nodes apply it, so all know the same about each member. Snapshots contain all of this, because a node that is down
@@ -22,12 +22,16 @@ from ._registry._registry import Registry
 
 
 class Announcements:
+    """Encodes this node's announcement, and records those of all members as their entries are applied."""
+
     def __init__(
         self, local_commands: Versions, initial_fields: InitialFields, types: MemberTypes, registry: Registry
     ) -> None:
-        """The last three each keep their part of the announcements."""
+        """`initial_fields`, `types` and `registry` each keep their part of the announcements."""
         self._local_commands = local_commands
-        self.initial_fields, self.types, self.registry = initial_fields, types, registry
+        self.initial_fields = initial_fields
+        self.types = types
+        self.registry = registry
         self.commands: dict[int, Versions] = {}
         """The commands of each node that has announced its build."""
         self.agreed: dict[tuple[str, str], Method] = {}
@@ -37,7 +41,7 @@ class Announcements:
     # Writing
 
     def encode(
-        self, node: int, *, asks_for_repeats: bool = False, former_members: Sequence[int] = (), **more: object
+        self, node: int, *, asks_for_repeats: bool = False, removed_members: Sequence[int] = (), **more: object
     ) -> bytes:
         """Return the announcement of this node. `more` has further attributes of an `Announcement`."""
         registry = self.registry
@@ -48,7 +52,7 @@ class Announcements:
             initial_fields=self.initial_fields.fields,
             asks_for_repeats=asks_for_repeats,
             types=self.types.announced,
-            former_members=former_members,
+            former_members=removed_members,
             protects_used_features=True,  # tells this release from those without `UsedFeatures`
             **{name: value for name, value in optional.items() if value},
             defaults={name: digest_of_defaults(declaration) for name, declaration in registry.registrable.items()},
@@ -88,7 +92,7 @@ class Announcements:
             self.agreed.clear()
         return announcement
 
-    # Asking
+    # Queries
 
     def declares(self, node: int, name: str) -> bool:
         """Whether a node has announced a build that has this object."""
@@ -118,7 +122,7 @@ class Announcements:
 
     # Snapshots
 
-    def forget_former_members(self, members: Container[int]) -> None:
+    def forget_removed_members(self, members: Container[int]) -> None:
         """Forget the builds of removed nodes, before a snapshot is taken, so that it does not grow with each of them.
 
         Their types stay, because they decide how entries are decoded: only an entry may remove those, and
@@ -129,7 +133,7 @@ class Announcements:
         registry.member_fingerprints = {
             node: fingerprints for node, fingerprints in registry.member_fingerprints.items() if node in members
         }
-        registry.accepted_defaults.forget_former_members(members)
+        registry.accepted_defaults.forget_removed_members(members)
 
     def save(self) -> dict[str, Any]:
         """Return a part of a snapshot's head. Its keys are those that released versions read."""

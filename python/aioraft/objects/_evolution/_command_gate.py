@@ -1,4 +1,7 @@
-"""`CommandGate`: whether a log has had the entry `OPEN_COMMAND_GATE`, and the random salt that this has brought."""
+"""`CommandGate`: whether a log has applied the entry `OPEN_COMMAND_GATE`, and the random salt from that entry.
+
+A *gate* is a feature gate: an entry that switches on behavior which an earlier release would not reproduce.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from ..._core import Entry
 
 
 class CommandGate:
-    """It is replicated state. While it is closed, commands do what they did in format 6 (rule R2)."""
+    """The replicated state of the command gate. While it is closed, commands do what they did in format 6 (rule R2)."""
 
     def __init__(self) -> None:
         self.is_open = False

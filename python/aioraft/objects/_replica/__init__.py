@@ -1,16 +1,23 @@
 """The objects on a node: applies their entries, takes their snapshots, and admits their commands.
 
-| module | what |
+| folder or module | job |
 |---|---|
-| `_applier`, `_local_backend` | connect them to the binding's replica; how the node's own calls use them |
-| `_objects`, `_dispatcher` | `Objects` applies the entries; finds the method that an entry names |
-| `_running_replica` | its parts that exist once the node has started |
-| `_transactions`, `_drafts` | apply transactions; show other states than the present one |
+| `_objects` | applies the entries, as the state machine `Objects` |
+| `_applier` | connects `Objects` to the binding's replica |
+| `_local_backend` | carries out the calls of the node's own process |
+| `_dispatcher` | finds the method that an entry names |
+| `_running_replica` | holds the components that exist only once the node has started |
+| `_transactions` | answers the reads of transactions, and applies their commits |
+| `_drafts` | shows an object in a past state, or after steps that are only tried |
 | `_serving` | answers clients and operators |
-| `_checks`, `_lost_changes` | digests and defects; in tests, finds commands that do not store their change |
-| `_snapshot_codec`, `_staged_snapshot`, `_snapshot_mismatch` | take and restore snapshots |
-| `_memory_gate`, `_eviction` | admits commands by memory; removes keys by their dates, and from caches |
-| `_journal` | what entries have changed, for conflicts, earlier states and watched queries |
+| `_checks` | computes digests of the state, and logs bugs in ready-made commands |
+| `_lost_changes` | finds, in tests, the commands that change a value and do not store it |
+| `_snapshot_codec` | takes and restores snapshots |
+| `_staged_snapshot` | reads a snapshot in short steps, before it is installed |
+| `_snapshot_mismatch` | defines the errors for a snapshot that this build cannot restore |
+| `_memory_gate` | admits a command only if the voters have the memory for it |
+| `_eviction` | removes the keys whose date has come, and the oldest keys of a full cache |
+| `_journal` | records what entries have changed, for conflicts, past states and watched queries |
 | `_shared_watches` | lets every replica record the changes of a watched `Dict` |
-| `_object_factory` | unused objects for each run |
+| `_object_factory` | creates unused objects for each run of a node |
 """

@@ -26,17 +26,21 @@ from ._lost_changes import find_lost_changes
 from ._objects import Objects
 from ._serving._browsing import describe_object
 
-_TRIAL_POLL_S: Final = 0.02
+_DRY_RUN_POLL_S: Final = 0.02
 
 _ELECTIONS_UNTIL_VERDICT: Final = 5
 
 
 class ObjectsApplier(Applier):
+    """Adapts `Objects` to the interface by which the binding starts, checks and queries a replica's state."""
+
     has_digests = True
 
     def __init__(self, objects: Objects, replica: Replica) -> None:
-        self._objects, self._replica = objects, replica
-        self.own, self.copies = objects.own, objects.copies
+        self._objects = objects
+        self._replica = replica
+        self.own = objects.own
+        self.copies = objects.copies
         self.backend = self._backend = LocalBackend(replica, objects)
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> Objects:
@@ -67,23 +71,25 @@ class ObjectsApplier(Applier):
     async def check_build(self) -> None:
         """Raise `FatalError` if this build has a new type that cannot read the stored values (rule E8).
 
-        This copy may be outdated, so the verdict waits for a leader. `Objects` repeats it once the copy has caught up.
+        This replica may be outdated, so the verdict waits for a leader. `Objects` repeats it once the replica has
+        caught up.
         """
         if (running := self._objects._running) is None:
             return
-        driver, judge = self._replica.started_driver(), running.rollout.judge
-        if await self._refusal(judge, is_guess=True) is None:
+        driver, compatibility = self._replica.started_driver(), running.rollout.compatibility
+        if await self._refusal(compatibility, is_guess=True) is None:
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_ELECTIONS_UNTIL_VERDICT * self._replica.config.election_timeout):
-                while not judge.has_caught_up:
+                while not compatibility.has_caught_up:
                     await driver.wait_applied(driver.applied)
-        if (refusal := await self._refusal(judge, is_guess=False)) is not None:
+        if (refusal := await self._refusal(compatibility, is_guess=False)) is not None:
             raise FatalError(refusal, False)
 
-    async def _refusal(self, judge: CompatibilityCheck, *, is_guess: bool) -> str | None:
-        while (refusal := judge.first_refusal(is_guess=is_guess)) is None and judge.is_trying:
-            await asyncio.sleep(_TRIAL_POLL_S)
+    async def _refusal(self, compatibility: CompatibilityCheck, *, is_guess: bool) -> str | None:
+        """Return why this build is refused, or None once its dry runs have ended without a refusal."""
+        while (refusal := compatibility.first_refusal(is_guess=is_guess)) is None and compatibility.is_validating:
+            await asyncio.sleep(_DRY_RUN_POLL_S)
             self._replica.running_driver()
         return refusal
 
@@ -95,7 +101,7 @@ class ObjectsApplier(Applier):
     @property
     def may_refuse_build(self) -> bool:
         running = self._objects._running
-        return running is not None and running.rollout.judge.may_refuse
+        return running is not None and running.rollout.compatibility.may_refuse
 
     @property
     def has_unaccepted_build(self) -> bool:
@@ -104,7 +110,10 @@ class ObjectsApplier(Applier):
 
     def types_digest(self) -> int:
         class_schemas = {name: target._schema() for name, target in self._objects.declared.items()}
-        types = [(name, declaration_of(it) or local_types_of(it).encoded) for name, it in class_schemas.items()]
+        types = [
+            (name, declaration_of(declared) or local_types_of(declared).encoded)
+            for name, declared in class_schemas.items()
+        ]
         return int.from_bytes(hashlib.blake2b(ascii(types).encode(), digest_size=8).digest()) or 1
 
     # Clients and operators

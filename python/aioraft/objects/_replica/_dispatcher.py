@@ -44,7 +44,9 @@ class ObjectsMismatch(BuildRefusal):
 publish_errors("aioraft.objects", [ObjectsMismatch])
 
 
-class _Steps(dict[bytes, tuple[Any, ...]]):
+class _StepCache(dict[bytes, tuple[Any, ...]]):
+    """A dict that fills in the result of `find` for a header when that is first looked up."""
+
     def __init__(self, find: Callable[[bytes], tuple[Any, ...]]) -> None:
         self._find = find
 
@@ -53,22 +55,28 @@ class _Steps(dict[bytes, tuple[Any, ...]]):
 
 
 class Dispatcher:
+    """Caches, for each entry header, all that `Objects` needs to apply the entry."""
+
     def __init__(
         self,
         lookup: Lookup,
         announcements: Announcements,
         trails: Mapping[str, Trail],
-        copies: StateComparison,
+        comparison: StateComparison,
         wrap: Wrap,
     ) -> None:
-        """`copies` has the id of the node, once that is known."""
-        self._lookup, self._registry, self._types = lookup, announcements.registry, announcements.types
-        self._trails, self._copies, self._wrap = trails, copies, wrap
-        self.steps = _Steps(self._find_step)
+        """`comparison` has the id of the node, once that is known."""
+        self._lookup = lookup
+        self._registry = announcements.registry
+        self._types = announcements.types
+        self._trails = trails
+        self._comparison = comparison
+        self._wrap = wrap
+        self.steps = _StepCache(self._find_step)
         """For each header, looked up once instead of for each entry: the function to call, the decoder of its
         arguments, the types of results that need no copy, the function that copies others, and the object's `Trail`."""
         self.methods: dict[bytes, Method] = {}
-        """The commands of objects among these."""
+        """The `Method` of each header in `steps` that is a command of an object."""
 
     def add(self, head: bytes, call: Callable[..., Any], hint: object) -> None:
         """Register a kind of entry that is no command of one object. `hint` is the type of its arguments."""
@@ -84,6 +92,10 @@ class Dispatcher:
         return method, arguments
 
     def logged_target(self, name: str) -> Replicated:
+        """Return an object that a transaction's entry has read.
+
+        Raises `ConfigError` if it was dropped, and `ObjectsMismatch` if this node lacks it.
+        """
         if self._registry.states.was_dropped(name):
             raise ConfigError(str(ObjectGoneError(name)))
         if name not in self._registry.targets:
@@ -105,11 +117,11 @@ class Dispatcher:
         decode = signature.decode
         if not method.is_registered:
             has_registry = self._registry.is_in_use or not self._registry.has_legacy_entries
-            decode = self._types.decoder(method, self._copies.node, has_registry=has_registry)
+            decode = self._types.decoder(method, self._comparison.node, has_registry=has_registry)
         return call, decode, signature.plain, reply, self._trails[method.target._name]
 
     def forget(self) -> None:
-        """The registry, the types in the log or the wrapper of commands has changed."""
+        """Empty the cache of commands: the registry, the types in the log or the wrapper of commands has changed."""
         while self.methods:
             del self.steps[self.methods.popitem()[0]]
 

@@ -1,5 +1,7 @@
-"""`Eviction`: removes keys from a replica's `Dict`s between their commands: those whose date has come (rule E10), and the
-oldest ones of a cache (rule E11).
+"""`Eviction`: removes keys from a replica's `Dict`s between their commands.
+
+It removes the keys whose *date* has come (rule E10), and the oldest keys of a cache that is over its limits (rule E11).
+A date is a `ttl` in wall-clock time. It is compared with the wall time in each entry, so all replicas agree.
 """
 
 from __future__ import annotations
@@ -22,19 +24,23 @@ from .._transactions._scopes import scope_of
 from .._wire._transactions import KEY, PREFIX, WHOLE
 from ._drafts._draft import Draft
 
-_PAUSE_MIN_S: Final = 0.125
-"""Dates that follow each other this closely share an entry."""
+_TIMER_MIN_S: Final = 0.125
+"""The shortest delay of the timer. Dates that follow each other this closely share an entry."""
 
-_PAUSE_MAX_S: Final = 5.0
-"""The wall clock may be set meanwhile."""
+_TIMER_MAX_S: Final = 5.0
+"""The longest delay of the timer, because the wall clock may be set meanwhile."""
 
 
 class Eviction(Caretaker):
+    """Removes due and excess keys while entries are applied, and proposes an entry when a date has passed."""
+
     def __init__(
         self, progress: Progress, on_change: Callable[[Replicated], None], on_dates: Callable[[], None]
     ) -> None:
         """`on_dates` is called when an object gets its first date, or loses its last."""
-        self._progress, self._on_change, self._on_dates = progress, on_change, on_dates
+        self._progress = progress
+        self._on_change = on_change
+        self._on_dates = on_dates
         self._context: ObjectContext | None = None
         self.pending: dict[str, Dict[Any]] = {}
         """The objects that need `run` after the present entry."""
@@ -45,14 +51,16 @@ class Eviction(Caretaker):
         self._timer: asyncio.TimerHandle | None = None
 
     def attach(self, context: ObjectContext | None) -> None:
-        """None: the node has ended."""
+        """Start the timer for a running node, or stop it with None when the node has ended."""
         self._context = context
         self._set_timer()
 
     def request(self, target: Dict[Any]) -> None:
+        """Have `run` visit an object after the present entry, and enforce its limits."""
         self.pending[target._name] = target
 
     def idle_s(self) -> float:
+        """Return the seconds since this replica last applied entries."""
         return runtime.monotonic() - self.applied_at
 
     def run(self) -> Iterator[None]:
@@ -66,13 +74,19 @@ class Eviction(Caretaker):
                 yield from target._remove_excess()
             if len(rows) < size:
                 self._on_change(target)
-        if any(_first_date(it) != self._first_dates.get(name, math.inf) for name, it in targets.items()):
+        if any(_first_date(target) != self._first_dates.get(name, math.inf) for name, target in targets.items()):
             self.find_dates((self._dated | targets).values())
 
     def find_dates(self, targets: Iterable[Any]) -> None:
+        """Find which of these objects have keys with dates, and the earliest date.
+
+        Move the timer if that is earlier now.
+        """
         before, first_before = self._dated, self.first_date
-        self._dated = {it._name: it for it in targets if Dict in it.__class__.__mro__ and it._end_dates}
-        self._first_dates = {name: _first_date(it) for name, it in self._dated.items()}
+        self._dated = {
+            target._name: target for target in targets if Dict in target.__class__.__mro__ and target._end_dates
+        }
+        self._first_dates = {name: _first_date(target) for name, target in self._dated.items()}
         self.first_date = min(self._first_dates.values(), default=math.inf)
         if self._dated.keys() != before.keys():
             self._on_dates()
@@ -80,22 +94,24 @@ class Eviction(Caretaker):
             self._set_timer()
 
     def dates(self, names: Container[str]) -> list[tuple[Dict[Any], str, float]]:
-        """For `aioraft.testing`: the keys with a date in these objects."""
-        targets = [it for name, it in self._dated.items() if name in names]
-        return [(it, key, date) for it in targets for key, date in it._end_dates.items()]
+        """Return the object, key and date of each key with a date in the named objects, for `aioraft.testing`."""
+        targets = [target for name, target in self._dated.items() if name in names]
+        return [(target, key, date) for target in targets for key, date in target._end_dates.items()]
 
     def _set_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         if self._context is not None and self._dated:
-            pause_s = min(max(self.first_date - _wall_time(), _PAUSE_MIN_S), _PAUSE_MAX_S)
-            self._timer = asyncio.get_running_loop().call_later(pause_s, self._log_time, self._context)
+            delay_s = min(max(self.first_date - _wall_time(), _TIMER_MIN_S), _TIMER_MAX_S)
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._log_time, self._context)
 
     def _log_time(self, context: ObjectContext) -> None:
-        """The core's alarm cannot do this: it follows replicated time, which stands still during an outage."""
-        has_leader = (
-            context.driver.leadership[2] is not None
-        )  # without one, the entry would delay the closing of the node
+        """Propose an empty entry if a date has passed, so that its wall time lets the replicas remove the key.
+
+        The driver's alarm cannot do this: it follows replicated time, which stands still during an outage.
+        """
+        # Without a leader, the entry would delay the closing of the node.
+        has_leader = context.driver.leadership[2] is not None
         if self.first_date <= _wall_time() and (context.driver.leads or (has_leader and self.hides_keys())):
             context.unawaited(lambda: context.driver.propose(b"", context.config.propose_timeout, TIME))
         self._set_timer()
@@ -103,6 +119,7 @@ class Eviction(Caretaker):
     # After an outage, a read may come before the first entry that has the time.
 
     def hides_keys(self) -> bool:
+        """Whether queries must hide overdue keys: a date has passed, and no entry of this term is applied yet."""
         if not self._dated or self._context is None or self.first_date > _wall_time():
             return False
         return self._progress.entry.term < self._context.driver.leadership[1]

@@ -4,9 +4,9 @@ Each change is recorded here once, in as much detail as its readers need. A tabl
 
 | what | who reads it |
 |---|---|
-| `Trail.changed_at` | `Ledger` and `Results`, for the reads of a whole object |
+| `Trail.changed_at` | `Ledger` and `WatchedObjectQueries`, for the reads of a whole object |
 | `Trail.history` | `Ledger`, for conflicts |
-| `Trail.touched` | `Results`, for the queries that wait for one key |
+| `Trail.touched` | `WatchedObjectQueries`, for the queries that wait for one key |
 | `Journal.changes` | `UndoLog`, for earlier states |
 """
 
@@ -33,10 +33,10 @@ _SPAN_S: Final = 10.0
 """A state can be shown for this long after its last read, and at most twice as long."""
 
 _BYTES_MAX: Final = 32 << 20
-"""For all groups of a node together."""
+"""The limit on the undoable changes of all groups of a node together."""
 
 _FREED_BYTES: Final = 32 << 10
-"""At a time, so that few changes have to search the groups."""
+"""How much is freed at a time, so that few changes have to search the groups for the largest."""
 
 _CHANGE_BYTES: Final = 300
 
@@ -44,13 +44,13 @@ Change: TypeAlias = tuple[int, Replicated, str, str, Any, Any, int]
 """The index of its entry; the object; its table or field; how it was changed; the key; what was there; its bytes."""
 
 
-def base_schema(target: Replicated) -> Attributes:
+def recorded_attributes(target: Replicated) -> Attributes:
     """Return the tables and fields whose changes are recorded: those of an object's ready-made class."""
     return attributes_of(ready_made_base(target.__class__) or Replicated)
 
 
 class Trail:
-    """The part of the journal that is about one object."""
+    """The part of the journal that is about one object: when it last changed, and which of its keys did."""
 
     def __init__(self) -> None:
         self.is_read = False
@@ -66,12 +66,15 @@ class Trail:
 
 
 class Journal:
+    """Records the changes of all objects of one log, for the readers in the table above."""
+
     budget: Budget
     on_drop: Callable[[], None]
     """`UndoLog` sets both. This is called when `horizon` has moved."""
 
     def __init__(self, progress: Progress, targets: Mapping[str, Replicated]) -> None:
-        self.progress, self._targets = progress, targets
+        self.progress = progress
+        self._targets = targets
         self.trails = defaultdict[str, Trail](Trail)
         self.undoable: dict[int, Replicated] = {}
         """While transactions read: the ready-made objects, by their ids."""
@@ -80,21 +83,23 @@ class Journal:
         self.past_bytes = 0
         self.horizon = math.inf
         self._oldest_read = math.inf
-        """Since the timer was set."""
+        """The lowest index that a transaction has read since the timer was set."""
         self._timer: asyncio.TimerHandle | None = None
 
     # Recording
 
     def connect(self, target: Replicated) -> None:
-        """Call this when an object has got or lost a reader."""
+        """Turn the recording in an object's tables on or off. Call this when the object has gained or lost a reader."""
         trail = self.trails[target._name]
-        for name in base_schema(target).tables.keys() & vars(target):  # a copy that has moved away has none
+        for name in recorded_attributes(target).tables.keys() & vars(target):  # a replica that has moved away has none
             table = getattr(target, name)
             table._is_undoable = id(target) in self.undoable
             has_reader = table is trail.keyed or trail.awaited or table._is_undoable
             table._record = self._recorder(trail, target, name, table) if has_reader else None
 
     def _recorder(self, trail: Trail, target: Replicated, name: str, table: Table[Any, Any]) -> Record:
+        """Return the function that a table calls for each of its changes."""
+
         def record(how: How, key: Any, before: Any) -> None:
             entry = self.progress.entry
             if table is trail.keyed and (history := trail.history) is not None:
@@ -122,6 +127,7 @@ class Journal:
         return record
 
     def _record_assignment(self, base: Attributes, target: Replicated, name: str, value: object) -> object:
+        """Check a value that a command assigns to an attribute, and record the previous one for undoing."""
         checked = target._schema().checked(target, name, value)
         if name in base.fields:  # all are immutable
             self._add((self.progress.entry.index, target, name, "set", None, getattr(target, name), _CHANGE_BYTES))
@@ -129,14 +135,15 @@ class Journal:
             self.forget_changes()
         return checked
 
-    def note_wake(self, target: Replicated) -> None:
+    def record_wake(self, target: Replicated) -> None:
+        """Record that the present entry may have changed an object outside of a command, as by `wake` or eviction."""
         trail = self.trails[target._name]
         trail.changed_at = trail.woken_at = self.progress.entry.index
 
     # Histories
 
     def history(self, target: Replicated) -> History:
-        """The first call for an object begins its history."""
+        """Return the history of an object's changed keys. The first call for an object begins it."""
         trail, entry = self.trails[target._name], self.progress.entry
         if trail.history is None:
             trail.history = History(entry, converter_of(target))
@@ -145,28 +152,35 @@ class Journal:
         return trail.history
 
     def histories(self) -> list[tuple[str, History]]:
-        return [(name, it.history) for name, it in sorted(self.trails.items()) if it.history is not None]
+        return [(name, trail.history) for name, trail in sorted(self.trails.items()) if trail.history is not None]
 
     def forget(self, name: str) -> None:
-        """Another instance has the object's state now, or none."""
+        """Drop an object's history and all undoable changes, because another instance has its state now, or none."""
         self.trails[name].history = self.trails[name].keyed = None
         self.forget_changes()
 
     # The changes that can be undone
 
     def on_read(self, index: int) -> None:
-        """A transaction has read the state after this entry."""
+        """Keep the changes that lead back to the entry `index`, because a transaction has read the state after it."""
         if self._timer is None:
             self.budget.pasts[self], self.horizon = None, self.progress.entry.index
             self._timer = asyncio.get_running_loop().call_later(_SPAN_S, self._review)
-            self.undoable = {id(it): it for it in self._targets.values() if ready_made_base(it.__class__)}
+            self.undoable = {
+                id(target): target for target in self._targets.values() if ready_made_base(target.__class__)
+            }
             for target in self.undoable.values():
-                object.__setattr__(target, "_checked", functools.partial(self._record_assignment, base_schema(target)))
+                object.__setattr__(
+                    target, "_checked", functools.partial(self._record_assignment, recorded_attributes(target))
+                )
                 self.connect(target)
         self._oldest_read = min(index, self._oldest_read)
 
     def forget_changes(self) -> None:
-        """Record none until the next read. Also for those that cannot be undone, such as a restore."""
+        """Drop all undoable changes, and record none until the next read.
+
+        Also call this for a change that cannot be undone, such as a restore.
+        """
         if self._timer is None:
             return
         self._timer.cancel()
@@ -179,6 +193,7 @@ class Journal:
         self._timer, self._oldest_read = None, math.inf
 
     def _review(self) -> None:
+        """Drop the changes that no read has needed since the timer was set. Without any such read, stop recording."""
         if self._oldest_read == math.inf:
             return self.forget_changes()
         self._drop_until(min(self._oldest_read, self.progress.entry.index))
@@ -188,10 +203,11 @@ class Journal:
         self.changes.append(change)
         self.budget.past_bytes += change[-1]
         self.past_bytes += change[-1]
-        while self.budget.past_bytes > _BYTES_MAX:  # a busy group must not take the room of the others
-            max(self.budget.pasts, key=lambda it: it.past_bytes).free(_FREED_BYTES)
+        while self.budget.past_bytes > _BYTES_MAX:  # a busy group must not take the others' share
+            max(self.budget.pasts, key=lambda journal: journal.past_bytes).free(_FREED_BYTES)
 
     def free(self, size_bytes: int) -> None:
+        """Drop the oldest changes, of about this size together."""
         for change in self.changes:
             if (size_bytes := size_bytes - change[-1]) <= 0 or change is self.changes[-1]:
                 return self._drop_until(change[0])

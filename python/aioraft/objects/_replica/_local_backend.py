@@ -1,4 +1,4 @@
-"""`LocalBackend`: how the objects of a node use its own copy."""
+"""`LocalBackend`: carries out the calls that a node's own process makes to its objects, on the local replica."""
 
 from __future__ import annotations
 
@@ -32,21 +32,25 @@ from .._wire._type_ids import TypeId
 from ._objects import Objects
 from ._running_replica import RunningReplica
 from ._serving._browsing import browse
-from ._serving._client_queries import Answers
-from ._serving._watched_queries import OWN
+from ._serving._client_queries import ClientQueries
+from ._serving._watched_queries import LOCAL_TYPES
 
 T = TypeVar("T")
 
 
 class LocalBackend(Backend):
-    _answers: Answers
+    """The `Backend` of a node. A client's session has a `RemoteBackend` instead."""
+
+    _client_queries: ClientQueries
     """Set once its objects take calls."""
 
     def __init__(self, replica: Replica, objects: Objects) -> None:
         super().__init__(replica)
-        self._replica, self._objects = replica, objects
+        self._replica = replica
+        self._objects = objects
         self.objects = objects.declared
-        self._lookup, self._progress = objects.lookup, objects._progress
+        self._lookup = objects.lookup
+        self._progress = objects._progress
         self._agreed: Mapping[tuple[str, str], Method] = {}
 
     def serve(self, log: Log) -> None:
@@ -57,7 +61,7 @@ class LocalBackend(Backend):
 
     def attach(self) -> None:
         """Call this after `Objects.attach`."""
-        self._agreed, self._answers = self._running.rollout.negotiator.agreed, self._objects.answers
+        self._agreed, self._client_queries = self._running.rollout.negotiator.agreed, self._objects.answers
 
     @property
     def _running(self) -> RunningReplica:
@@ -77,7 +81,7 @@ class LocalBackend(Backend):
             return None
         data = method.head + method.signature.encode(args, kwargs)
         if method.may_lose_fields:
-            self._answers.admission.check_overwrite(method, data)
+            self._client_queries.admission.check_overwrite(method, data)
         # The usual case of `MemoryGate.check`, inlined.
         size_bytes = method.short_growth_bytes
         if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
@@ -87,14 +91,14 @@ class LocalBackend(Backend):
 
     def _encode_compound(self, compound: Compound) -> Proposal:
         """Encode a transaction, or a command with a key or a fence. Its steps have their versions already."""
-        admitted = self._answers.admission.check_record(compound.content)
+        admitted = self._client_queries.admission.check_record(compound.content)
         memory_bytes = None if isinstance(admitted, str) else admitted  # a text says why it must wait
         return Proposal(compound, entry_of(compound.content), CHECKED_COMPOUND, memory_bytes=memory_bytes)
 
     async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> Proposal:
         call = cast(Call, request)  # `encode` takes every `Compound`, and a node declines nothing
         method, data = await self._running.rollout.negotiator.negotiate_version(*call, deadline.seconds())
-        self._answers.admission.check_overwrite(method, data)
+        self._client_queries.admission.check_overwrite(method, data)
         return Proposal(request, data, CHECKED_COMMAND, method, memory_bytes=None)
 
     async def reserve_memory(self, proposal: Proposal, deadline: Deadline) -> int:
@@ -102,10 +106,10 @@ class LocalBackend(Backend):
             return await self._running.memory_gate.admit(proposal.method, bytes(proposal.data), deadline.seconds())
         # A compound may wait for a member's build too, so it polls instead of blocking the gate's queue.
         compound = cast(Compound, proposal.request)
-        pause_s = 0.0
-        while isinstance(admitted := self._answers.admission.check_record(compound.content), str):
+        backoff_s = 0.0
+        while isinstance(admitted := self._client_queries.admission.check_record(compound.content), str):
             self.route.running_driver()
-            pause_s = await pause_for_admission(compound.what, admitted, pause_s, deadline)
+            backoff_s = await pause_for_admission(compound.what, admitted, backoff_s, deadline)
         return admitted
 
     # Objects and queries
@@ -127,15 +131,18 @@ class LocalBackend(Backend):
             return result.written_by(signature.write).decoded(signature.read_answer)
         return result if type(result) in signature.plain else signature.copy(result)
 
-    def answers_at(self, index: int) -> Answers | None:
+    def answers_at(self, index: int) -> ClientQueries | None:
         driver, replay = self.route.driver, self._replica.replay
         if driver is None or driver.stopped is not None or self.route.budget is None:
             return None
         is_checked = replay is None or replay.is_passed
-        return self._answers if is_checked and driver.applied >= index and not self._progress.is_midway else None
+        return self._client_queries if is_checked and driver.applied >= index and not self._progress.is_midway else None
 
     async def _wait_for_state(self, target: Replicated, query: str, seconds: float | None) -> Signature:
-        """See `Registry.is_state_elsewhere`."""
+        """Wait until this build's instance has the object's state, and return the query.
+
+        Until the object is released, the registry keeps its state in another instance (`Registry.is_state_elsewhere`).
+        """
         driver = self.route.started_driver()
         try:
             async with asyncio.timeout(seconds):
@@ -166,7 +173,7 @@ class LocalBackend(Backend):
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         await self._replica.wait_until_readable(True, None)
         await self._wait_for_state(target, query, None)
-        return await self._objects.results.next(RunQuery(target._name, query, arguments, OWN), seen)
+        return await self._objects.results.next(RunQuery(target._name, query, arguments, LOCAL_TYPES), seen)
 
     def announce_watch(self, target: Replicated) -> asyncio.Future[Any] | None:
         return self._running.watches.announce(target._name)
@@ -201,9 +208,9 @@ class LocalBackend(Backend):
             await driver.read_barrier_in_task(deadline.seconds())
         await self._progress.entry_ended()  # a long entry may have paused half-way (rule C8)
         if driver.stopped is not None:
-            self.route.running_driver()  # raises why: the copy of a stopped node may lack a part of an entry
-        return self._answers.reader.read(request)
+            self.route.running_driver()  # raises why: the replica of a stopped node may lack a part of an entry
+        return self._client_queries.reader.read(request)
 
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
         await self.route.started_driver().read_barrier(deadline.seconds())
-        return self._answers.reader.was_applied(number, after)
+        return self._client_queries.reader.was_applied(number, after)

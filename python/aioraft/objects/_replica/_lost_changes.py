@@ -24,7 +24,7 @@ class LostChange(ConfigError):
     """A command has changed a copy of a table's value, and has neither stored nor returned that copy."""
 
 
-class _Copies:
+class _TakenValues:
     """The values that one command has taken from tables, or has put into them."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class _Copies:
         self.written: list[bytes] = []
 
 
-_copies: Final = contextvars.ContextVar[_Copies | None]("copies", default=None)
+_taken: Final = contextvars.ContextVar[_TakenValues | None]("copies", default=None)
 
 
 def _encoded(value: object) -> bytes:
@@ -44,46 +44,49 @@ def _encoded(value: object) -> bytes:
 
 
 class _WatchedTable(Table[Any, Any]):
+    """A `Table` that records the values which the running command reads and writes."""
+
     __slots__ = ()
 
     def __getitem__(self, key: Any) -> Any:
         value: object = super().__getitem__(key)
-        if (copies := _copies.get()) is not None and type(value) not in PLAIN:
-            copies.of_rows.setdefault((id(self), key), []).append((value, _encoded(value)))
+        if (taken := _taken.get()) is not None and type(value) not in PLAIN:
+            taken.of_rows.setdefault((id(self), key), []).append((value, _encoded(value)))
         return value
 
     def __setitem__(self, key: Any, value: object) -> None:
         super().__setitem__(key, value)
-        if (copies := _copies.get()) is not None:
-            copies.written.append(data := _encoded(value))
-            copies.of_rows[id(self), key] = [(value, data)]  # the earlier copies are outdated
+        if (taken := _taken.get()) is not None:
+            taken.written.append(data := _encoded(value))
+            taken.of_rows[id(self), key] = [(value, data)]  # the earlier copies are outdated
 
 
 def find_lost_changes(method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a command of the application, so that it raises `LostChange`."""
-    is_own = not method.signature.function.__module__.startswith("aioraft.")
-    return functools.partial(_run, call, method.target, method.signature.what) if is_own else call
+    is_custom = not method.signature.function.__module__.startswith("aioraft.")
+    return functools.partial(_run, call, method.target, method.signature.what) if is_custom else call
 
 
 def _run(call: Callable[..., Any], target: Replicated, what: str, *arguments: Any) -> Any:
-    class_schema, copies = target._schema(), _Copies()
+    """Run a command. Raise `LostChange` if it has changed a table's value, and neither stored nor returned it."""
+    class_schema, taken = target._schema(), _TakenValues()
     tables = tables_of(target)
     # The object and its helpers hold these tables, so no wrapper can take their place. A hook in `Table` would slow
     # down every read outside of tests.
     for table in tables.values():
         table.__class__ = _WatchedTable
-    token = _copies.set(copies)
+    token = _taken.set(taken)
     try:
         result = call(*arguments)
     finally:
-        _copies.reset(token)
+        _taken.reset(token)
     names = {id(table): name for name, table in tables.items()}
-    for (table_id, key), values in copies.of_rows.items():
+    for (table_id, key), values in taken.of_rows.items():
         for value, before in values:
             if table_id not in names or key not in tables[names[table_id]] or (now := _encoded(value)) == before:
                 continue
             kept = [result, *(getattr(target, name) for name in class_schema.fields)]
-            if not any(now in data for data in copies.written) and not _contains(kept, value):
+            if not any(now in data for data in taken.written) and not _contains(kept, value):
                 row = f"self.{names[table_id]}[{safe_repr(key)}]"
                 raise LostChange(
                     f"{what} has changed a copy of {row}, and the table does not have that change: assign the value "

@@ -1,5 +1,6 @@
-"""`MemoryGate`: admits the commands of one log's objects by the memory of its voters,
-which the node's `Budget` knows.
+"""`MemoryGate`: admits a command to a log only if the voters have the memory to apply it.
+
+The node's `Budget` knows their free memory. Its *allowance* is how much may be admitted without asking it again.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from .._classes._replicated import Replicated
 from .._queues._state import QueueState
 from .._replica_context import ObjectContext
 
-NO_ROOM_YET: Final = (
+NO_CAPACITY_YET: Final = (
     "earlier commands that are not applied yet may take the memory that is left; send less at once, and check that a "
     "majority of the members is up"
 )
@@ -27,31 +28,39 @@ NO_ROOM_YET: Final = (
 _DATA: Final = operator.attrgetter("data")
 
 _RETRY_S: Final = 0.005
-"""How often the first waiting call checks for room."""
+"""How often the first waiting call checks for free capacity."""
 
 
 class MemoryGate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
 
-    def __init__(self, context: ObjectContext, targets: Mapping[str, Replicated], receipts: Callable[[], Size]) -> None:
-        """`receipts` returns the size of the idempotency keys and their results."""
-        self._receipts = receipts
-        self.budget, self.is_common = context.budget, context.is_common
+    def __init__(
+        self, context: ObjectContext, targets: Mapping[str, Replicated], idempotency_size: Callable[[], Size]
+    ) -> None:
+        """`idempotency_size` returns the size of the idempotency keys and their results."""
+        self._idempotency_size = idempotency_size
+        self.budget = context.budget
+        self.is_common = context.is_common
         self._context = context
         self._targets = targets
         self._has_ended = False
         self.applied(())
 
     def size(self) -> Size:
-        targets = {id(it): it for it in self._targets.values()}  # an object can have several names
-        sizes = [Size(*getattr(it, table)._size()) for it in targets.values() for table in it._schema().tables]
-        return Size(*map(sum, zip(*sizes, self._receipts(), strict=True)))
+        targets = {id(target): target for target in self._targets.values()}  # an object can have several names
+        sizes = [
+            Size(*getattr(target, table)._size()) for target in targets.values() for table in target._schema().tables
+        ]
+        return Size(*map(sum, zip(*sizes, self._idempotency_size(), strict=True)))
 
     def parts(self) -> dict[str, int]:
+        """Return the size of each object, and of the idempotency records, by a name for messages."""
         where = "" if self._context.path is None else f" of group {self._context.path!r}"
-        return {f"idempotency keys{where}": self._receipts().state_bytes} | {
-            f"{it._name!r}{where}": sum(Size(*getattr(it, table)._size()).state_bytes for table in it._schema().tables)
-            for it in self._targets.values()
+        return {f"idempotency keys{where}": self._idempotency_size().state_bytes} | {
+            f"{target._name!r}{where}": sum(
+                Size(*getattr(target, table)._size()).state_bytes for table in target._schema().tables
+            )
+            for target in self._targets.values()
         }
 
     def count_failed_jobs(self) -> int:
@@ -67,7 +76,7 @@ class MemoryGate:
         if not self._has_ended:
             budget, commands = self.budget, [*map(_DATA, entries)]
             budget.changed[self] = None
-            # The allowance is a share of the room that there was. Other nodes, or a replay, may have filled that.
+            # The allowance is a share of the memory that was free. Other nodes, or a replay, may have filled that.
             left_bytes = max(0, budget.allowance_bytes - budget.taken_bytes)
             grown_bytes = sum(map(len, commands)) + len(commands) * ROW_BYTES if entries else left_bytes
             budget.allowance_bytes -= min(left_bytes, grown_bytes)
@@ -79,7 +88,7 @@ class MemoryGate:
         self.budget.forget(self)
 
     def admit_now(self, method: Method, data: bytes) -> int | None:
-        """As `check`, for a command of this node, which must not overtake those that wait."""
+        """Return what `check` returns for a command of this node, or None if it would overtake those that wait."""
         must_queue = self.budget.turn.locked() and method.growth.rows
         return None if must_queue else self.check(method.signature.what, [(method, data)])
 
@@ -89,7 +98,7 @@ class MemoryGate:
         """
         if (size_bytes := self.admit_now(method, data)) is not None:
             return size_bytes
-        with before_sending(what := method.signature.what, lambda: NO_ROOM_YET):
+        with before_sending(what := method.signature.what, lambda: NO_CAPACITY_YET):
             async with asyncio.timeout(seconds), self.budget.turn:
                 self.budget.allowance_bytes = 0
                 while (size_bytes := self.check(what, [(method, data)])) is None:
@@ -103,17 +112,18 @@ class MemoryGate:
         commands: list[tuple[Method, bytes]],
         extra_bytes: int = 0,
         *,
-        is_trial: bool = False,
+        is_dry_run: bool = False,
         is_final: bool = True,
     ) -> int | None:
         """Return the bytes that an entry counts for while it is in flight, or None if it has to wait. It adds
         `extra_bytes` besides its commands. Raises `MemoryLimitError`, which the metrics count if it `is_final`.
 
-        A trial only shows that a command can be decoded: it is a step, and the other steps of its entry may make room.
+        A dry run only shows that a command can be decoded: it is a step, and the other steps of its entry may free
+        memory.
         """
         budget, size_bytes = self.budget, extra_bytes
         try:
-            if is_trial:
+            if is_dry_run:
                 for method, data in commands:
                     if len(data) > SMALL_BYTES:
                         need = method.growth.need(method.target, data[len(method.head) :])
@@ -125,23 +135,23 @@ class MemoryGate:
                 elif method.short_bytes and len(data) <= SMALL_BYTES and len(commands) == 1:
                     size_bytes += method.growth.most_bytes(len(data))
                 else:
-                    return self._judge(what, commands, extra_bytes)
+                    return self._check_need(what, commands, extra_bytes)
             is_allowed = not size_bytes or budget.taken_bytes + size_bytes <= budget.allowance_bytes
-            return size_bytes if is_allowed else self._judge(what, commands, extra_bytes)
+            return size_bytes if is_allowed else self._check_need(what, commands, extra_bytes)
         except MemoryLimitError as error:
             if is_final:
                 budget.count_refusal(error)
             raise
 
-    def check_each(self, method: Method, entries: list[bytes], *, is_trial: bool) -> list[int] | None:
+    def check_each(self, method: Method, entries: list[bytes], *, is_dry_run: bool) -> list[int] | None:
         """Return what `check` returns for each entry, if all of them may be proposed now."""
         budget, sizes = self.budget, list[int]()
-        has_room = budget.taken_bytes + len(entries) * method.short_growth_bytes <= budget.allowance_bytes
-        if has_room and max(map(len, entries)) <= method.short_bytes:
-            return [0 if is_trial else method.short_growth_bytes] * len(entries)
+        has_capacity = budget.taken_bytes + len(entries) * method.short_growth_bytes <= budget.allowance_bytes
+        if has_capacity and max(map(len, entries)) <= method.short_bytes:
+            return [0 if is_dry_run else method.short_growth_bytes] * len(entries)
         try:
             for data in entries:
-                size_bytes = self.check(method.signature.what, [(method, data)], is_trial=is_trial, is_final=False)
+                size_bytes = self.check(method.signature.what, [(method, data)], is_dry_run=is_dry_run, is_final=False)
                 if size_bytes is None:
                     return None
                 sizes.append(size_bytes)
@@ -152,10 +162,13 @@ class MemoryGate:
             budget.taken_bytes -= sum(sizes)
         return sizes
 
-    def _judge(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
+    def _check_need(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
+        """Finish `check` for commands that the allowance does not cover: estimate their need, and ask the budget."""
         calls = [(method, data[len(method.head) :]) for method, data in commands]
         entry_bytes = sum(len(arguments) for _, arguments in calls)
-        growth, transient, values, waits, _ = zip(*(it.growth.need(it.target, data) for it, data in calls), strict=True)
+        growth, transient, values, waits, _ = zip(
+            *(method.growth.need(method.target, data) for method, data in calls), strict=True
+        )
         need = Need(sum(growth) + extra_bytes, sum(transient), max(values), can_wait=any(waits) or extra_bytes > 0)
         try:
             may_go = self.budget.judge(what, need, self._voters)
@@ -164,7 +177,7 @@ class MemoryGate:
                 raise
             need = need._replace(growth_bytes=0, can_wait=entry_bytes > SMALL_BYTES)
             may_go = self.budget.judge(what, need, self._voters)  # this also shows that they can be decoded
-            added_bytes = extra_bytes + sum(it for it, call in zip(growth, calls, strict=True) if _adds(*call))
+            added_bytes = extra_bytes + sum(added for added, call in zip(growth, calls, strict=True) if _adds(*call))
             if added_bytes > extra_bytes and len(calls) == 1 and _evicts_as_much(*calls[0]):
                 # Such calls go one at a time, and count while in flight. Otherwise all would count on the same item.
                 if self.budget.taken_bytes > self.budget.ended_bytes:
@@ -182,16 +195,19 @@ class MemoryGate:
 
 
 def _adds(method: Method, arguments: bytes) -> bool:
+    """Whether a call would add data to its object, as the object is now."""
     unless = method.growth.unless
     return unless is None or not unless(method.target, *method.signature.read_arguments(arguments))
 
 
 def _evicts_as_much(method: Method, arguments: bytes) -> bool:
+    """Whether a call would make its object evict as much as the call adds."""
     evicts = method.growth.evicts
     return evicts is not None and evicts(method.target, *method.signature.read_arguments(arguments))
 
 
 def _bytes_of_ended_jobs(calls: list[tuple[Method, bytes]]) -> int:
+    """Return the bytes that these calls free by ending jobs. Each lease counts once."""
     sizes: dict[tuple[str, int], int] = {}
     for method, arguments in calls:
         if method.growth.ends is not None:

@@ -20,7 +20,7 @@ class ObjectFactory:
 
     def __init__(self, objects: Mapping[str, Replicated]) -> None:
         """The objects must be new, or belong to a client, which never changes them. Raises `ConfigError`."""
-        self._originals = dict(check_objects(objects))
+        self._prototypes = dict(check_objects(objects))
         self._fields: dict[str, dict[str, bytes]] = {}
         for name, target in objects.items():
             route = None if isinstance(target, type) else getattr(target, "_home", UNATTACHED).route
@@ -30,18 +30,20 @@ class ObjectFactory:
             self._fields[name] = {field: write(values[field]) for field, write in writers.items() if field in values}
 
     def classes(self) -> dict[str, type]:
-        return {name: target._made_with[0] for name, target in self._originals.items()}
+        return {name: target._made_with[0] for name, target in self._prototypes.items()}
 
     def code_digests(self) -> dict[str, str]:
         """Return a digest of the application's code that each object can reach."""
         return {
             name: digest_of(*target._made_with, getattr(target, "__orig_class__", None))
-            for name, target in self._originals.items()
+            for name, target in self._prototypes.items()
         }
 
     def make(self, *, left_over: Iterable[str] = ()) -> dict[str, Replicated]:
         """Return new objects. `left_over` names those that only closed workers of this process have declared."""
-        made: dict[str, Replicated] = {name: object.__new__(it._made_with[0]) for name, it in self._originals.items()}
+        made: dict[str, Replicated] = {
+            name: object.__new__(prototype._made_with[0]) for name, prototype in self._prototypes.items()
+        }
         self._initialise(made)
         for name in left_over:
             made[name]._is_left_over = True
@@ -49,25 +51,25 @@ class ObjectFactory:
 
     def reset(self) -> dict[str, Replicated]:
         """Return the original objects, in their initial state. Their node must be closed."""
-        return self._initialise(self._originals)
+        return self._initialise(self._prototypes)
 
     def _initialise(self, targets: dict[str, Replicated]) -> dict[str, Replicated]:
-        siblings = {id(original): targets[name] for name, original in self._originals.items()}
+        siblings = {id(prototype): targets[name] for name, prototype in self._prototypes.items()}
         for name, target in targets.items():
-            class_schema = self._originals[name]._schema()
-            for attribute in [it for it in vars(target) if not class_schema.is_method(it)]:  # mocks stay
+            class_schema = self._prototypes[name]._schema()
+            for attribute in [key for key in vars(target) if not class_schema.is_method(key)]:  # mocks stay
                 del vars(target)[attribute]
-            target._begin_unused(self._originals[name]._made_with, is_remade=True)
+            target._begin_unused(self._prototypes[name]._made_with, is_remade=True)
         for name, target in targets.items():
             kind, args, kwargs = target._made_with
             if kind.__new__ is not Replicated.__new__:
                 _log.warning(
                     "%s.__new__ does not run for the replica of %r: move its work to __init__", kind.__name__, name
                 )
-            named: dict[str, Any] = {key: siblings.get(id(it), it) for key, it in kwargs.items()}
-            kind.__init__(target, *(siblings.get(id(it), it) for it in args), **named)
-            if hasattr(self._originals[name], "__orig_class__"):
-                target.__orig_class__ = self._originals[name].__orig_class__
+            named: dict[str, Any] = {key: siblings.get(id(arg), arg) for key, arg in kwargs.items()}
+            kind.__init__(target, *(siblings.get(id(arg), arg) for arg in args), **named)
+            if hasattr(self._prototypes[name], "__orig_class__"):
+                target.__orig_class__ = self._prototypes[name].__orig_class__
             for field, data in self._fields[name].items():
                 setattr(target, field, target._schema().fields[field](data))
         return targets

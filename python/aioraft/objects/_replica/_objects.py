@@ -67,9 +67,9 @@ from ._eviction import Eviction
 from ._journal import Journal
 from ._memory_gate import MemoryGate
 from ._running_replica import RunningReplica
-from ._serving._client_queries import Answers
+from ._serving._client_queries import ClientQueries
 from ._serving._client_waits import ObjectWaits
-from ._serving._watched_queries import Results
+from ._serving._watched_queries import WatchedObjectQueries
 from ._shared_watches import WatchAnnouncer, changes_of, restore_watches
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
@@ -102,7 +102,7 @@ class Objects(StateMachine[Any]):
     """
 
     _APPLIES_IN_STEPS: Final = True
-    """Lets the core call `_apply_step` instead of `apply_batch`; not in a subclass, which may override that."""
+    """Lets the driver call `_apply_step` instead of `apply_batch`; not in a subclass, which may override that."""
 
     def __init__(self, objects: Mapping[str, Any], state_machine: StateMachine[Any] | None = None) -> None:
         """Raises `ConfigError` if an object cannot be replicated, or already belongs to a node."""
@@ -113,6 +113,7 @@ class Objects(StateMachine[Any]):
             _check_state_machine(state_machine)
             self._aioraft_version = state_machine._aioraft_version
         self.own = state_machine
+        """The application's state machine, if it has one beside the objects."""
         self._result_copies = None if state_machine is None else ResultCopies()
         self._progress = progress = Progress()
         self._running: RunningReplica | None = None
@@ -143,7 +144,8 @@ class Objects(StateMachine[Any]):
         # First the objects, and what happens to them between commands
         self.targets = dict(self.declared)
         self._journal = journal = Journal(progress, self.targets)
-        self.upkeep = Eviction(progress, journal.note_wake, self._on_dates)
+        self.upkeep = Eviction(progress, journal.record_wake, self._on_dates)
+        """Removes expired and excess keys. The attribute keeps its released name, as do `own` and `copies`."""
         for name, target in self.declared.items():
             self._adopt(name, target)
         initial_fields = InitialFields(self.declared)
@@ -161,20 +163,22 @@ class Objects(StateMachine[Any]):
         # Applying entries, and checking the outcome
         self._digests = ObjectDigests(self.targets, self.own)
         self.copies = StateComparison(_describe(self.targets), announcements.encode_digest_report, self._find_key)
+        """Compares this replica's state with the other replicas'."""
         self._dispatcher = Dispatcher(lookup, announcements, journal.trails, self.copies, self._wrap)
         self._ledger = Ledger(progress, self._registry, journal, self._dispatcher, self.move_alarm)
         self._snapshot_codec = SnapshotCodec(announcements, self._command_gate, self._ledger, self.own)
         self.copies.migrated = self._snapshot_codec.migrated
 
         # Reads and waits
-        self.answers = Answers(lookup, self._ledger)
-        self.results = Results(progress, lookup, journal)
+        self.answers = ClientQueries(lookup, self._ledger)
+        self.results = WatchedObjectQueries(progress, lookup, journal)
         self.client_waits = ObjectWaits(progress, self.answers, self.results)
 
         self._add_entry_kinds()
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
     def _add_entry_kinds(self) -> None:
+        """Register the entries that are no command of one object: those of the registry, transactions and gates."""
         add, ledger = self._dispatcher.add, self._ledger
         add(REGISTER, functools.partial(self._change_registry, self._register), tuple[list[Registration]])
         add(OPEN_TYPE_GATE, functools.partial(self._change_registry, self._open_type_gate), tuple[TypeGate])
@@ -189,6 +193,7 @@ class Objects(StateMachine[Any]):
         return self.wrap_command(method, call)  # looked up now, since tests replace it
 
     def _adopt(self, name: str, target: Replicated) -> None:
+        """Make an instance a part of this replica, under this name."""
         target._adopt_by(self, name)
         if Dict in type(target).__mro__:
             cast("Dict[Any]", target)._caretaker = self.upkeep
@@ -262,7 +267,7 @@ class Objects(StateMachine[Any]):
             self._command_gate.open(salt)
             self._ledger.begin_job_keys()
 
-    # What the core calls
+    # What the driver calls
 
     def apply(self, entry: Entry) -> Any:
         """Apply a command of an object, or of the application's state machine."""
@@ -300,7 +305,7 @@ class Objects(StateMachine[Any]):
 
     def _work_through(self, entries: Sequence[Entry], results: list[Any]) -> Iterator[None]:
         """Apply entries until the time of a step is over. Yield wherever the work may pause (rule C8)."""
-        steps, progress, upkeep, clock = self._dispatcher.steps, self._progress, self.upkeep, runtime.monotonic
+        steps, progress, eviction, clock = self._dispatcher.steps, self._progress, self.upkeep, runtime.monotonic
         until = clock() + _STEP_S if len(entries) > 1 else math.inf
         tracked = TrackedEntries(entries)
         for entry in tracked:
@@ -332,13 +337,13 @@ class Objects(StateMachine[Any]):
                 if type(result) not in plain:
                     result = cast("int", (yield from result)) if copy is IN_STEPS else copy(result)
                 results.append(result)
-            except Exception as error:  # the core decides which exceptions are results
+            except Exception as error:  # the driver decides which exceptions are results
                 results.append(error)
-            if upkeep.pending:
-                yield from upkeep.run()
+            if eviction.pending:
+                yield from eviction.run()
 
     def _is_refusal(self, entry: Entry, error: BaseException) -> bool:
-        """Whether the command or the state machine has declared `error`. The core does not log it then."""
+        """Whether the command or the state machine has declared `error`. The driver does not log it then."""
         if entry.kind != OBJECT:
             return self.own is not None and is_refusal(self.own, error)
         method = self._dispatcher.methods.get(split_header(entry.data)[0])
@@ -351,9 +356,11 @@ class Objects(StateMachine[Any]):
         return self.own.query(question)
 
     def query_object(self, question: bytes) -> Any:
+        """Answer a client's encoded request about the objects."""
         return self.answers.answer(question)
 
     def admits_commands(self, commands: list[bytes]) -> bool:
+        """Whether all these commands of clients may be proposed now. If so, memory is reserved for them."""
         return self._running is not None and self.answers.admission.admits_all(commands)
 
     def snapshot(self) -> SnapshotData:
@@ -361,7 +368,7 @@ class Objects(StateMachine[Any]):
         if self._aioraft_machine_guard is not None:
             self._aioraft_machine_guard.check_snapshot()
         if self._running is not None:
-            self._announcements.forget_former_members(self._running.context.members())
+            self._announcements.forget_removed_members(self._running.context.members())
         return self._snapshot_codec.take(self._progress.entry, self.copies.migrated)
 
     def restore(self, data: Any) -> None:
@@ -468,7 +475,7 @@ class Objects(StateMachine[Any]):
         self._forget_steps()
         self.lookup.forget()
         self._announcements.agreed.clear()
-        self.results.note_replaced([name])
+        self.results.invalidate_objects([name])
 
     # Internal methods
 
@@ -483,10 +490,11 @@ class Objects(StateMachine[Any]):
         self.upkeep.find_dates(self.targets.values())
         for name, target in self.targets.items():
             target.load(saved[name])
-        self.results.note_replaced(self.targets)
+        self.results.invalidate_objects(self.targets)
         self.move_alarm()
 
     def _apply_other(self, entry: Entry) -> Any:
+        """Apply an announcement, an entry with only the time, or a command of the application's state machine."""
         if entry.kind == TIME:
             return self._receive(entry)
         if self.own is None:
@@ -513,7 +521,7 @@ class Objects(StateMachine[Any]):
         """Apply an announcement. An entry of that kind without data only carries the time."""
         if not entry.data:
             return
-        self.results.note_fields()  # an announcement can bring initial ones
+        self.results.invalidate_field_queries()  # an announcement can bring initial ones
         try:
             announcement = self._announcements.receive(entry.data)
         except TypeChanged as error:
@@ -536,6 +544,7 @@ class Objects(StateMachine[Any]):
                 raise ObjectsMismatch(str(refusal)) from None
 
     def _run_due(self, entry: Entry) -> Iterator[None]:
+        """Before an entry is applied, run what is due by its time: a comparison, `wake`, and the removal of keys."""
         if entry.kind != TIME and self.copies.due_ns <= entry.timestamp_ns:
             self.copies.compare(entry, self._digests_for_comparison)
             self._update_due()
@@ -549,6 +558,7 @@ class Objects(StateMachine[Any]):
         self._update_due()
 
     def _find_key(self, part: str, row: int) -> str | int | None:
+        """Return the key of the row with this number in a table such as "stock._items", for a report of divergence."""
         name, _, table = part.rpartition(".")
         key: str | int | None = getattr(self.targets[name], table)._key_of(row)
         return key
@@ -565,7 +575,7 @@ class Objects(StateMachine[Any]):
         for name, target in self.targets.items():
             if target._alarm is not None and target._alarm <= entry.timestamp:
                 target._alarm = None
-                self._journal.note_wake(target)
+                self._journal.record_wake(target)
                 try:
                     if type(target).wake in _WAKES_IN_STEPS:
                         yield from cast("Dict[object] | Queue[object]", target)._wake_in_steps()
@@ -589,7 +599,7 @@ class Objects(StateMachine[Any]):
         return NodeClosedError(f"{what}: the node of this object is not started yet")
 
     def move_alarm(self) -> None:
-        """Set the core's alarm to the earliest `wake_at` time of all objects. Called when such a time has changed."""
+        """Set the driver's alarm to the earliest `wake_at` time of all objects. Called when such a time has changed."""
         first_end = self._ledger.receipts.first_end()
         alarm = entry_at = None if first_end is None else (first_end // _KEYS_SWEPT_S + 1) * _KEYS_SWEPT_S
         for target in self.targets.values():

@@ -15,6 +15,8 @@ from ._shared_watches import WatchAnnouncer
 
 
 class RunningReplica:
+    """Holds the components that need a node, and ends them when the replica stops."""
+
     def __init__(
         self,
         context: ObjectContext,
@@ -23,15 +25,18 @@ class RunningReplica:
         watches: WatchAnnouncer,
         on_end: Callable[[], None],
     ) -> None:
-        """`on_end` is called when the copy stops, or moves to another node."""
-        self.context, self.memory_gate, self.rollout, self.watches = context, memory_gate, rollout, watches
+        """`on_end` is called when the replica stops, or moves to another node."""
+        self.context = context
+        self.memory_gate = memory_gate
+        self.rollout = rollout
+        self.watches = watches
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
         self._waiting: set[asyncio.Future[None]] = set()
         context.driver.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._end)  # so it only ever fails
 
     def future(self) -> asyncio.Future[None]:
-        """Return a future that fails when the copy ends."""
+        """Return a future that fails when the replica ends."""
         future: asyncio.Future[None] = self._loop.create_future()
         if self.context.driver.stopped is not None:
             future.set_exception(copy.copy(self.context.driver.stopped))

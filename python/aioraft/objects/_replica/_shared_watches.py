@@ -1,7 +1,7 @@
 """Lets every replica record the changes of a `Dict` that is watched at one of them, so that a watch can move.
 
 Recording them for every `Dict` would take too much memory. So the first watch is announced in the log, and snapshots
-remember it. Former releases ignore both.
+remember it. Earlier releases ignore both.
 """
 
 from __future__ import annotations
@@ -19,18 +19,26 @@ from .._watching._waiting import Changes
 
 
 def changes_of(target: Replicated | None) -> Changes[Any] | None:
+    """Return the change feed of a `Dict`. None for any other object."""
     changes: Changes[Any] | None = getattr(target, "_changes", None)
     return changes if type(changes) is Changes else None
 
 
 def save_watches(targets: Mapping[str, Replicated]) -> dict[str, Any]:
-    """Return a part of a snapshot's head."""
-    saved = {name: it.save() for name, target in targets.items() if (it := changes_of(target)) and it.is_shared}
+    """Return the part of a snapshot's head that lists the watched objects."""
+    saved = {
+        name: changes.save()
+        for name, target in targets.items()
+        if (changes := changes_of(target)) and changes.is_shared
+    }
     return {"watches": saved} if saved else {}
 
 
 def restore_watches(targets: Mapping[str, Replicated], head: Mapping[str, Any], *, continues: bool) -> None:
-    """`continues`: only commands have changed values. After a repair or a migration, readers need the whole content."""
+    """Record the changes of the objects that a snapshot's head lists as watched.
+
+    `continues`: only commands have changed values. After a repair or a migration, readers need the whole content.
+    """
     for name, saved in head.get("watches", {}).items():
         if (changes := changes_of(targets.get(name))) is not None:
             changes.share()
@@ -39,8 +47,11 @@ def restore_watches(targets: Mapping[str, Replicated], head: Mapping[str, Any], 
 
 
 class WatchAnnouncer:
+    """Proposes the announcement that makes every replica record the changes of a `Dict`."""
+
     def __init__(self, context: ObjectContext, announcement_for: Callable[[str], bytes]) -> None:
-        self._context, self._announcement_for = context, announcement_for
+        self._context = context
+        self._announcement_for = announcement_for
         self._pending: dict[str, asyncio.Future[Any]] = {}
         """For each object, its announcement, or the wait for a leader."""
 

@@ -11,7 +11,7 @@ from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _a
 from ..._binding._state_machine import SnapshotData, StateMachine, restore_at_once
 from ..._core import Entry
 from .._classes._replicated import originals_of, tables_of
-from .._compat.snapshots import MIGRATION_BARRIER, REGISTRY_BARRIER, export_barrier, originals_chunk
+from .._compat.snapshots import MIGRATION_BARRIER, REGISTRY_BARRIER, export_barrier, full_rows_chunk
 from .._evolution._announcements import Announcements
 from .._evolution._command_gate import CommandGate
 from .._evolution._convert._unknown_fields import UnknownFields
@@ -35,15 +35,15 @@ class SnapshotCodec:
         announcements: Announcements,
         command_gate: CommandGate,
         ledger: Ledger,
-        own: StateMachine[Any] | None,
+        state_machine: StateMachine[Any] | None,
     ) -> None:
-        """`own` is the application's state machine, if it has one."""
+        """`state_machine` is the application's state machine, if it has one."""
         self._registry = announcements.registry
         self._targets = self._registry.targets
         self._announcements = announcements
         self._command_gate = command_gate
         self._ledger = ledger
-        self._own = own
+        self._state_machine = state_machine
         self.migrated = self.count_migrations(None)
         """`StateComparison.migrated` of the state that was restored last, or of a new one."""
         self.has_migrated = False
@@ -52,8 +52,8 @@ class SnapshotCodec:
     def count_migrations(self, before: tuple[int, int] | None) -> tuple[int, int] | None:
         """Return `StateComparison.migrated` after a change of the registry, whose objects no replica migrates."""
         count = sum(
-            local_types_of(it._schema()).migration_count
-            for name, it in self._targets.items()
+            local_types_of(target._schema()).migration_count
+            for name, target in self._targets.items()
             if name not in self._registry.objects
         )
         return (count, before[1] if before else 0) if count else None
@@ -65,18 +65,19 @@ class SnapshotCodec:
         position["catalog"] = self._registry.save()
         position |= save_watches(self._targets)
         with_replaced_tables = [name for name, target in self._targets.items() if target._has_replaced_table]
-        if with_replaced_tables:  # the history of a restored copy is whole again, but those of its peers are not
+        if with_replaced_tables:  # the history of a restored replica is whole again, but those of its peers are not
             position["replaced_tables"] = with_replaced_tables
-        originals = {name: found for name, it in self._targets.items() if (found := originals_of(it))}
+        unknown_fields = {name: found for name, target in self._targets.items() if (found := originals_of(target))}
         position["originals"] = {
-            name: {at: it.history.revisions for at, it in of.items()} for name, of in originals.items()
+            name: {table: kept.history.revisions for table, kept in by_table.items()}
+            for name, by_table in unknown_fields.items()
         }
         parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._announcements.save()})]]
         parts.append(
             [
                 export_barrier(name)
-                for name, it in sorted(self._registry.objects.items())
-                if it.history.may_have_prefixes
+                for name, registered in sorted(self._registry.objects.items())
+                if registered.history.may_have_prefixes
             ]
         )
         for name, target in self._targets.items():
@@ -85,8 +86,12 @@ class SnapshotCodec:
             if fields or target._alarm is not None:
                 check_fields(target, fields)
                 parts.append([encoder()(("object", name, target._alarm, fields))])
-            parts += [_table_chunks(name, table, it) for table, it in tables_of(target).items()]
-        parts += [_original_chunks(name, table, it) for name, of in originals.items() for table, it in of.items()]
+            parts += [_table_chunks(name, table, rows) for table, rows in tables_of(target).items()]
+        parts += [
+            _full_row_chunks(name, table, kept)
+            for name, by_table in unknown_fields.items()
+            for table, kept in by_table.items()
+        ]
         if self._registry.is_in_use:
             parts.append([encoder()(REGISTRY_BARRIER)])
         if self._command_gate.is_open:  # a barrier too: later entries depend on that gate
@@ -95,9 +100,9 @@ class SnapshotCodec:
         if self.count_migrations(None):
             parts.append([encoder()(MIGRATION_BARRIER)])
         objects = chain.from_iterable(parts)
-        if self._own is None:
+        if self._state_machine is None:
             return objects
-        snapshot: Any = self._own.snapshot()
+        snapshot: Any = self._state_machine.snapshot()
         if callable(snapshot) and not _is(snapshot, Iterable):
             return lambda: chain(objects, _machine_chunks(snapshot()))
         machine = _machine_chunks(snapshot)
@@ -121,9 +126,9 @@ class SnapshotCodec:
             name: read_fields(target, self._initial(name) | fields[id(target)])
             for name, target in self._targets.items()
         }
-        if self._own is not None and machine is not None:
-            restore_at_once(self._own, next(machine) if is_single_value else machine)
-        elif self._own is not None and not is_new:  # a new state machine just keeps its initial state
+        if self._state_machine is not None and machine is not None:
+            restore_at_once(self._state_machine, next(machine) if is_single_value else machine)
+        elif self._state_machine is not None and not is_new:  # a new state machine just keeps its initial state
             raise SnapshotMismatch(
                 "the snapshot is from a node without the state_machine that this node has: pass the same "
                 "state_machine= to every node before you propose commands"
@@ -136,11 +141,16 @@ class SnapshotCodec:
         return entry, saved
 
     def _initial(self, name: str) -> Fields:
+        """Return the initial fields of an object, which a snapshot leaves out."""
         initial, registered = self._announcements.initial_fields, self._registry.objects.get(name)
         is_undeclared = registered is not None and registered.local_declaration is None
         return initial.logged_values[name] if is_undeclared else initial.fields[name]
 
     def _restore_head(self, head: dict[str, Any], changed: dict[str, Fields]) -> Entry:
+        """Restore the announcements and the count of migrations.
+
+        Return the entry after which the snapshot was taken.
+        """
         self._announcements.restore(head, changed)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
         count, index = head.get("migrated", (0, 0))
@@ -156,8 +166,8 @@ def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
     return (encoder()(("rows", name, table, keys, values)) for keys, values in rows._snapshot())
 
 
-def _original_chunks(name: str, table: str, originals: UnknownFields) -> Iterator[bytes]:
-    return (originals_chunk(name, table, *part) for part in iter(originals.rows.snapshot().read, None))
+def _full_row_chunks(name: str, table: str, unknown_fields: UnknownFields) -> Iterator[bytes]:
+    return (full_rows_chunk(name, table, *part) for part in iter(unknown_fields.rows.snapshot().read, None))
 
 
 def _machine_chunks(snapshot: Any) -> Iterator[bytes]:

@@ -11,4 +11,4 @@ class SnapshotMismatch(ConfigError, BuildRefusal):
 
 
 class SnapshotNeedsMachine(SnapshotMismatch, MachineMissing):
-    """That part is the state of a state machine."""
+    """A snapshot holds the state of a state machine, which this node was not given."""

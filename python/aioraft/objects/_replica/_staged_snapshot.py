@@ -16,7 +16,7 @@ from .._compat.snapshots import read_chunks, todays_head
 from .._evolution._convert._schema_prefix import prefix_of
 from .._evolution._convert._stored_values import StoredValues
 from .._evolution._custom_classes._build_reader import BuildReader, reader_for
-from .._evolution._custom_classes._classification import keeps_originals
+from .._evolution._custom_classes._classification import keeps_unknown_fields
 from .._evolution._custom_classes._initial_fields import Fields, InitialFields, encode_migrated
 from .._evolution._custom_classes._member_types import later_builds
 from .._evolution._custom_classes._types import local_types_of
@@ -35,7 +35,10 @@ _ENCODED_ROWS_AT_ONCE: Final = 500
 
 
 class StagedSnapshot:
-    """Call `read`, then `install` without a turn of the event loop in between, and always `close`."""
+    """A snapshot that is being read, and whose state is not yet installed.
+
+    Call `read`, then `install` without a turn of the event loop in between, and always `close`.
+    """
 
     def __init__(self, registry: Registry, node: int) -> None:
         self._registry = registry
@@ -49,23 +52,27 @@ class StagedSnapshot:
         self.ledger = SavedLedger()
         self.is_gate_open, self.salt = False, b""
         self.head = todays_head({"nodes": {}, "catalog": {"is_new": True, "stamps": {}}})
-        """Until one is read, that of a log which has never had objects, and so needs no `aioraft switch`."""
+        """The snapshot's head.
+
+        Until one is read, it describes a log that has never had objects, and needs no switch.
+        """
         self.has_objects = False
         """False if the snapshot is from a node without objects. Its `head` names no entry then."""
         self.machine: Iterator[bytes] | None = None
         """The unread chunks, which belong to the application's state machine."""
         self.is_single_value = False
-        """Whether that has returned its state as one value."""
+        """Whether the application's state machine has returned its state as one value."""
 
     def read(self, data: Any) -> Iterator[None]:
-        """Read the objects. Whenever this yields, they have their whole former state."""
+        """Read the objects. Whenever this yields, they have their whole previous state."""
         has_rows, may_yield = any(self._tables), True
         until = runtime.monotonic() + _STEP_S
         for _ in self._read(data):
             if not may_yield or runtime.monotonic() < until:
                 continue
             if has_rows and is_half_used():
-                # Both states may not fit. Without the former one, no other task may run until the new one is complete.
+                # Both states may not fit. Without the previous one, no other task may run until the new one is
+                # complete.
                 may_yield = False
                 for table in self._tables:
                     table._rows.free()
@@ -112,7 +119,7 @@ class StagedSnapshot:
             later = later_builds(dict(builds.get(name, ())), self._node, local_types_of(target._schema()).encoded)
             reader.revisions = self.head["originals"].get(name, {})
             has_registry = "held" in saved or saved["is_new"]
-            reader.keeps_originals = keeps_originals(target._schema(), has_registry=has_registry)
+            reader.keeps_unknown_fields = keeps_unknown_fields(target._schema(), has_registry=has_registry)
             reader.may_drop = types.get(name) not in later
         if self.has_objects:
             yield from self._read_objects(data)
@@ -135,7 +142,7 @@ class StagedSnapshot:
                 case ["originals", name, table, keys, values]:
                     for start in range(0, len(keys), _ROWS_AT_ONCE):
                         some = slice(start, start + _ROWS_AT_ONCE)
-                        self._reader(name).read_originals(table, keys[some], values[some])
+                        self._reader(name).read_full_rows(table, keys[some], values[some])
                         yield
                 case ["transactions", *part]:
                     self.ledger.read(*part)
@@ -171,11 +178,11 @@ class _ObjectReader:
         self.alarm: float | None = None
         self.may_drop = True
         """Whether a field that this build lacks counts as removed."""
-        self.keeps_originals = False
+        self.keeps_unknown_fields = False
         self.revisions: Mapping[str, Any] = {}
-        """The shapes of the `UnknownFields` of each table."""
+        """The schemas of the `UnknownFields` of each table."""
         self._name = name
-        self._tables = {table: it._stage(encoded.get(table)) for table, it in tables_of(target).items()}
+        self._tables = {table: rows._stage(encoded.get(table)) for table, rows in tables_of(target).items()}
         self._target = target
         self._writer = writer
         self._fields: Fields = {}
@@ -206,18 +213,18 @@ class _ObjectReader:
         self._writer.check_nothing_is_dropped(table, () if self.may_drop else values)
         staged, (keys, converted) = self._tables[table], self._writer.rows(table, keys, values)
         if staged._deriver is not None and self._writer.has_new_deterministic_hooks(table):
-            converted = [staged._deriver.derive(it, it) for it in converted]
+            converted = [staged._deriver.derive(row, row) for row in converted]
         staged._restore(
             keys,
             converted,
             has_new_type=not self._writer.has_same_rows(table),
             is_former=self._writer.is_before_format_6,
         )
-        if self.keeps_originals and (schema := self._writer.richer_rows(table)) is not None:
+        if self.keeps_unknown_fields and (schema := self._writer.richer_rows(table)) is not None:
             prefix = prefix_of((staged._with_originals(self.revisions.get(table, ())).revision_of(schema),))
-            staged._restore_originals(keys, [prefix + it for it in values], renews_rows=False)
+            staged._restore_originals(keys, [prefix + row for row in values], renews_rows=False)
 
-    def read_originals(self, table: str, keys: list[Any], values: list[bytes]) -> None:
+    def read_full_rows(self, table: str, keys: list[Any], values: list[bytes]) -> None:
         if table in self._tables and not self._writer.migrates_object:
             self._tables[table]._with_originals(self.revisions[table])
             keys, _ = self._writer.rows(table, keys, [])
@@ -243,8 +250,8 @@ class _ObjectReader:
                     self._tables[field]._restore(list(rows), encode_migrated(target, field, rows.values()))
                 elif field in self._values or (field not in stored and value != {}):
                     raise TypeChanged(
-                        f"the migration of {class_schema.cls.__name__} returns {field!r}, which the class does not declare: "
-                        "remove it from the dict"
+                        f"the migration of {class_schema.cls.__name__} returns {field!r}, which the class does not "
+                        "declare: remove it from the dict"
                     )
             for _ in self.prepare_load():  # the tables were empty until now
                 pass
@@ -252,6 +259,7 @@ class _ObjectReader:
         return self._fields
 
     def _check_known(self, name: str, field: str, known: Container[str]) -> None:
+        """Raise `TypeChanged` if the snapshot holds a field or table that is not among the `known` ones."""
         if field not in known:
             class_schema = self._target._schema()
             raise TypeChanged(

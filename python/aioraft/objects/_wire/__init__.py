@@ -1,9 +1,15 @@
-"""What objects write into the log, and what their clients ask a host.
+"""The formats of what objects write into the log, and of the requests that their clients send to a host.
 
-| module | what |
+| module | job |
 |---|---|
-| `_headers`, `_type_ids`, `_feature_levels` | how an entry names its command, and its caller's types; which release knows it |
-| `_announcements`, `_transactions` | the entries in which nodes describe their builds; those of transactions |
-| `_registry`, `_expiry`, `_ranges` | the entries of the registry; dates as a `ttl`; the ranges that reads cover |
-| `_queries`, `_pages` | what a client asks about objects; their rows, as operators see them |
+| `_headers` | encodes the header by which an entry names its command |
+| `_type_ids` | encodes how a call names its caller's types |
+| `_feature_levels` | marks the commands that need a later release, or an open gate |
+| `_announcements` | defines the entry in which a node describes its build |
+| `_transactions` | defines the requests, entries and answers of transactions |
+| `_registry` | defines the entries that change the registry |
+| `_expiry` | encodes a `ttl`, which may be a date |
+| `_ranges` | encodes the ranges of keys that transactions read |
+| `_queries` | defines the requests of clients about objects |
+| `_pages` | defines the rows of an object as operators see them |
 """

@@ -1,4 +1,4 @@
-"""`Announcement`: what a node tells all others about its build, in a log entry of the kind `NOTE`."""
+"""`Announcement`: how a node describes its build to all others, in a log entry of the kind `NOTE`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from ..._binding._codec._type_hints import msgspec
 from ..._binding._codec._values import encoder
-from .._compat.announcements import todays_announcement
+from .._compat.announcements import complete_announcement
 
 Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
 """The number of arguments of each command, by the name of the object, the name of the command, and the version."""
@@ -24,7 +24,10 @@ class BaseMigrations(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Announcement:
-    """It is encoded as a map. Every release expects the first four attributes, and ignores those that it lacks."""
+    """A node's description of its build.
+
+    It is encoded as a map. Every release expects the first four attributes, and ignores those that it lacks.
+    """
 
     node: int
     commands: Versions
@@ -36,19 +39,19 @@ class Announcement:
     fingerprints: dict[str, tuple[int, int]]
     """The fingerprint and the number of migrations of each object that the registry can take."""
     defaults: dict[str, int]
-    """A digest of the defaults of each of those."""
+    """A digest of the defaults of each object in `fingerprints`."""
     has_registry: bool
     """Whether its release has the registry. This is not encoded."""
     limits: dict[str, tuple[int, ...]] = dataclasses.field(default_factory=dict[str, tuple[int, ...]])
     """The `Limits` of its caches and topics."""
     former_members: Sequence[int] = ()
-    """Their types no longer count."""
+    """Nodes that were removed from the cluster, and whose types no longer count."""
     run: int | None = None
     """A random number, which tells this announcement from those of the node's earlier runs."""
     protects_used_features: bool = False
     """Whether the node refuses a new class that lacks a feature in use. Since format 7."""
     base_migrations: dict[str, BaseMigrations] = dataclasses.field(default_factory=dict[str, BaseMigrations])
-    """For each stored class, by its name. Former releases list no classes."""
+    """For each stored class, by its name. Earlier releases list no classes."""
 
     # The rest makes an announcement carry a message of another kind.
 
@@ -57,7 +60,7 @@ class Announcement:
     comparison_answer: tuple[int, dict[str, tuple[int, int]]] | None = None
     """That number, and for each object that would be switched, its fingerprint and a digest of its content."""
     without_originals: Sequence[str] = ()
-    """Beside that answer: the objects that keep no fields beside their rows, which a switch would erase."""
+    """With `comparison_answer`: the objects that keep no `UnknownFields`, which a switch would erase."""
     watched_object: str | None = None
     """The name of a `Dict` whose changes every replica records from now on."""
     digest_report: bytes | None = None
@@ -90,5 +93,5 @@ def encode_announcement(**attributes: object) -> bytes:
 def decode_announcement(data: bytes) -> Announcement:
     on_wire: dict[str, object] = msgspec().msgpack.decode(data)
     attributes = {_ATTRIBUTES.get(key, key): value for key, value in on_wire.items()}
-    announcement: Announcement = msgspec().convert(todays_announcement(attributes), Announcement)
+    announcement: Announcement = msgspec().convert(complete_announcement(attributes), Announcement)
     return announcement

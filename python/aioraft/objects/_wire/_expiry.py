@@ -1,5 +1,7 @@
-"""The `ttl` of a `Dict` in an entry. It is a float in every format, and former releases refuse a negative one. So dates
-and "keep" are negative numbers, far beyond any that a mistaken subtraction gives.
+"""Encodes the `ttl` of a `Dict` for an entry.
+
+It is a float in every format, and earlier releases refuse a negative one. So dates and "keep" are negative numbers, far
+beyond any that a mistaken subtraction gives.
 """
 
 from __future__ import annotations
@@ -17,13 +19,13 @@ _DATE_MAX: Final = 253_402_300_799.0
 
 
 class Date(NamedTuple):
-    """A `datetime` would round it."""
+    """A `ttl` that is a date, as a Unix timestamp. A `datetime` would round it."""
 
     wall_time: float
 
 
 def ttl_on_wire(ttl: object) -> object:
-    """Raises ValueError."""
+    """Return a `ttl` argument as an entry carries it. Raises ValueError."""
     if isinstance(ttl, datetime.datetime):
         if ttl.utcoffset() is None:
             raise ValueError("its ttl is a date without a time zone: give it one, as datetime.now(UTC) does")
@@ -32,6 +34,7 @@ def ttl_on_wire(ttl: object) -> object:
 
 
 def ttl_from_wire(ttl: float) -> float | Date | Literal["keep"]:
+    """Reverse `ttl_on_wire`. A negative number that encodes nothing is returned as it is."""
     if ttl > 0:
         return ttl
     if _DATE_MAX * _DATE_FACTOR <= ttl <= _DATE_FACTOR:

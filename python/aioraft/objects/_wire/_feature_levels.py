@@ -1,4 +1,8 @@
-"""Which release of aioraft has added or changed a command of a ready-made object: its level (`feature_level.rs`)."""
+"""Marks the commands of ready-made objects that a later release of aioraft has added or changed.
+
+A command's *level* identifies that release (`feature_level.rs`). A *gated* command has changed its behavior, which
+takes effect at the entry `OPEN_COMMAND_GATE`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from typing import Final, TypeVar
 
 GATE_LEVEL: Final = 7
 OPEN_COMMAND_GATE: Final = b"\x08format 7"
-"""The header of the entry after which the `gated` commands do what this level says (rule R2). Former releases stop at
+"""The header of the entry after which the `gated` commands do what this level says (rule R2). Earlier releases stop at
 it. A new version of each command would not do: in the registry, format 6 skips the versions that it does not know.
 The entry carries the random bytes behind `Home._draw_salt`."""
 

@@ -26,5 +26,6 @@ def command_header(name: str, command: str, version: int) -> bytes:
 
 
 def split_header(data: bytes) -> tuple[bytes, bytes]:
+    """Return the header of an entry, with its length byte, and the data after it."""
     end = data[0] + 1 if data else 0
     return data[:end], data[end:]

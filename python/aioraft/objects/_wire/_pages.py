@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final, NotRequired, TypedDict
 
 FAILED: Final = "failed"
-"""The part of a queue with the jobs that were set aside."""
+"""The part of a queue with the jobs that were dead-lettered."""
 
 
 class Row(TypedDict):

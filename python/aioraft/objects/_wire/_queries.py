@@ -1,4 +1,4 @@
-"""The questions of a client about objects. Each is encoded as a MessagePack array of its tags and its fields."""
+"""The requests of a client about objects. Each is encoded as a MessagePack array of its tags and its fields."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ the node's migrations."""
 
 
 class RunQuery(NamedTuple):
-    """Answered by the query's result."""
+    """Runs a query of an object. Answered by the query's result."""
 
     target: str
     query: str
@@ -38,7 +38,10 @@ class AdmitCall(NamedTuple):
 
 
 class TryCall(NamedTuple):
-    """As `AdmitCall`, but the node reserves no memory. Only nodes that know fingerprints know this."""
+    """Asks for a command's version like `AdmitCall`, but reserves no memory.
+
+    Only nodes that know fingerprints know it.
+    """
 
     target: str
     command: str
@@ -56,7 +59,7 @@ class AdmitEntries(NamedTuple):
 
 
 class TryEntries(NamedTuple):
-    """As `AdmitEntries`, but the node reserves nothing."""
+    """Asks whether all these entries could be proposed. Unlike `AdmitEntries`, it reserves no memory."""
 
     entries: list[bytes]
 
@@ -68,7 +71,10 @@ class ListBuilds(NamedTuple):
 
 
 class Introduce(NamedTuple):
-    """Answered by the type number that a client with this declaration is to name (see `_type_ids`)."""
+    """Presents a client's declaration of an object.
+
+    Answered by the type number that the client is to name (`_type_ids`).
+    """
 
     target: str
     declaration: Declaration
@@ -81,13 +87,13 @@ class Exported(NamedTuple):
     command: str
     position: int
     schema: Any
-    """Their dumped shape; None if the file has none."""
+    """Their dumped schema; None if the file has none."""
     migrates: bool | None
-    """Without a shape: whether they are from before the first migration, or after the last. None if not known."""
+    """Without a schema: whether they are from before the first migration, or after the last. None if not known."""
     drops_fields: bool
     values: list[bytes]
     descent: Any = None
-    """If their object has had several shapes: those, as `ExportedValues` writes them, and the tag of these values."""
+    """If their object has had several schemas: those, as `ExportedValues` writes them, and the tag of these values."""
 
 
 class Converted(NamedTuple):
@@ -98,7 +104,7 @@ class Converted(NamedTuple):
 
 
 class Convert(NamedTuple):
-    """Answered by `Converted`."""
+    """Asks a node to convert exported values to its types. Answered by `Converted`."""
 
     target: str
     exported: Exported
@@ -111,14 +117,14 @@ class AdmitRecord(NamedTuple):
 
 
 class WasApplied(NamedTuple):
-    """The arguments of `Reader.was_applied`."""
+    """Asks whether the commit `number`, proposed after the entry `after`, was applied. See `Reader.was_applied`."""
 
     number: int
     after: int
 
 
 class Browse(NamedTuple):
-    """Answered by a `Page`. Empty texts stand for the first part, all keys, and the first row."""
+    """Asks for a `Page` of an object's rows. Empty texts stand for the first part, all keys, and the first row."""
 
     target: str
     part: str
@@ -135,7 +141,7 @@ class ReportWait(NamedTuple):
 
 
 class Wait(NamedTuple):
-    """A question that is answered only when there is news. It has no tag."""
+    """A long poll: a request that is answered only when something has happened. It has no tag."""
 
     kind: str
     detail: bytes | float | None
@@ -177,10 +183,10 @@ _TAGS: Final[dict[type, tuple[str, ...]]] = {
 }
 
 
-def encode_object_query(question: ObjectQuery) -> bytes:
-    if isinstance(question, RunQuery):
-        return encode_query(*question)
-    return encoder()((*_TAGS[type(question)], *question))
+def encode_object_query(request: ObjectQuery) -> bytes:
+    if isinstance(request, RunQuery):
+        return encode_query(*request)
+    return encoder()((*_TAGS[type(request)], *request))
 
 
 def encode_query(target: str, query: str, arguments: bytes, type_number: int) -> bytes:
@@ -191,12 +197,12 @@ def encode_query(target: str, query: str, arguments: bytes, type_number: int) ->
 
 
 def encode_reads(request: ReadRequest) -> bytes:
-    """As `encode_object_query`, and quicker."""
+    """Encode a `ReadRequest`. This is quicker than `encode_object_query`, and gives the same bytes."""
     return encoder()(("transaction", "read", *request))
 
 
 def decode_object_query(data: bytes) -> ObjectQuery:
-    """Raises `ConfigError` for an unknown question, or one with other fields."""
+    """Raises `ConfigError` for an unknown request, or one with other fields."""
     for tags, count, decode in _decoders():
         if data.startswith(tags, 1):
             try:  # the first byte of so short an array counts its items

@@ -50,7 +50,10 @@ class Ranges:
     def __init__(self, reads: Iterable[Read]) -> None:
         self._lows: list[str] = []
         self._highs: list[tuple[str, Read]] = []
-        """These rise too: a range that lies within an earlier one is left out."""
+        """The upper end of each range, with its read.
+
+        They ascend too: a range that lies within an earlier one is left out.
+        """
         for read in sorted(reads, key=Range.of):
             low, high = Range.of(read)
             if not self._highs or high > self._highs[-1][0]:

@@ -19,7 +19,7 @@ REGISTRY_LEVEL: Final = 6
 """The level (rule R1) that has added the registry."""
 
 NAME_BYTES_MAX: Final = 220
-"""Beside a longer name, the header of an entry has no room for a fingerprint."""
+"""Beside a longer name, the header of an entry has no space for a fingerprint."""
 
 NEEDS_REGISTRY: Final = (
     "needs a ready-made object without fields, commands or other state-changing methods of your own; if the cluster "
@@ -49,16 +49,16 @@ class Declaration(NamedTuple):
     kind: str
     """The name of its class, such as "Dict"."""
     keys: bytes
-    """The dumped shape of the keys of a `Map` or `Set`."""
+    """The dumped schema of the keys of a `Map` or `Set`."""
     fingerprint: int
     """A digest of the other three, without the values of defaults."""
     values: bytes
-    """The description of the shape of its values."""
+    """The description of the schema of its values."""
     migration_count: int
 
 
 class Registration(NamedTuple):
-    """Adds an object to the registry, or shapes to its history. It also records that a node has accepted its build."""
+    """Adds an object to the registry, or schemas to its history. It also records that a node has accepted its build."""
 
     name: str
     declarations: list[Declaration]
@@ -66,7 +66,7 @@ class Registration(NamedTuple):
     initial_fields: dict[str, bytes] | None
     """None if the entry is for a client, or only changes the limits. It then adds no object, and accepts no build."""
     takes_rows: bool = False
-    """Whether the members have compared their copies, so that an object with rows may be added."""
+    """Whether the members have compared their replicas, so that an object with rows may be added."""
     limits: Limits | None = None
     """The widest that any member declares."""
     last_announced_at: int | None = None
@@ -74,7 +74,9 @@ class Registration(NamedTuple):
 
 
 class TypeGate(NamedTuple):
-    """From here on, an object follows `added` and `removed`, and its merges also keep fields that have their defaults.
+    """Opens an object's type gate.
+
+    From here on, the object follows `added` and `removed`, and its merges also keep fields that have their defaults.
 
     The entry is repeated whenever all members have come to declare a removal.
     """
@@ -85,7 +87,7 @@ class TypeGate(NamedTuple):
     last_announced_at: int
     """`Registry.last_announced_at` of its proposer. A later announcement may be that of a rollback."""
     salt: bytes = b""
-    """As in `OPEN_COMMAND_GATE`."""
+    """The random bytes for the command gate, which this entry opens too."""
 
 
 class Plan(NamedTuple):

@@ -67,7 +67,7 @@ RECEIPTS: Final = ""
 """In the place of an object's name: the read has found that an idempotency key is unused."""
 
 AS_PARCEL: Final = 1
-"""In the place of a type number, for `RECEIPTS`: the caller takes a result with its shape. Former hosts ignore it."""
+"""In the place of a type number, for `RECEIPTS`: the caller takes a result with its schema. Earlier hosts ignore it."""
 
 
 class RequestKey(NamedTuple):
@@ -78,13 +78,13 @@ class RequestKey(NamedTuple):
 
 
 def digest_key(key: str, namespace: str) -> str:
-    """Raises TypeError and `ConfigError`."""
+    """Return the digest under which replicas remember an idempotency key. Raises TypeError and `ConfigError`."""
     text = f"{len(namespace)}:{namespace}{check_key(key)}".encode("utf-8", "surrogatepass")
     return base64.b85encode(hashlib.blake2b(text, digest_size=16).digest()).decode()
 
 
 class Receipt(NamedTuple):
-    """What the first call with a key has left for later ones."""
+    """The outcome of the first call with an idempotency key, as its idempotency record keeps it for retries."""
 
     applied_at: int
     result: bytes | None
@@ -107,7 +107,7 @@ class Commit(NamedTuple):
     """For how long younger transactions should give way, if this attempt conflicts (rule X4)."""
     key: RequestKey | None
     result: bytes | None
-    """What the function has returned, for repeats with the same `key`."""
+    """What the function has returned, for retries with the same `key`."""
 
 
 class Guarded(NamedTuple):
@@ -130,7 +130,7 @@ class Verdict(enum.IntEnum):
     UNTRACKED = 3
     """It has read an object whose history the replicas did not keep yet. They do now."""
     FAILED = 4
-    """A step would have raised, or there is no room for the key."""
+    """A step would have raised, or there is no space for the key."""
 
 
 class Decision(NamedTuple):
@@ -177,7 +177,7 @@ def has_draft(ask: Ask) -> bool:
 
 
 def draft_after(name: bytes, steps: Iterable[bytes]) -> bytes:
-    """Return the name of a draft after further steps. So a question that is lost or repeated finds no wrong one."""
+    """Return the name of a draft after further steps. So a request that is lost or repeated finds no wrong one."""
     for step in steps:
         name = b"\0" + hashlib.blake2b(name + step, digest_size=16).digest()
     return name
@@ -204,6 +204,8 @@ class Answer(NamedTuple):
 
 
 class Reading(NamedTuple):
+    """A replica's answer to a `ReadRequest`."""
+
     read_index: int
     """After this entry, the answers and all earlier reads hold together."""
     answers: list[Answer]
@@ -231,6 +233,7 @@ def steps_of(record: Commit | Guarded) -> list[bytes]:
 
 
 def own_command_error(what: str) -> ConfigError:
+    """Return the error for a command of a custom class in a transaction."""
     return ConfigError(
         f"{what} cannot be part of a transaction: only the commands of ready-made objects can be tried first. Keep "
         "this data in a Dict or another ready-made object, or call the command outside of the transaction"

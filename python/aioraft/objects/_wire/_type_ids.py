@@ -1,6 +1,6 @@
-"""How a call names its caller's types: by their number of migrations, or by a fingerprint of their shape.
+"""How a call names its caller's types: by their number of migrations, or by a fingerprint of their schema.
 
-An own class has only the first, and so have the clients of releases before format 6. Both share one integer on the
+A custom class has only the first, and so have the clients of releases before format 6. Both share one integer on the
 wire, the *type number*, in ranges that do not overlap. Only this module knows the ranges.
 """
 
@@ -29,7 +29,7 @@ class ByMigrations(NamedTuple):
 
 
 class ByFingerprint(NamedTuple):
-    """The caller's values have the shape with this fingerprint. Only a registered object can be called so."""
+    """The caller's values have the schema with this fingerprint. Only a registered object can be called so."""
 
     number: int
 
@@ -43,7 +43,7 @@ class ByFingerprint(NamedTuple):
 
     @property
     def is_untyped(self) -> bool:
-        """Whether the caller, such as a `Dict[Any]`, only borrows its host's shape. The host checks its values."""
+        """Whether the caller, such as a `Dict[Any]`, only borrows its host's schema. The host checks its values."""
         return bool(self.number & _UNTYPED_BIT)
 
 

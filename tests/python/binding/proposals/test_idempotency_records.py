@@ -1,10 +1,10 @@
-"""`Receipts` against a dict, through snapshots of this format and of format 5."""
+"""`IdempotencyRecords` against a dict, through snapshots of this format and of format 5."""
 
 import random
 
 import pytest
 
-from aioraft.objects._replica._transactions._idempotency_records import Receipts
+from aioraft.objects._replica._transactions._idempotency_records import IdempotencyRecords
 from aioraft.objects._replica._transactions._ledger import SavedLedger
 from aioraft.objects._wire._transactions import Receipt, RequestKey, digest_key
 
@@ -22,7 +22,7 @@ def through_format_5(parts):
 
 @pytest.mark.parametrize("way", ["limited", "unlimited", "format 5"])
 def test_keys_are_kept_for_exactly_their_lifetime(way):
-    draw, receipts, model = random.Random(1), Receipts(), {}
+    draw, receipts, model = random.Random(1), IdempotencyRecords(), {}
     digests = [f"a{n % 3}{n:018}" for n in range(60)]
     for index in range(1, 1000):
         now, digest = index / 4, draw.choice(digests)
@@ -46,7 +46,7 @@ def test_keys_are_kept_for_exactly_their_lifetime(way):
 
 @pytest.mark.slow
 def test_a_key_is_small():
-    receipts = Receipts()
+    receipts = IdempotencyRecords()
     for number in range(30_000):
         receipts.add(RequestKey(digest_key(str(number), ""), 1.0), MARK, 0.0, Receipt(number, b"\xc0"))
     rows, size_bytes, count = receipts.size()

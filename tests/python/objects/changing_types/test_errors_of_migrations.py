@@ -11,7 +11,7 @@ import aioraft
 from aioraft._binding._codec._schemas import schema_of
 from aioraft._binding._codec._values import decoder
 from aioraft.objects import Dict, List, Map, Queue
-from aioraft.objects._evolution._convert._migrating import TrialMigrating
+from aioraft.objects._evolution._convert._migrating import DryRunMigrating
 from aioraft.objects._evolution._convert._translation import Misfit
 from records import migrated, record, removed
 from services import played
@@ -77,7 +77,7 @@ REJECTING = {
 
 def tried(value, kind):
     builds = Builds(Person, kind).put(0, value)
-    return decoder(kind)(builds.history.migrating((0,), 1, schema_of(kind), kind=TrialMigrating).of(builds.stored))
+    return decoder(kind)(builds.history.migrating((0,), 1, schema_of(kind), kind=DryRunMigrating).of(builds.stored))
 
 
 @pytest.mark.parametrize("value", [BAD, EMPTY])

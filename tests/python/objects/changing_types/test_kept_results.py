@@ -16,7 +16,7 @@ from aioraft.objects._evolution._convert._results import (
     parcel_of,
     result_decoder,
 )
-from aioraft.objects._replica._transactions._idempotency_records import Receipts
+from aioraft.objects._replica._transactions._idempotency_records import IdempotencyRecords
 from aioraft.objects._replica._transactions._ledger import SavedLedger
 from aioraft.objects._wire._transactions import Receipt, RequestKey
 from records import BOLT, Item, doubled, migrated, record, renamed
@@ -94,7 +94,7 @@ def test_another_class_runs_only_the_migrations_of_the_types_that_the_result_had
 
 @pytest.mark.parametrize("size", range(7, 15))
 def test_a_receipt_of_any_length_keeps_its_shape_through_a_snapshot(size):
-    receipts, saved, key = Receipts(), SavedLedger(), RequestKey(20 * "k", 9.0)
+    receipts, saved, key = IdempotencyRecords(), SavedLedger(), RequestKey(20 * "k", 9.0)
     receipts.add(key, bytes(8), 0.0, Receipt(1, encoder()(size * "a")), packed_schema_of(str))
     for part in receipts.save():
         saved.read(*part)

@@ -32,9 +32,9 @@ async def test_an_object_leaves_the_registry_with_the_last_member_and_returns(tm
 
         for number in 1, 2:
             await cluster.deploy(number, it=OwnDict[int])
-        await reaches(cluster, 1, ObjectState.OWN_CLASS)
+        await reaches(cluster, 1, ObjectState.CUSTOM_CLASS)
         await cluster.deploy(1, it=Dict[int])
-        assert [state_on(cluster, it) for it in (1, 2)] == [ObjectState.UNSWITCHED, ObjectState.OWN_CLASS]
+        assert [state_on(cluster, it) for it in (1, 2)] == [ObjectState.UNSWITCHED, ObjectState.CUSTOM_CLASS]
         await cluster.deploy(2, it=Dict[int])
         await reaches(cluster, 1, ObjectState.REGISTERED)
         assert await cluster[1].get("a") == 1
@@ -50,7 +50,7 @@ async def test_other_keys_take_an_object_out_and_in_again(tmp_path):
         assert await cluster[1].get(1.0) == 1
 
 
-@pytest.mark.parametrize(("kind", "state"), [(Dict, ObjectState.REGISTERED), (OwnDict, ObjectState.OWN_CLASS)])
+@pytest.mark.parametrize(("kind", "state"), [(Dict, ObjectState.REGISTERED), (OwnDict, ObjectState.CUSTOM_CLASS)])
 async def test_a_dropped_name_is_used_again(tmp_path, kind, state):
     async with Deployment(tmp_path, it=Dict[int]) as cluster:
         await cluster[1].put("a", 1)

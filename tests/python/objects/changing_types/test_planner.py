@@ -85,7 +85,7 @@ CASES = {
         [register(OLD, limits=LARGE)],
     ),
     "a dropped name is released": (outside(ObjectState.DROPPED), [Release("it")]),
-    "an own class needs nothing": (outside(ObjectState.OWN_CLASS), []),
+    "an own class needs nothing": (outside(ObjectState.CUSTOM_CLASS), []),
     "an unswitched object waits for its switch": (outside(ObjectState.UNSWITCHED), []),
     # Shapes and defaults
     "a restart needs nothing": (inside(OLD, [OLD]), []),

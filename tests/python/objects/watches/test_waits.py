@@ -6,7 +6,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Dict, Map, Set, wait_until, watch_query
-from aioraft.objects._replica._serving._watched_queries import _Result
+from aioraft.objects._replica._serving._watched_queries import _WatchedResult
 from aioraft.objects._watching import _waiting
 from aioraft.testing import Cluster
 from beside import beside
@@ -82,8 +82,10 @@ async def test_a_watch_that_begins_before_the_first_leader_has_no_gap():
     ("kind", "key_of"), [(Dict[int], str), (Map[tuple[int, str], int], lambda it: (it, "x")), (Set[int], int)]
 )
 async def test_a_write_runs_only_the_queries_of_its_key(monkeypatch, is_client, kind, key_of):
-    visited, refresh = set(), _Result.refresh
-    monkeypatch.setattr(_Result, "refresh", lambda result, lookup: (visited.add(result), refresh(result, lookup)))
+    visited, refresh = set(), _WatchedResult.refresh
+    monkeypatch.setattr(
+        _WatchedResult, "refresh", lambda result, lookup: (visited.add(result), refresh(result, lookup))
+    )
     async with Cluster(1, objects={"it": kind()}) as cluster, cluster.connect() as client:
         target = kind.on(client if is_client else cluster.nodes[0], "it")
         read, write = (target.has, target.add) if kind == Set[int] else (target.get, lambda key: target.put(key, 1))

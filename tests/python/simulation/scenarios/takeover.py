@@ -16,7 +16,9 @@ from . import Outcomes, config_of, despite_faults
 
 BUGS = {
     "keys-not-restored": (
-        mock.patch("aioraft.objects._replica._transactions._idempotency_records.Receipts.save", lambda _: iter(())),
+        mock.patch(
+            "aioraft.objects._replica._transactions._idempotency_records.IdempotencyRecords.save", lambda _: iter(())
+        ),
         "applied twice|differs|replay",
     ),
     "node-stays-where-it-is": (

@@ -17,7 +17,7 @@ BUGS = {
         "has a gap",
     ),
     "key-wakes-no-wait": (
-        mock.patch("aioraft.objects._replica._serving._watched_queries.Results._outdate", lambda *_: None),
+        mock.patch("aioraft.objects._replica._serving._watched_queries.WatchedObjectQueries._outdate", lambda *_: None),
         "is behind",
     ),
 }

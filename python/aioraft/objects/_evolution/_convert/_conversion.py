@@ -1,9 +1,9 @@
-"""`Conversion`: converts the state and the arguments of an own class from another build's shape to this build's.
+"""`Conversion`: converts the state and the arguments of a custom class from another build's schema to this build's.
 
 It runs the migrations in between, and refuses values that a decoder would misread. There is no `SchemaHistory` here:
-only the two shapes are known, so a renamed field needs a migration.
+only the two schemas are known, so a renamed field needs a migration.
 
-The shapes are compared once. That makes a *plan*: a converter for each pair of parts, which each value then passes.
+The schemas are compared once. That makes a *plan*: a converter for each pair of parts, which each value then passes.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from .._describe._pairing import counterpart, may_fit, moved_members, paired_par
 from .._describe._traits import declared_fields, traits_in
 from ._migration_call import MigrationCall
 from ._migration_runner import MigrationRunner
-from ._removed_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields
+from ._removed_fields import unlist_old_fields, with_fields_of_subclass, with_old_fields
 from ._values import Converter, by_member, first_position, is_map, over_parts, over_records, without
 
 
 class Conversion:
-    """From the stored shape `old` to this build's shape `new`."""
+    """Converts values from the stored schema `old` to this build's schema `new`."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class Conversion:
     ) -> None:
         """`subject` names the values in messages, and `named` has this build's types by their names.
 
-        Unless `is_old_certain`, a value may also have another shape than `old`: an entry does not name its sender's
+        Unless `is_old_certain`, a value may also have another schema than `old`: an entry does not name its sender's
         build. Then only those values are refused whose own keys show that they would be misread.
 
         `is_for_migration`: an outer migration gets the values next, so they need not fit `new`. Only the classes in
@@ -64,8 +64,11 @@ class Conversion:
         self._needs_converter = False
         """Whether decoding a value as `new`, and encoding it again, is not enough."""
         self._adds_fields = False
-        self._new, self._subject, self._named = new, subject, named
-        self._is_old_certain, self._is_for_migration = is_old_certain, is_for_migration
+        self._new = new
+        self._subject = subject
+        self._named = named
+        self._is_old_certain = is_old_certain
+        self._is_for_migration = is_for_migration
         self._converters: dict[tuple[Schema, Schema | None, bool], Converter] = {}
         self._runner = MigrationRunner()
         self._convert = self._plan(old, new, Place(subject), is_for_migration=is_for_migration)
@@ -139,12 +142,12 @@ class Conversion:
         if "union" in (old.kind, new.kind):
             return by_member(old, {member: self._plan_member(old, member, new, place) for member in old.members})
         if new.version != old.version and not self._is_old_certain:
-            return unchanged  # a migration must run exactly once, and so only for the shape that is certain
+            return unchanged  # a migration must run exactly once, and so only for the schema that is certain
         if new.version > old.version:
             return self._plan_migration(old, new, place)
         if new.version < old.version:
             return self._refusing(newer_version_message(old.name, old.version, new.version), lambda _: True)
-        # The kind "other" is a class about which the shape says nothing.
+        # The kind "other" is a class about which the schema says nothing.
         if new.kind in ("Any", "other") or old.kind == "other" or (old.kind, new.kind) == ("int", "float"):
             return unchanged
         if old.kind != new.kind or (old.kind == "tuple" and len(old.parts) != len(new.parts)):
@@ -184,7 +187,7 @@ class Conversion:
             if is_map(value):
                 missing = {key: builtin(default) for key, default in added.items() if key not in value}
                 lost = {key: value[key] for key in gone if key in value}  # an outer migration may still ask for them
-                return with_former_fields(without(value, *gone) | missing, lost, {})
+                return with_old_fields(without(value, *gone) | missing, lost, {})
             if new.kind == "row" and value.__class__ is list:
                 return _row_with_declared_fields(value, old, new, added, gone)
             return value
@@ -254,7 +257,7 @@ class Conversion:
                 return value
             # The migration of an outer type may still ask for a field that these migrations have replaced.
             replaced = without(earlier_fields, *new.parts)
-            return with_former_fields(value, replaced, dict.fromkeys(replaced))
+            return with_old_fields(value, replaced, dict.fromkeys(replaced))
 
         return migrate
 
@@ -268,14 +271,14 @@ class Conversion:
         is_record = old.kind == "record" and is_map(value)
         if is_record:
             value = without(value, TAG, UNSET_KEY)
-        earlier_fields, former_keys = dict[str, Any](), set[str]()
+        earlier_fields, old_field_keys = dict[str, Any](), set[str]()
         for version in range(old.version, new.version):
             if version > old.version and is_map(value):
                 value.pop(TAG, None)  # the function before has returned an instance
             is_record = is_record and is_map(value) and new.kind == "record"
             if is_record:
                 earlier_fields |= value
-            # Only the first function's argument has a known shape.
+            # Only the first function's argument has a known schema.
             call = MigrationCall(value, old, is_previous_exact=version == old.version)
             is_last = is_outermost and version + 1 == new.version
             result = self._runner.run_for_type(call, new, version, is_last=is_last)
@@ -283,9 +286,9 @@ class Conversion:
             if base is not None:  # the function was written for a base class
                 result = with_fields_of_subclass(result, value, schema_of(base), new)
             value = result
-            former_keys |= call.former_keys
-        if former_keys:
-            value = over_records(value, new, functools.partial(unlist_former_fields, former_keys), former_keys)
+            old_field_keys |= call.old_field_keys
+        if old_field_keys:
+            value = over_records(value, new, functools.partial(unlist_old_fields, old_field_keys), old_field_keys)
         return value, earlier_fields
 
     # The changes after which a decoder would return a wrong value, and no error
@@ -347,7 +350,7 @@ class Conversion:
             # does not name its sender's build, so it could mean either field.
             message = f"{new}.{key} is another field now: remove it in a release of its own, or {remedy_for(new)}"
             refuse = self._refusing(message, lambda _: True)
-            # A snapshot has one shape. Its values lose the former field, and get the value that `added` declares.
+            # A snapshot has one schema. Its values lose the old field, and get the value that `added` declares.
             can_reset = key in declared and new.kind == "record"
             checks.append(functools.partial(_without_field, key) if can_reset else refuse)
         return checks
@@ -410,7 +413,7 @@ class Conversion:
 
 
 def _with_trivial_origins(schema: Schema) -> Schema:
-    """Return a copy of a stored shape in which each field is its own origin.
+    """Return a copy of a stored schema in which each field is its own origin.
 
     `MigrationCall` finds the fields by those.
     """

@@ -1,4 +1,4 @@
-"""`SchemaHistory`: the shapes that the values of one registered object have had, each as a numbered *revision*.
+"""`SchemaHistory`: the schemas that the values of one registered object have had, each as a numbered *revision*.
 
 It is replicated, so every replica can translate and merge any stored value, whichever types its build has (rule E6).
 """
@@ -30,7 +30,7 @@ REVISIONS_MAX: Final = 4096
 
 
 class Revision(NamedTuple):
-    """One shape of a history, as snapshots and exports store it."""
+    """One schema of a history, as snapshots and exports store it."""
 
     fingerprint: int
     """The digest by which callers name it."""
@@ -42,7 +42,11 @@ class Revision(NamedTuple):
 
 
 class SchemaHistory:
-    """It never changes, so the objects of thousands of groups share one, together with the translations it caches."""
+    """The revisions of one object's values, with the translations and merges between them.
+
+    An instance never changes, so the objects of thousands of groups share one, together with the translations it
+    caches.
+    """
 
     def __init__(self, revisions: tuple[Revision, ...]) -> None:
         self.revisions = revisions
@@ -61,9 +65,9 @@ class SchemaHistory:
 
         parts = [part for root in self.schemas for part in root.walk()]
         classes_in_unions = {frozenset(member.name for member in part.members if member.name) for part in parts}
-        fields_in_doubt = [names for parent, child in descents for names in possible_renames(parent, child)]
+        possibly_renamed = [names for parent, child in descents for names in possible_renames(parent, child)]
         self._distinct_names = {
-            pair for names in (*classes_in_unions, *fields_in_doubt) for pair in itertools.permutations(names, 2)
+            pair for names in (*classes_in_unions, *possibly_renamed) for pair in itertools.permutations(names, 2)
         }
         self.has_named_types = any(classes_in_unions)
         """False if all values are of builtin types, without migrations."""
@@ -89,7 +93,7 @@ class SchemaHistory:
     # Reading
 
     def _schema(self, writers: Writers) -> Schema:
-        """Return the shape of the values with this prefix: their writer's, with the fields that they have kept."""
+        """Return the schema of the values with this prefix: their writer's, with the fields that they have kept."""
         written = self.schemas[writers[0]]
         if len(writers) == 1:
             return written
@@ -115,7 +119,7 @@ class SchemaHistory:
         if NIL in (stored_data, expected_data):
             return stored_data == expected_data
         if len(expected_writers) > 1:
-            # A client of a former release has left out the fields that it does not know. They must not count, so they
+            # A client of an earlier release has left out the fields that it does not know. They must not count, so they
             # are filled in from the stored value.
             expected_writers, expected_data = split_prefix(self.merge(stored, expected))
         reader = next(iter(expected_writers))
@@ -135,7 +139,7 @@ class SchemaHistory:
         """
         stored_writers, stored_data = split_prefix(stored)
         writers, written_data = split_prefix(written)
-        if len(writers) == 1:  # with more, a client of a former release has sent it, which may lack any field
+        if len(writers) == 1:  # with more, a client of an earlier release has sent it, which may lack any field
             translation = self.translation(stored_writers, writers[0])
             if not (translation.drops_fields or translation.lacks_migration):
                 return written
@@ -259,7 +263,7 @@ class SchemaHistory:
                     if (f"{old}.{gone}", f"{new}.{added}") in self._distinct_names
                 ]
                 origins = [(origin.first_key, origin.default) for origin in new.origins.values()]
-                # The stored fields whose names a rename has given to others. Behind a closed gate, those get their
+                # The stored fields whose names a rename has given to others. With a closed gate, those get their
                 # values.
                 taken_by_renames = new.field_history.rename_targets & (old.parts.keys() - keys)
                 # A hook or a migration may set a missing field too, unless `added` declares its value.
@@ -271,12 +275,15 @@ class SchemaHistory:
 
 
 def _declares_added_or_removed(root: Schema) -> bool:
-    """Whether any record in a shape has `aioraft.added` or `aioraft.removed`, which count only behind the type gate."""
+    """Whether a record in a schema has `aioraft.added` or `aioraft.removed`, which need an open type gate."""
     return any("added" in part.traits or "removed" in part.traits for part in root.walk())
 
 
 history_of: Final = functools.lru_cache(256)(SchemaHistory)
-"""Use this instead of the constructor, so that equal histories share their caches."""
+"""Returns the `SchemaHistory` of some revisions.
+
+Use it instead of the constructor, so that equal histories share their caches.
+"""
 
 
 @functools.lru_cache(64)

@@ -3,7 +3,7 @@
 A removal and a rollback look alike, so only a declared field counts as removed. Every replica merges in `apply`: later
 releases must give the same results.
 
-In this module, `old` is the shape of the stored value, and `new` that of the written one, whichever build is younger.
+In this module, `old` is the schema of the stored value, and `new` that of the written one, whichever build is younger.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ class BlockedEdit(Misfit):
 
 
 def removed_by_all(schemas: Sequence[Schema], stored: Schema) -> FieldSet:
-    """Return the fields of the shape `stored` whose removal each of `schemas` declares (rule E14)."""
+    """Return the fields of the schema `stored` whose removal each of `schemas` declares (rule E14)."""
     if not schemas:
         return frozenset()
     return set[tuple[Schema, str]].intersection(*(_removed_by(schema, stored) for schema in schemas))
 
 
 def _removed_by(schema: Schema, stored: Schema) -> set[tuple[Schema, str]]:
-    """Return the fields of the shape `stored` whose removal one shape declares."""
+    """Return the fields of the schema `stored` whose removal one schema declares."""
     removed, remaining = set[tuple[Schema, str]](), set[tuple[Schema, str]]()
     for old, new in matching_records(stored, schema):
         for key in old.parts:
@@ -54,7 +54,7 @@ def _removed_by(schema: Schema, stored: Schema) -> set[tuple[Schema, str]]:
 
 
 def combined_schema(new: Schema, old: Schema, distinct_names: DistinctNames) -> Schema:
-    """Return the shape of a value that was written as `new` over one of the shape `old`: it has the fields of both."""
+    """Return the schema of a value that was written as `new` over one of `old`: it has the fields of both."""
     made: dict[tuple[Schema, Schema], Schema] = {}  # for the types that contain themselves
 
     def combine(new: Schema, old: Schema) -> Schema:
@@ -122,9 +122,9 @@ def _continues(old: Schema, new: Schema, distinct_names: DistinctNames) -> bool:
 
 
 def _may_keep(old: Schema, new: Schema, distinct_names: DistinctNames) -> bool:
-    """Whether `Merging.merge` can do anything but return the written value, for any values of these shapes.
+    """Whether `Merging.merge` can do anything but return the written value, for any values of these schemas.
 
-    It follows the branches of that method on the shapes alone, so that a merge can skip the parts that have not
+    It follows the branches of that method on the schemas alone, so that a merge can skip the parts that have not
     changed.
     """
     pairs = [(old, new)]
@@ -150,10 +150,12 @@ def _may_keep(old: Schema, new: Schema, distinct_names: DistinctNames) -> bool:
 
 
 class Merging:
-    """Its methods take a stored and a written value as builtin types, each with its shape.
+    """Merges a written value with the stored one that it replaces.
 
-    If nothing has to stay, those for records return the written value itself, and no copy. A caller that gets it
-    back, as it tests with `is`, has nothing to do.
+    The methods take both values as builtin types, each with its schema.
+
+    If nothing has to stay, those for records return the written value itself, and no copy. A caller that gets it back,
+    as it tests with `is`, has nothing to do.
     """
 
     def __init__(
@@ -164,17 +166,19 @@ class Merging:
         With `keeps_defaults`, a field also stays if it has its default, since a later build may declare another one.
         That is so from the type gate on.
         """
-        self._distinct_names, self._removed, self._keeps_defaults = distinct_names, removed, keeps_defaults
+        self._distinct_names = distinct_names
+        self._removed = removed
+        self._keeps_defaults = keeps_defaults
         self._without_defaults = Merging(distinct_names, removed) if keeps_defaults else self
         """Keeps only the fields whose loss is a reason to refuse a write."""
         self._translations: dict[tuple[Schema, Schema], Translation] = {}
         self._may_keep = functools.cache(functools.partial(_may_keep, distinct_names=distinct_names))
         self._last_kept_field = ""
-        """Its name, for the message of a refusal."""
+        """The name of the field that was kept last, for the message of a refusal."""
 
     def merge(self, stored: Any, old: Schema, written: Any, new: Schema) -> Any:
         """Return `written` with the stored fields that its writer lacks. Raises `Misfit` if their place is unclear."""
-        # Only behind the type gate: format 6 visits every part, and refuses the write if it cannot translate one.
+        # Only once the type gate is open: format 6 visits every part, and refuses the write if it cannot translate one.
         if self._keeps_defaults and not self._may_keep(old, new):
             return written
         if "union" in (old.kind, new.kind):
@@ -206,7 +210,7 @@ class Merging:
         return written if merged is unlabelled else merged
 
     def _as_read(self, value: Any, old: Schema, new: Schema) -> Any:
-        """Return a value of the shape `old` as a reader with the shape `new` gets it, in a comparable form."""
+        """Return a value of the schema `old` as a reader with the schema `new` gets it, in a comparable form."""
         if (old, new) not in self._translations:
             self._translations[old, new] = Translation(old, new, self._distinct_names, Mode.CANONICAL | Mode.LENIENT)
         return self._translations[old, new].convert(value)
@@ -234,7 +238,7 @@ class Merging:
         if new.kind == "row":
             # It is stored by positions, so all fields before a kept one must be present, and in their order.
             left_out = fields_in(new, self._as_read(stored, old, new)) if "is_partial" in new.traits else {}
-            further = {  # even the removed ones, which hold the positions of those behind them
+            further = {  # even the removed ones, which hold the positions of those after them
                 _key_to_keep_under(key, old, new): stored_fields[key]
                 for key in old.parts
                 if key in stored_fields and key not in keys
@@ -248,7 +252,7 @@ class Merging:
     ) -> dict[str, Any]:
         """Return what to add to the written record for one stored field that its writer does not know: it, or nothing.
 
-        `new_key` is the field's key in `new`. That has it only if a client of a former release has left it out.
+        `new_key` is the field's key in `new`. That has it only if a client of an earlier release has left it out.
         """
         kept_key = key if new_key is not None else _key_to_keep_under(key, old, new)
         has_place = new_key is not None or kept_key not in new.parts
@@ -257,7 +261,7 @@ class Merging:
             return {}
         self._last_kept_field = f"{old}.{key.removesuffix(KEPT_SUFFIX)}"
         if new_key is not None:
-            # It gets the writer's shape, and itself keeps the inner fields that this shape lacks.
+            # It gets the writer's schema, and itself keeps the inner fields that this schema lacks.
             translated = self._as_read(item, old.parts[key], new.parts[new_key])
             return {new_key: self.merge(item, old.parts[key], translated, new.parts[new_key])}
         if not has_place:
@@ -288,7 +292,7 @@ class Merging:
         return merged if has_kept else written
 
     def _merge_list(self, stored: Any, old: Schema, written: Any, new: Schema) -> list[Any]:
-        """Merge the items of two lists. `old` and `new` are the shapes of the items. Raises `BlockedEdit`.
+        """Merge the items of two lists. `old` and `new` are the schemas of the items. Raises `BlockedEdit`.
 
         Items have no keys, and an edit may have moved them. So an item keeps its unknown fields only if the writer has
         left it exactly as it has read it.
@@ -296,7 +300,7 @@ class Merging:
         if not written or not any(part.name for part in old.walk()):  # all were removed, or none has fields
             return [*written]
         encode = encoder()
-        # The shape of a former release's client is not known. It is taken to know the fields that it has written.
+        # The schema of an earlier release's client is not known. It is taken to know the fields that it has written.
         has_unknown_writer = any("is_partial" in part.traits for part in new.walk())
         known_keys = _all_keys_in(written) if has_unknown_writer else None
 
@@ -304,30 +308,30 @@ class Merging:
             read = self._as_read(item, schema, new)
             return read if known_keys is None else _with_only(known_keys, read)
 
-        # Stored items that the writer cannot tell apart are twins.
-        twins_by_look = defaultdict[bytes, list[Any]](list)
+        # Stored items that the writer cannot tell apart are lookalikes.
+        lookalikes_by_reading = defaultdict[bytes, list[Any]](list)
         for item in stored:
-            twins_by_look[encode(as_writer_reads(item, old))].append(item)
+            lookalikes_by_reading[encode(as_writer_reads(item, old))].append(item)
 
         merged, matched_counts, has_new_items = list[Any](), Counter[bytes](), False
         for item in written:
-            look = encode(as_writer_reads(item, new))
-            if matched_counts[look] < len(twins_by_look[look]):
-                merged.append(self.merge(twins_by_look[look][matched_counts[look]], old, item, new))
-                matched_counts[look] += 1
+            reading = encode(as_writer_reads(item, new))
+            if matched_counts[reading] < len(lookalikes_by_reading[reading]):
+                merged.append(self.merge(lookalikes_by_reading[reading][matched_counts[reading]], old, item, new))
+                matched_counts[reading] += 1
             else:
                 merged.append(item)
                 has_new_items = True
 
         # A stored item without a match was removed, and its fields may go. But a new item may be an edit of it, and of
-        # twins it is not known which one was removed. In these two cases, no field may be at stake.
-        for look, twins in twins_by_look.items():
-            if matched_counts[look] == len(twins):
+        # lookalikes it is not known which one was removed. In these two cases, no field may be at stake.
+        for reading, lookalikes in lookalikes_by_reading.items():
+            if matched_counts[reading] == len(lookalikes):
                 continue
-            for item in twins:
+            for item in lookalikes:
                 read = as_writer_reads(item, old)
                 has_unknown_fields = self._without_defaults.merge(item, old, read, new) is not read
-                if has_unknown_fields and (has_new_items or matched_counts[look]):
+                if has_unknown_fields and (has_new_items or matched_counts[reading]):
                     raise BlockedEdit(self._without_defaults._last_kept_field)
         return merged
 
@@ -336,7 +340,7 @@ class EditingEveryItem(Merging):
     """Tries what would happen if a writer changed every item of every list."""
 
     def check(self, stored: Any, old: Schema, new: Schema) -> None:
-        """Raises `BlockedEdit`."""
+        """Raise `BlockedEdit` if a writer with the schema `new` could not edit the lists in this stored value."""
         self.merge(stored, old, self._as_read(stored, old, new), new)
 
     def _merge_list(self, stored: Any, old: Schema, written: Any, new: Schema) -> list[Any]:
@@ -350,17 +354,17 @@ class EditingEveryItem(Merging):
 def _is_unknown_to_writer(key: str, old: Schema, new_key: str | None, new: Schema) -> bool:
     """Whether a written record lacks the stored field `key` because its writer does not know it, and not on purpose.
 
-    `new_key` is the field's key in the writer's shape `new`, if that has the field.
+    `new_key` is the field's key in the writer's schema `new`, if that has the field.
     """
     if new_key is not None:
         # A writer's own encoding may omit a field: a Struct its defaults, and any record a default that cannot be
-        # encoded, such as `UNSET`. Otherwise only the partial value of a former release's client lacks one.
+        # encoded, such as `UNSET`. Otherwise only the partial value of an earlier release's client lacks one.
         has_default_without_encoding = new.traits.get("defaults", {}).get(new_key, b"") is None
         may_omit = "defaults" in new.detail or has_default_without_encoding
         return "is_partial" in new.traits and not may_omit
     if key in old.parts:
         return True
-    # Neither shape has it, so it is an extra field of a model. A writer whose model has extra fields too has read it.
+    # Neither schema has it, so it is an extra field of a model. A writer whose model has extra fields too has read it.
     is_extra = old.traits.get("unknown") == "kept" and key not in (TAG, UNSET_KEY, *new.parts)
     return is_extra and new.kind == "record" and new.traits.get("unknown") != "kept"
 

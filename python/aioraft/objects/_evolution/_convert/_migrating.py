@@ -1,4 +1,7 @@
-"""`Migrating`: the `Translation` of a reader, which has the application's migrations, unlike a replica."""
+"""`Migrating`: translates a stored value for a reader, and runs the application's migrations, which replicas lack.
+
+An *old field* is a stored field that this build's record no longer has under that name.
+"""
 
 from __future__ import annotations
 
@@ -12,23 +15,24 @@ from ...._binding._codec._schemas import TAG, UNSET_KEY, Origin, Schema, schema_
 from ...._binding._codec._values import builtin
 from .._describe._encoding import schema_digest
 from .._describe._error_hints import Place, change_message, missing_migration_message, remedy_for
-from .._describe._field_identity import former_names, matching_keys
+from .._describe._field_identity import matching_keys, previous_names
 from .._describe._migrations import TypeChanged, base_with_migration, retired
 from .._describe._pairing import counterpart, moved_members, paired_parts, present_form
 from ._migration_call import MigrationCall
 from ._migration_runner import MigrationRunner
-from ._removed_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields, with_present_keys
+from ._removed_fields import unlist_old_fields, with_fields_of_subclass, with_old_fields, with_present_keys
 from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation, values_of
 from ._values import Converter, fields_in, is_map, over_records, without
 
 
 class Migrating(Translation):
-    """A migration gets a value as the last build before it has declared it, with its inner types as they are today.
+    """A `Translation` that also runs migrations.
 
-    Those still find the stored fields that they have lost since: see `_removed_fields`.
+    A migration gets a value as the last build before it has declared it, with its inner types as they are in this
+    build. Those inner records still find the stored fields that they have lost since: see `_removed_fields`.
     """
 
-    is_trial = False
+    is_dry_run = False
 
     def __init__(
         self,
@@ -44,23 +48,23 @@ class Migrating(Translation):
         """
         self._local_parts = local_parts
         self._named = {part.name: part for part in local_parts if part.name}
-        self._runner = MigrationRunner(is_trial=self.is_trial)
+        self._runner = MigrationRunner(is_dry_run=self.is_dry_run)
         self.narrowings: list[str] = []
         """The changes that some values of `old` do not survive, and for which a migration is the remedy. A queue is
         refused for these, because its stored jobs do not show which values other members will still write."""
         super().__init__(old, new, distinct_names, mode)
 
     def _between(self, old: Schema, new: Schema) -> Translation:
-        """As in `Translation`, with the migrations. It converts defaults and former fields, which no mode is about."""
+        """Return a `Migrating` for two other schemas. It converts defaults and old fields, to which no mode applies."""
         return type(self)(old, new, self._distinct_names, self._local_parts)
 
     def _left_to_reader(self, problem: str, place: Place) -> Converter:
-        """This is the reader. Its decoder gets the value next, and judges it."""
+        """Pass the value on unchanged: this is the reader, whose decoder gets the value next and checks it."""
         self.may_fail = True
         return unchanged
 
     def _plan_scalar(self, old: Schema, new: Schema, place: Place) -> Converter:
-        """As in `Translation`, and record in `narrowings` if the type takes fewer values now."""
+        """Plan for a type without parts, and record in `narrowings` if the type takes fewer values now."""
         moved = moved_members(old, new) if old.kind == new.kind == "enum" else None
         old_values = values_of(old)  # empty unless it was an enum or literal too
         if moved is not None:
@@ -73,42 +77,42 @@ class Migrating(Translation):
         return super()._plan_scalar(old, new, place)
 
     def _plan_member(self, old_union: Schema, old: Schema, new_union: Schema, place: Place) -> Converter:
-        """As in `Translation`, and record in `narrowings` if the union has lost this member."""
+        """Plan for one member of a union, and record in `narrowings` if the union has lost that member."""
         # A record does not count, or it could never leave the union of a queue: no migration can stand in for it.
         if counterpart(old_union, old, new_union) is None and not old.is_record:
             self.narrowings.append(change_message(old_union, new_union, place))
         return super()._plan_member(old_union, old, new_union, place)
 
     def _plan_record(self, old: Schema, new: Schema) -> Converter:
-        """As in `Translation`. The result also finds its former fields, in case an outer migration asks for them."""
+        """Plan for two records. The result also finds its old fields, in case an outer migration asks for them."""
         translate = super()._plan_record(old, new)
         keys = matching_keys(old, new)
         lost = {key: self._plan_lost_field(part) for key, part in old.parts.items() if key not in keys}
-        present_keys = {name: key for key in new.parts for name in former_names(new, key)} | keys
+        present_keys = {name: key for key in new.parts for name in previous_names(new, key)} | keys
         renamed: dict[str, Any] = {name: key for name, key in present_keys.items() if name not in new.parts}
         has_extra_fields = old.traits.get("unknown") == "kept"
         if new.kind != "record" or not (lost or renamed or has_extra_fields):  # a row is a list, and has no names
             return translate
 
-        def translate_with_former_fields(value: Any) -> Any:
+        def translate_with_old_fields(value: Any) -> Any:
             stored, result = fields_in(old, value), translate(value)
-            former_fields: dict[str, Any] = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra_fields else {}
+            old_fields: dict[str, Any] = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra_fields else {}
             for key in lost.keys() & stored:
                 first_key = old.origins[key].first_key
                 # The migration may have been written before or after the field was renamed.
-                former_fields[key] = former_fields[first_key] = lost[key](stored[key])
+                old_fields[key] = old_fields[first_key] = lost[key](stored[key])
                 is_name_reused = key in new.parts and new.field_history.excludes(key, first_key)
                 if is_name_reused:
                     # The new field of that name hides it. So it also gets a key that no field can have, under which
-                    # `MigrationCall.with_former_meanings` looks for it.
-                    former_fields[first_key + KEPT_SUFFIX] = former_fields[key]
-            # A renamed field is found under its former names too. The record remembers which field each of these stands
-            # for, so that an edit under the former name reaches today's field.
+                    # `MigrationCall.with_old_meanings` looks for it.
+                    old_fields[first_key + KEPT_SUFFIX] = old_fields[key]
+            # A renamed field is found under its previous names too. The record remembers which field each of these
+            # stands for, so that an edit under the previous name reaches today's field.
             successors = {name: key for name, key in renamed.items() if key in result}
-            former_fields |= {name: result[key] for name, key in successors.items()}
-            return with_former_fields(result, former_fields, successors)
+            old_fields |= {name: result[key] for name, key in successors.items()}
+            return with_old_fields(result, old_fields, successors)
 
-        return translate_with_former_fields
+        return translate_with_old_fields
 
     def _plan_lost_field(self, old: Schema) -> Converter:
         """Plan for a field that today's record lacks. A migration may move it, so it gets today's form too."""
@@ -128,12 +132,12 @@ class Migrating(Translation):
 
     def _plan_migration(self, old: Schema, new: Schema, place: Place) -> Converter:
         """Plan for a type whose stored version is older: bring a value into the first migration's form, and run all."""
-        # A shape that this build has no type for is its own stand-in. It has no functions, and so is refused below.
+        # A schema that this build has no type for is its own stand-in. It has no functions, and so is refused below.
         local = self._local_parts.get(new, new)
         for version in range(old.version, new.version):
             if local.migrations.get(version + 1, retired) is retired:  # the function is missing, or was given up
                 message = missing_migration_message(new, version)
-                self.refusals.append(message)  # for those who judge the shapes before there is a value
+                self.refusals.append(message)  # for callers that check the schemas before there is a value
                 return self._refusing(message, place)  # fails each read of such a value
         self.may_fail = True  # a migration may raise
 
@@ -174,14 +178,14 @@ class Migrating(Translation):
         return copy
 
 
-class TrialMigrating(Migrating):
-    """For a new build, which may still be refused: every error of a migration about a stored value counts."""
+class DryRunMigrating(Migrating):
+    """Migrates for a new build, which may still be refused: every error of a migration about a value counts."""
 
-    is_trial = True
+    is_dry_run = True
 
 
 class _MigrationChain:
-    """Runs the migrations of one type in turn, from the version of the stored shape `old` to that of today's `new`."""
+    """Runs the migrations of one type in turn, from the version of the stored schema `old` to that of today's `new`."""
 
     def __init__(
         self,
@@ -194,18 +198,23 @@ class _MigrationChain:
         *,
         is_outermost: bool,
     ) -> None:
-        """`expected` is the shape of the first migration's argument, and `local` this build's type for `new`.
+        """`expected` is the schema of the first migration's argument, and `local` this build's type for `new`.
 
-        `last_schemas` lacks the versions that the cluster has skipped. `is_outermost`: no type with a migration contains
-        this one, so no other migration gets the result.
+        `last_schemas` lacks the versions that the cluster has skipped. `is_outermost`: no type with a migration
+        contains this one, so no other migration gets the result.
         """
-        self._runner, self._old, self._expected, self._new, self._local = runner, old, expected, new, local
-        self._last_schemas, self._is_outermost = last_schemas, is_outermost
+        self._runner = runner
+        self._old = old
+        self._expected = expected
+        self._new = new
+        self._local = local
+        self._last_schemas = last_schemas
+        self._is_outermost = is_outermost
         self._versions = range(old.version, new.version)
         self._bases = {version: base_with_migration(local.cls, version + 1) for version in self._versions}
 
         parts = [*new.walk()]
-        self._has_renames = any(former_names(part, key) for part in parts for key in part.origins)
+        self._has_renames = any(previous_names(part, key) for part in parts for key in part.origins)
         self._has_reused_names = any(
             part.parts.keys() & (part.field_history.removed | part.field_history.rename_targets)
             for part in parts
@@ -215,7 +224,7 @@ class _MigrationChain:
 
     def run(self, value: Any) -> Any:
         """Return a value in today's version. Raises `TypeChanged`."""
-        earlier_fields, former_keys = dict[str, Any](), set[str]()
+        earlier_fields, old_field_keys = dict[str, Any](), set[str]()
         for version in self._versions:
             previous = self._last_schemas.get(version, self._old)
             is_record = is_map(value) and previous.kind == "record"
@@ -225,20 +234,20 @@ class _MigrationChain:
             is_exact = version in self._last_schemas or version == self._old.version
             call = MigrationCall(value, previous, is_previous_exact=is_exact)
             value = self._run_one(call, version, value if is_record else None)
-            former_keys |= call.former_keys
+            old_field_keys |= call.old_field_keys
 
-        # This walk gives renamed fields their present keys, and takes former fields out. Most decoders drop unknown
+        # This walk gives renamed fields their present keys, and takes old fields out. Most decoders drop unknown
         # keys by themselves, so the latter alone rarely calls for it.
-        if self._has_renames or (former_keys and (self._minds_unknown_fields or not self._is_outermost)):
-            value = over_records(value, self._new, functools.partial(unlist_former_fields, former_keys), former_keys)
+        if self._has_renames or (old_field_keys and (self._minds_unknown_fields or not self._is_outermost)):
+            value = over_records(value, self._new, functools.partial(unlist_old_fields, old_field_keys), old_field_keys)
         if self._is_outermost or self._new.kind != "record":
             return value
         # The migration of an outer type may still ask for a field that these migrations have replaced.
         replaced = without(earlier_fields, *self._new.parts)
-        return with_former_fields(value, replaced, dict.fromkeys(replaced))
+        return with_old_fields(value, replaced, dict.fromkeys(replaced))
 
     def _run_one(self, call: MigrationCall, version: int, argument: Any) -> Any:
-        """Run the migration from `version` to the next, and give its result the last shape of that next version.
+        """Run the migration from `version` to the next, and give its result the last schema of that next version.
 
         `argument` has the fields that the function gets. It is None if the type was no record in `version`.
         """
@@ -246,8 +255,8 @@ class _MigrationChain:
         is_last = self._is_outermost and version == self._versions[-1]
         result = self._runner.run_for_type(call, self._local, version, is_last=is_last)
 
-        # If an inner record has given a name to another field since, the function means the former field.
-        second_call = call.with_former_meanings() if self._has_reused_names else None
+        # If an inner record has given a name to another field since, the function means the old field.
+        second_call = call.with_old_meanings() if self._has_reused_names else None
         if second_call is not None:
             second_result = self._runner.run_for_type(second_call, self._local, version, is_last=False)
             result = call.with_present_meanings(second_result, result, next_schema)
@@ -263,13 +272,13 @@ class _MigrationChain:
         if version + 1 not in self._last_schemas:  # the cluster has skipped that version, so its fields are not known
             return result
         if TAG not in result:  # an instance, which has a tag, has only the fields of today's class
-            for key in _keys_of_former_fields(result, given_fields, self._expected, next_schema):
+            for key in _keys_of_old_fields(result, given_fields, self._expected, next_schema):
                 del result[key]
         return _with_later_fields(result, next_schema)
 
 
 def _last_schema_of_each_version(new: Schema) -> dict[int, Schema]:
-    """Return the last shape that a type has had in each version that the cluster has run, up to today's `new`."""
+    """Return the last schema that a type has had in each version that the cluster has run, up to today's `new`."""
     last_schemas = {new.version: new}
     later = new
     while later.before_migration is not None and later.before_migration.version < later.version:
@@ -299,10 +308,10 @@ def _with_declared_additions(earlier: Schema, later: Schema) -> Schema:
 
 
 def _with_stray_fields(previous: Schema, stored: Schema, new: Schema) -> Schema:
-    """Return the shape of a migration's argument: `previous`, the last before it, with further fields of `stored`.
+    """Return the schema of a migration's argument: `previous`, the last before it, with further fields of `stored`.
 
     Those are the fields of a client, or of a release that was rolled back. A field that `previous` has dropped stays
-    out, unless today's shape `new` has it again.
+    out, unless today's schema `new` has it again.
     """
     if not previous.kind == stored.kind == "record":
         return previous
@@ -337,7 +346,7 @@ def _left_to_class_defaults(instance: Any, argument: Any, local: Schema, record:
         # The instance of a base class lacks the fields of the subclass.
         if field.key not in record.field_history.added or not field.default or not hasattr(instance, field.name):
             continue
-        if not argument.keys().isdisjoint((field.key, *former_names(record, field.key))):
+        if not argument.keys().isdisjoint((field.key, *previous_names(record, field.key))):
             continue  # the stored value has had the field, so the function's result counts
         if fields_set is None:
             is_unset = getattr(instance, field.name) == field.default()
@@ -348,17 +357,17 @@ def _left_to_class_defaults(instance: Any, argument: Any, local: Schema, record:
     return found
 
 
-def _keys_of_former_fields(result: Any, argument: Any, expected: Schema, record: Schema) -> set[str]:
-    """Return the keys in a migration's result that stand for former fields, whose names `record` has given to others.
+def _keys_of_old_fields(result: Any, argument: Any, expected: Schema, record: Schema) -> set[str]:
+    """Return the keys in a migration's result that stand for old fields, whose names `record` has given to others.
 
-    `expected` is the shape of `argument`. The new fields must not get these values. A field is a pair here, of its key
+    `expected` is the schema of `argument`. The new fields must not get these values. A field is a pair here, of its key
     and its first key, and `excludes` says whether a `removed` or a `rename` declares it to be none of `record`'s.
     """
     history = record.field_history
     if not (history.removed or history.rename_targets):  # only these two declarations free a name
         return set()
     listed = result.keys() & record.parts.keys()
-    # A former field is one that `record` has lost after the migration, or one that the function has merely passed on.
+    # An old field is one that `record` has lost after the migration, or one that the function has merely passed on.
     passed_on = {
         (key, origin.first_key)
         for key, origin in expected.origins.items()

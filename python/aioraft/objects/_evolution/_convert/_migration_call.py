@@ -1,7 +1,7 @@
 """`MigrationCall`: builds the argument of one migration for one value, and carries the result on to the next one.
 
 The function was written for the *previous* build: the last one before the migration. Its inner records may have lost
-fields since, and each such former field is in one of two states:
+fields since, and each such old field is in one of two states:
 
 - *Listed*: it was removed. The function sees it as an ordinary key, also in a loop or a copy.
 - *Hidden*: it was renamed, or an inner migration has replaced it. The function finds it by its name only, because a
@@ -17,7 +17,7 @@ from ...._binding._codec._lowering import encoder
 from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin
 from .._describe._migrations import TypeChanged
-from ._removed_fields import deep_copy, former_fields_of, successors_of, with_former_fields
+from ._removed_fields import deep_copy, old_fields_of, successors_of, with_old_fields
 from ._translation import KEPT_SUFFIX
 from ._values import is_map, over_records
 
@@ -25,16 +25,20 @@ _UNKNOWN: Final = Schema("Any")
 
 
 class MigrationCall:
+    """One call of one migration function, for one value."""
+
     def __init__(
         self, value: Any, previous: Schema = _UNKNOWN, *, is_previous_exact: bool = True, lists_hidden: bool = False
     ) -> None:
-        """`previous` is the value's shape in the previous build.
+        """`previous` is the value's schema in the previous build.
 
-        If the cluster has skipped that build, it is an earlier shape, and not `is_previous_exact`: which fields the
+        If the cluster has skipped that build, it is an earlier schema, and not `is_previous_exact`: which fields the
         function expects is not known then.
         """
-        self._value, self._previous = value, previous
-        self._is_previous_exact, self._lists_hidden = is_previous_exact, lists_hidden
+        self._value = value
+        self._previous = previous
+        self._is_previous_exact = is_previous_exact
+        self._lists_hidden = lists_hidden
         self._hidden_values: dict[str, list[Any]] = {}
         """Copies of the values that each hidden key has had, in any record."""
         self._successors: dict[frozenset[str], dict[str, str | None]] = {}
@@ -44,8 +48,8 @@ class MigrationCall:
         """For each field that an inner migration has replaced: its key, the value that the function got, and a copy."""
         self._reused_keys: dict[str, set[str]] = {}
         """The keys that stand for another field than in the previous build, by the name of their record."""
-        self.former_keys: set[str] = set()
-        """The keys of all former fields that the argument has had, listed or hidden."""
+        self.old_field_keys: set[str] = set()
+        """The keys of all old fields that the argument has had, listed or hidden."""
         self.returned: Any = None
         """The function's result, before it is encoded."""
         self.error_with_removed_fields: Exception | None = None
@@ -54,15 +58,16 @@ class MigrationCall:
     # Calling the function
 
     def call(self, function: Callable[[Any], Any]) -> Any:
+        """Call the migration with this call's argument, and return its result, which is also kept in `returned`."""
         self.returned = self._call_with_fallbacks(function)
         return self.returned
 
     def _call_with_fallbacks(self, function: Callable[[Any], Any]) -> Any:
         """Call the function with the removed fields listed. If it raises, try two other forms of its argument."""
         try:
-            return function(over_records(deep_copy(self._value), self._previous, self._add_former_fields))
+            return function(over_records(deep_copy(self._value), self._previous, self._add_old_fields))
         except Exception as error:
-            if not self.former_keys:  # the other forms would be the same
+            if not self.old_field_keys:  # the other forms would be the same
                 raise
             self.error_with_removed_fields = error
         try:
@@ -79,7 +84,7 @@ class MigrationCall:
     def error_in_disguise(
         self, function: Callable[[Any], Any], disguise: Callable[[str, Any], tuple[str, Any]]
     ) -> Exception | None:
-        """Return what the function raises if `disguise` has replaced the key and value of each listed former field.
+        """Return what the function raises if `disguise` has replaced the key and value of each listed old field.
 
         The function still finds the real fields by their names. This call's own state does not change.
         """
@@ -89,7 +94,7 @@ class MigrationCall:
 
         def add_disguised_fields(fields: Any, record: Schema) -> Any:
             present_keys = {*fields}
-            experiment._add_former_fields(fields, record)
+            experiment._add_old_fields(fields, record)
             for key in [key for key in fields if key not in present_keys]:
                 new_key, value = disguise(key, dict[str, Any].pop(fields, key))  # its own `pop` would forget the field
                 fields[new_key] = value
@@ -102,10 +107,10 @@ class MigrationCall:
             return error
         return None
 
-    def _add_former_fields(self, fields: Any, record: Schema) -> Any:
+    def _add_old_fields(self, fields: Any, record: Schema) -> Any:
         """Give one record of the argument the fields that it had as `record`, in the previous build. Works in place."""
         listed = fields.keys()
-        former_fields, successors = former_fields_of(fields), successors_of(fields)
+        old_fields, successors = old_fields_of(fields), successors_of(fields)
         hidden = dict[str, str | None]()
         for key, (first_key, default, _) in record.origins.items():
             if key in listed:
@@ -114,25 +119,25 @@ class MigrationCall:
                 # The skipped build may have removed this field already. A renamed or replaced one stays hidden, and so
                 # does no harm.
                 continue
-            self.former_keys.add(key)
-            stored_key = key if key in former_fields else first_key  # the value may be older than a rename
-            if stored_key not in former_fields:
+            self.old_field_keys.add(key)
+            stored_key = key if key in old_fields else first_key  # the value may be older than a rename
+            if stored_key not in old_fields:
                 # The value is older than the field, and the previous build has read its default. If the class computes
                 # missing fields in a hook, the default is not what that build has read.
                 if default is not None and not record.traits.get("derives"):
                     fields[key] = builtin(default)
             elif stored_key not in successors:
-                fields[key] = deep_copy(former_fields[stored_key])
+                fields[key] = deep_copy(old_fields[stored_key])
             else:
-                hidden[key], former_fields[key] = successors[stored_key], former_fields[stored_key]
-                copy = deep_copy(former_fields[key])
+                hidden[key], old_fields[key] = successors[stored_key], old_fields[stored_key]
+                copy = deep_copy(old_fields[key])
                 self._hidden_values.setdefault(key, []).append(copy)
                 if hidden[key] is None:
-                    self._replaced.append((key, former_fields[key], copy))
+                    self._replaced.append((key, old_fields[key], copy))
         if hidden:
-            self._successors.setdefault(frozenset(listed - self.former_keys), {}).update(hidden)
+            self._successors.setdefault(frozenset(listed - self.old_field_keys), {}).update(hidden)
             if self._lists_hidden:
-                fields.update({key: former_fields[key] for key in hidden})
+                fields.update({key: old_fields[key] for key in hidden})
         return fields
 
     # Hidden fields that the function moves by copying their record, as `{**old, **old["address"]}` does
@@ -147,7 +152,7 @@ class MigrationCall:
         """Give this call's `result` the hidden values that only the second call has found. Works in place.
 
         All else in the second result is ignored, because a loop has met those values twice. Only the outermost record
-        may gain keys: in an inner one, a hidden key is just that record's own former field.
+        may gain keys: in an inner one, a hidden key is just that record's own old field.
         """
         if result.__class__ is second_result.__class__ is list:
             for item, second_item in zip(result, second_result, strict=False):
@@ -169,10 +174,10 @@ class MigrationCall:
 
     # A name that an inner record has given to another field since the previous build
 
-    def with_former_meanings(self) -> MigrationCall | None:
-        """Return a second call, in which such a name has its former field's value. None if there is no such name."""
+    def with_old_meanings(self) -> MigrationCall | None:
+        """Return a second call, in which such a name has its old field's value. None if there is no such name."""
 
-        def restore_former_fields(fields: Any, record: Schema) -> Any:
+        def restore_old_fields(fields: Any, record: Schema) -> Any:
             for key, origin in record.origins.items():
                 kept_key = origin.first_key + KEPT_SUFFIX  # where `Migrating` has put the field that lost its name
                 if kept_key in fields:
@@ -180,7 +185,7 @@ class MigrationCall:
                     self._reused_keys.setdefault(record.name, set()).add(key)
             return fields
 
-        value = over_records(deep_copy(self._value), self._previous, restore_former_fields)
+        value = over_records(deep_copy(self._value), self._previous, restore_old_fields)
         if not self._reused_keys:
             return None
         return MigrationCall(value, self._previous, is_previous_exact=self._is_previous_exact)
@@ -198,17 +203,17 @@ class MigrationCall:
                 found.extend((fields, key) for key in self._reused_keys.get(record.name, ()))
                 return fields
 
-            over_records(value, schema, collect, self.former_keys)
+            over_records(value, schema, collect, self.old_field_keys)
             return found
 
-        former, present = reused_fields_in(second_result), reused_fields_in(result)
-        if len(former) != len(present):
+        previous, present = reused_fields_in(second_result), reused_fields_in(result)
+        if len(previous) != len(present):
             raise TypeChanged(
                 f"a migration of {self._previous} depends on a former field of {min(self._reused_keys)}, whose name is "
                 "used again: call rewrite() in the former build, or use another name"
             )
-        for (fields, key), (present_fields, _) in zip(former, present, strict=True):
-            if key in present_fields.keys():  # noqa: SIM118 (`in` also finds the former fields)
+        for (fields, key), (present_fields, _) in zip(previous, present, strict=True):
+            if key in present_fields.keys():  # noqa: SIM118 (`in` also finds the old fields)
                 fields[key] = present_fields[key]
             else:
                 fields.pop(key, None)
@@ -231,7 +236,7 @@ class MigrationCall:
         return self._carry_over(result, self._value)
 
     def _carry_over(self, after: Any, before: Any) -> Any:
-        """Return `after`, a part of the result, with the former fields that `before` had at that place of the argument.
+        """Return `after`, a part of the result, with the old fields that `before` had at that place of the argument.
 
         Encoding the result has dropped them, and a later migration may still need them.
         """
@@ -247,20 +252,20 @@ class MigrationCall:
         is_outermost = before is self._value
         successors = {} if is_outermost else self._apply_edits_of_hidden_fields(after)
         if not (is_map(before) and (is_outermost or self._agree(before, after))):
-            before = {}  # it may be another record, which must not get this one's former fields
+            before = {}  # it may be another record, which must not get this one's old fields
         after = {key: self._carry_over(item, before.get(key)) for key, item in after.items()}
-        renamed = {former_key: key for former_key, key in successors.items() if key in after}
-        former_fields = former_fields_of(before) | {former_key: after[key] for former_key, key in renamed.items()}
-        return with_former_fields(after, former_fields, successors_of(before) | renamed)
+        renamed = {previous_key: key for previous_key, key in successors.items() if key in after}
+        old_fields = old_fields_of(before) | {previous_key: after[key] for previous_key, key in renamed.items()}
+        return with_old_fields(after, old_fields, successors_of(before) | renamed)
 
     def _apply_edits_of_hidden_fields(self, record: Any) -> dict[str, str | None]:
-        """Move what the function has written under a former name in one record of its result to the present name.
+        """Move what the function has written under a previous name in one record of its result to the present name.
 
         Works in place, and returns the successors of that record's hidden fields. Raises `TypeChanged`.
         """
-        present_keys = record.keys() - self.former_keys
+        present_keys = record.keys() - self.old_field_keys
         successors = next(
-            (found for keys, found in self._successors.items() if keys - self.former_keys == present_keys),
+            (found for keys, found in self._successors.items() if keys - self.old_field_keys == present_keys),
             dict[str, Any](),
         )
         for key in successors.keys() & record.keys():
@@ -284,9 +289,9 @@ class MigrationCall:
         return not any(self._is_changed(before[key], after[key]) for key in before.keys() & after.keys())
 
     def _is_changed(self, before: Any, after: Any) -> bool:
-        """Whether two values differ in more than the former fields that this call has listed in them."""
+        """Whether two values differ in more than the old fields that this call has listed in them."""
         if is_map(before) and is_map(after):
-            has_other_keys = bool((before.keys() ^ after.keys()) - self.former_keys)
+            has_other_keys = bool((before.keys() ^ after.keys()) - self.old_field_keys)
             return has_other_keys or not self._agree(before, after)
         if before.__class__ is after.__class__ is list:
             return len(before) != len(after) or any(map(self._is_changed, before, after))

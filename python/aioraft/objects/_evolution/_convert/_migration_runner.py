@@ -19,23 +19,25 @@ from ...._binding._state_machine import LOCAL_ERRORS
 from .._describe._error_hints import missing_migration_message
 from .._describe._migrations import TypeChanged
 from ._migration_call import MigrationCall
-from ._removed_field_errors import context_of, merely_rejects_fields
+from ._removed_field_errors import error_location, merely_rejects_fields
 from ._values import is_map
 
 _PACKAGE_FOLDER: Final = Path(__file__).parents[3]
 
 
 class MigrationRunner:
-    def __init__(self, *, is_trial: bool = False) -> None:
-        """`is_trial`: the build is new, and may still be refused."""
-        self._is_trial = is_trial
+    """Runs migrations, and checks once for each function that it is deterministic."""
+
+    def __init__(self, *, is_dry_run: bool = False) -> None:
+        """`is_dry_run`: the build is new, and may still be refused."""
+        self._is_dry_run = is_dry_run
         self._checked_errors: set[Hashable] = set()
-        """The sites of the errors that `_check_error_with_removed_fields` has let pass."""
+        """The `error_location` of each error that `_check_error_with_removed_fields` has let pass."""
         self._repeatable: set[Callable[[Any], Any]] = set()
         """The functions that have given the same result twice for their first value."""
 
     def run_for_type(self, call: MigrationCall, local: Schema, version: int, *, is_last: bool) -> Any:
-        """As `run`, for one of this build's types."""
+        """Call `run` with the name and the migrations of `local`, one of this build's types."""
         return self.run(call, local.name, local.migrations, version, has_secrets=local.has_secrets, is_last=is_last)
 
     def run(
@@ -76,25 +78,25 @@ class MigrationRunner:
     def _check_error_with_removed_fields(
         self, call: MigrationCall, function: Callable[[Any], Any], subject: str
     ) -> None:
-        """Raise `TypeChanged` in a trial if a migration has succeeded only because it was given less data.
+        """Raise `TypeChanged` in a dry run if a migration has succeeded only because it was given less data.
 
         An accepted build must go on reading what it has read, so it only gets a warning.
         """
         error = call.error_with_removed_fields
         # A function that rejects the fields does so for every value. One look at each of its lines is enough.
-        if error is None or context_of(error) in self._checked_errors:
+        if error is None or error_location(error) in self._checked_errors:
             return
         if not merely_rejects_fields(call, function, error):
             problem = f"{subject} failed with {_describe_failure(error)}"
-            if self._is_trial:
+            if self._is_dry_run:
                 raise TypeChanged(f"{problem}: correct it")
             _warn_once(f"{problem}, and was run again without the removed fields of inner records: correct it")
-        self._checked_errors.add(context_of(error))
+        self._checked_errors.add(error_location(error))
 
 
 @functools.cache
 def _warn_once(message: str) -> None:
-    """Log a warning, unless this process has. Each stored shape has a runner of its own, which would repeat it."""
+    """Log a warning, unless this process has. Each stored schema has a runner of its own, which would repeat it."""
     logging.getLogger("aioraft.objects").warning("%s", message)
 
 

@@ -32,7 +32,7 @@ class _Untouchable:
     __getattribute__ = __bool__ = __eq__ = __hash__ = __str__ = __format__ = _touch
 
 
-def context_of(error: Exception) -> object:
+def error_location(error: Exception) -> object:
     """Return the class of a migration's error, and the lines through which it has passed, from the function inwards."""
     frames = [(frame.f_code, line) for frame, line in traceback.walk_tb(error.__traceback__)]
     return type(error), tuple(frames[1:])  # the first frame is the caller's, which has caught the error
@@ -46,7 +46,7 @@ def merely_rejects_fields(call: MigrationCall, function: Callable[[Any], Any], e
     with_other_values = call.error_in_disguise(function, lambda key, value: (f"{key}_{_MADE_UP}", _MADE_UP))
     if with_other_names is None or with_other_values is None:
         return False  # it has no objection to unknown fields
-    if not context_of(error) == context_of(with_other_names) == context_of(with_other_values):
+    if not error_location(error) == error_location(with_other_names) == error_location(with_other_values):
         return False  # it has got further, or less far, so it looks at the names or the values
     if _MADE_UP in str(with_other_names):  # it complains of a field by its name
         return True
@@ -54,4 +54,4 @@ def merely_rejects_fields(call: MigrationCall, function: Callable[[Any], Any], e
         return False
     # With a constant text, it either counts the fields, or is a validator after all. Only the latter looks at them.
     with_untouchables = call.error_in_disguise(function, lambda key, value: (f"{key}_{_MADE_UP}", _Untouchable()))
-    return with_untouchables is not None and context_of(with_untouchables) == context_of(error)
+    return with_untouchables is not None and error_location(with_untouchables) == error_location(error)

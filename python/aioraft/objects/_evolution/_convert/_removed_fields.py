@@ -1,7 +1,8 @@
-"""The records that a migration gets. They have today's fields, and also find the stored ones that are gone since.
+"""The records that a migration gets. They have this build's fields, and also find their *old fields*: the stored ones
+that have since been removed, renamed or replaced.
 
-Inner types are converted before the migration of an outer one runs. But that migration may be the very one that moves
-a field out of an inner record, as `old["address"]["phone"]` does, although today's `Address` has no such field.
+Inner types are converted before the migration of an outer one runs. But that migration may be the very one that moves a
+field out of an inner record, as `old["address"]["phone"]` does, although today's `Address` has no such field.
 """
 
 from __future__ import annotations
@@ -9,18 +10,21 @@ from __future__ import annotations
 from typing import Any
 
 from ...._binding._codec._schemas import TAG, Schema
-from .._describe._field_identity import former_names
+from .._describe._field_identity import previous_names
 from ._values import is_map, without
 
 
 class _RecordWithFormerFields(dict[Any, Any]):
-    """A record in today's form. Its former fields are found by their names, but are neither listed nor encoded."""
+    """A record in this build's form. Its old fields are found by their names, but are neither listed nor encoded.
+
+    The application's migrations receive instances, so the class and its attributes keep their released names.
+    """
 
     __slots__ = ("former_fields", "successors")
 
     former_fields: dict[str, Any]
     successors: dict[str, str | None]
-    """For a former field that was renamed, today's key. For one that an inner migration has replaced, None. A field
+    """For an old field that was renamed, today's key. For one that an inner migration has replaced, None. A field
     that was simply removed is not here."""
 
     def __missing__(self, key: Any) -> Any:
@@ -33,7 +37,7 @@ class _RecordWithFormerFields(dict[Any, Any]):
         self.pop(key)
 
     def __ror__(self, other: Any) -> Any:
-        return with_former_fields({**other, **self}, self.former_fields, self.successors)
+        return with_old_fields({**other, **self}, self.former_fields, self.successors)
 
     def copy(self) -> Any:
         return self.__ror__({})
@@ -47,28 +51,28 @@ class _RecordWithFormerFields(dict[Any, Any]):
         return super().pop(key, *default)
 
 
-def former_fields_of(record: Any) -> dict[str, Any]:
+def old_fields_of(record: Any) -> dict[str, Any]:
     """Return the fields that a record finds without listing them. An ordinary dict has none."""
     return getattr(record, "former_fields", {})
 
 
 def successors_of(record: Any) -> dict[str, str | None]:
-    """Return what has become of the former fields of a record: see `_RecordWithFormerFields.successors`."""
+    """Return what has become of the old fields of a record: see `_RecordWithFormerFields.successors`."""
     return getattr(record, "successors", {})
 
 
-def with_former_fields(record: Any, former_fields: dict[str, Any], successors: dict[str, str | None]) -> Any:
-    """Return a record that also finds these former fields."""
-    if not (former_fields and is_map(record)):
+def with_old_fields(record: Any, old_fields: dict[str, Any], successors: dict[str, str | None]) -> Any:
+    """Return a record that also finds these old fields."""
+    if not (old_fields and is_map(record)):
         return record
     extended = _RecordWithFormerFields(record)
-    extended.former_fields = former_fields_of(record) | former_fields
+    extended.former_fields = old_fields_of(record) | old_fields
     extended.successors = successors_of(record) | successors
     return extended
 
 
 def deep_copy(value: Any) -> Any:
-    """Return a copy of a value of builtin types, with its former fields, which a migration may change in place."""
+    """Return a copy of a value of builtin types, with its old fields, which a migration may change in place."""
     if value.__class__ is list:
         return [*map(deep_copy, value)]
     if not is_map(value):
@@ -77,31 +81,31 @@ def deep_copy(value: Any) -> Any:
     if value.__class__ is not _RecordWithFormerFields:
         return copy
     # A renamed field is one object under both names, so that an edit in place counts for both.
-    renamed = {former_key: copy[key] for former_key, key in value.successors.items() if key in copy}
-    return with_former_fields(copy, deep_copy(value.former_fields) | renamed, value.successors)
+    renamed = {previous_key: copy[key] for previous_key, key in value.successors.items() if key in copy}
+    return with_old_fields(copy, deep_copy(value.former_fields) | renamed, value.successors)
 
 
 def with_present_keys(fields: Any, record: Schema) -> Any:
-    """Give the fields in a map of unknown shape the names that they have in `record`. Works in place."""
-    listed = fields.keys()  # `in fields` would also find the former fields
+    """Give the fields in a map of unknown schema the names that they have in `record`. Works in place."""
+    listed = fields.keys()  # `in fields` would also find the old fields
     for key in record.parts:
         if key in listed:
             continue
-        former_key = next((name for name in former_names(record, key) if name in listed), None)
-        if former_key is not None:
-            fields[key] = fields.pop(former_key)
+        previous_key = next((name for name in previous_names(record, key) if name in listed), None)
+        if previous_key is not None:
+            fields[key] = fields.pop(previous_key)
     return fields
 
 
-def unlist_former_fields(former_keys: set[str], fields: Any, record: Schema) -> Any:
-    """Take the former fields out of a record that a migration has returned. Its class might refuse or keep them.
+def unlist_old_fields(old_field_keys: set[str], fields: Any, record: Schema) -> Any:
+    """Take the old fields out of a record that a migration has returned. Its class might refuse or keep them.
 
     A later migration still finds them by their names.
     """
     if fields.get(TAG, record.name) != record.name:  # the migration has returned another member of the union
         return fields
-    passed_on = (former_keys & with_present_keys(fields, record).keys()) - record.parts.keys()
-    return with_former_fields(fields, {key: fields.pop(key) for key in passed_on}, {})
+    passed_on = (old_field_keys & with_present_keys(fields, record).keys()) - record.parts.keys()
+    return with_old_fields(fields, {key: fields.pop(key) for key in passed_on}, {})
 
 
 def with_fields_of_subclass(result: Any, argument: Any, base: Schema, subclass: Schema) -> Any:
@@ -109,5 +113,5 @@ def with_fields_of_subclass(result: Any, argument: Any, base: Schema, subclass: 
     if result.get(TAG, base.name) != base.name:  # it has returned an instance of another class, on purpose
         return result
     added_by_subclass = subclass.parts.keys() - base.parts
-    names = {name for key in added_by_subclass for name in (key, *former_names(subclass, key))}
+    names = {name for key in added_by_subclass for name in (key, *previous_names(subclass, key))}
     return {key: item for key, item in argument.items() if key in names} | without(result, TAG)

@@ -1,11 +1,11 @@
-"""Keeps the results of jobs and of idempotency keys with their shapes, so that a later build can read them.
+"""Keeps the results of jobs and of idempotency keys with their schemas, so that a later build can read them.
 
 A result has no declared type in its object, so each record or enum in it is described on its own. It has three forms:
 
 - *Bare*: plain MessagePack, as releases before format 7 keep it.
-- *Typed*: each record or enum is wrapped in an extension of MessagePack, with the *id* of its shape. Replicas store
-  each shape once, beside the results.
-- A *parcel*: a typed result together with its shapes, as a reader gets it. `Migrating` then converts each typed part.
+- *Typed*: each record or enum is wrapped in an extension of MessagePack, with the *id* of its schema. Replicas store
+  each schema once, beside the results.
+- A *parcel*: a typed result together with its schemas, as a reader gets it. `Migrating` then converts each typed part.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ from ._values import Converter, is_map, member_of, parts_in
 _log: Final = logging.getLogger("aioraft.objects")
 
 PackedSchema: TypeAlias = bytes
-"""The id of a shape, followed by its compressed description."""
+"""The id of a schema, followed by its compressed description."""
 
 SCHEMA_ID_BYTES: Final = 4
 
 _TYPED_MARKER: Final = b"\xc1"
 """Begins a typed result or a parcel. No MessagePack begins with this byte."""
 
-# The codes of the extensions. Each holds the id of a shape, and then the encoded value.
+# The codes of the extensions. Each holds the id of a schema, and then the encoded value.
 _DECLARED: Final = 0x64
-"""The result of a function that has run under an idempotency key. Its shape is that function's annotation."""
+"""The result of a function that has run under an idempotency key. Its schema is that function's annotation."""
 _INSTANCE: Final = 0x69
-"""An instance that a job's handler has returned, whose shape is its class."""
+"""An instance that a job's handler has returned, whose schema is its class."""
 _INSTANCES: Final = 0x6C
-"""A list of instances of one class, which is the shape."""
+"""A list of instances of one class, which is the schema."""
 
 
 # Writing
@@ -60,17 +60,21 @@ def _pack(schema: Schema) -> PackedSchema:
 
 
 def packed_schema_of(hint: Any) -> PackedSchema:
-    """Return the shape to keep with the results of this declared type. Empty if the type says nothing about them."""
+    """Return the schema to keep with the results of this declared type. Empty if the type says nothing about them."""
     schema = schema_of(hint)
     return b"" if schema.kind in ("Any", "None", "other") else _pack(schema)
 
 
 def is_typed(kept: bytes) -> bool:
+    """Whether a kept result is typed or a parcel, and not bare."""
     return kept.startswith(_TYPED_MARKER)
 
 
 def encode_typed(result: object) -> tuple[bytes, set[PackedSchema]]:
-    """Encode each record and enum in a result by its own class, and return their shapes too. Without any it is bare."""
+    """Encode each record and enum in a result by its custom class, and return their schemas too.
+
+    Without any it is bare.
+    """
     schemas = set[PackedSchema]()
 
     def wrap(value: Any, kind: type, code: int) -> Any:
@@ -105,7 +109,7 @@ def _has_schema(kind: type) -> bool:
 
 @functools.lru_cache(1024)
 def _codec_of(kind: type, code: int) -> tuple[PackedSchema, Callable[[object], bytes]]:
-    """Return the shape of a class, and the encoder for one instance, or by the code `_INSTANCES` for a list of them."""
+    """Return a class's schema, and the encoder for one instance, or with the code `_INSTANCES` for a list of them."""
     hint = types.GenericAlias(list, kind) if code == _INSTANCES else kind
     return _pack(schema_of(kind)), writer(hint)
 
@@ -128,17 +132,20 @@ def _over_typed_parts(value: Any, change: Callable[[bytes], Any]) -> Any:
 
 
 def _encode_bare(value: Any) -> bytes:
-    """Encode a decoded result without its extensions: each is replaced by the value in it, without the shape's id."""
+    """Encode a decoded result without its extensions: each is replaced by the value in it, without the schema's id."""
     return encoder()(_over_typed_parts(value, lambda content: raw()(content[SCHEMA_ID_BYTES:])))
 
 
 def bare(kept: bytes) -> bytes:
-    """Return a result as readers of former releases take it."""
+    """Return a result as readers of earlier releases take it."""
     return _encode_bare(builtin(kept[1:])) if is_typed(kept) else kept
 
 
 def parcel_of(kept: bytes, find_schema: Callable[[bytes], PackedSchema | None]) -> bytes:
-    """Return a typed result with its shapes, which `find_schema` returns by their ids. A bare result stays as it is."""
+    """Return a typed result with its schemas, which `find_schema` returns by their ids.
+
+    A bare result stays as it is.
+    """
     if not is_typed(kept):
         return kept
     schema_ids = set[bytes]()
@@ -148,7 +155,7 @@ def parcel_of(kept: bytes, find_schema: Callable[[bytes], PackedSchema | None]) 
 
 
 def parcel_of_declared(data: bytes, schema: PackedSchema) -> bytes:
-    """Return the parcel for a result that an idempotency key remembers, whose shape is stored apart from it."""
+    """Return the parcel for a result that an idempotency key remembers, whose schema is stored apart from it."""
     return _TYPED_MARKER + encoder()(([schema], msgspec().msgpack.Ext(_DECLARED, schema[:SCHEMA_ID_BYTES] + data)))
 
 
@@ -177,7 +184,7 @@ def result_decoder(hint: Any) -> Callable[[bytes], Any]:
 def _fit(value: Any, local: Schema, schemas: Mapping[bytes, PackedSchema]) -> Any:
     """Return a decoded result, or a part of one, in the form of this build's type `local`. Works in place.
 
-    A typed part is translated from its shape. The rest counts as written in this build's version, perhaps before a
+    A typed part is translated from its schema. The rest counts as written in this build's version, perhaps before a
     rename. Raises ValueError.
     """
     if _is_typed_part(value):
@@ -202,7 +209,7 @@ def _fit(value: Any, local: Schema, schemas: Mapping[bytes, PackedSchema]) -> An
 
 
 def _fit_bare_record(fields: Any, record: Schema) -> None:
-    """Follow this build's `rename`, `removed` and `added` in a map of unknown shape. Works in place."""
+    """Follow this build's `rename`, `removed` and `added` in a map of unknown schema. Works in place."""
     parsed = _parsed(record)
     with_present_keys(fields, parsed)
     for key in {*parsed.traits.get("removed", ())} - record.parts.keys():
@@ -221,13 +228,13 @@ def _fit_bare_record(fields: Any, record: Schema) -> None:
 
 @functools.lru_cache(1024)
 def _parsed(local: Schema) -> Schema:
-    """Return one of this build's types as if it came from the log: only such a shape has traits and origins."""
+    """Return one of this build's types as if it came from the log: only such a schema has traits and origins."""
     return parse_description(describe(local))
 
 
 @functools.lru_cache(1024)
 def _translator(packed: PackedSchema, local: Schema, code: int) -> Callable[[bytes], bytes]:
-    """Return what converts a typed part from its writer's shape to this build's type.
+    """Return what converts a typed part from its writer's schema to this build's type.
 
     `code` is that of its extension.
     """
@@ -265,12 +272,14 @@ def _translator_to_other_class(history: SchemaHistory, local: Schema) -> Callabl
 
 
 class _ResultMigrating(Migrating):
+    """The `Migrating` for kept results."""
+
     def _plan_untyped(self, new: Schema, place: Place) -> Converter:
         """Treat a part that was written as `Any` like a bare result, and run no migration on it.
 
         Today's build may have written it: an instance of a generic class does not name its parameters.
         """
-        if new not in self._local_parts:  # it is a part of a former shape, on the way to a migration
+        if new not in self._local_parts:  # it is a part of a previous schema, on the way to a migration
             return unchanged
         return functools.partial(_fit, local=self._local_parts[new], schemas={})
 

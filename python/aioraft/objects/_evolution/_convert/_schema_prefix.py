@@ -1,7 +1,7 @@
-"""A stored value of a registered object is its writer's bytes, after a *prefix* that says which shape they have.
+"""A stored value of a registered object is its writer's bytes, after a *prefix* that says which schema they have.
 
-The prefix lists numbers of revisions in the object's `SchemaHistory`. Values of revision 0 need none, so an object whose
-type never changes stores nothing extra, and enters the registry without being rewritten.
+The prefix lists numbers of revisions in the object's `SchemaHistory`. Values of revision 0 need none, so an object
+whose type never changes stores nothing extra, and enters the registry without being rewritten.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ byte with the length of the list follows, then two bytes for each revision."""
 
 
 def with_prefix(writers: Writers, data: bytes) -> bytes:
-    """Return a value with a prefix, also if it is of revision 0."""
+    """Return a value with a prefix, even if it is of revision 0."""
     return struct.pack(f">4sB{len(writers)}H", _MARKER, 2 * len(writers), *writers) + data
 
 

@@ -22,6 +22,7 @@ begins so, because msgspec writes a shorter header."""
 
 
 def token_of(stored: Any) -> bytes:
+    """Return the token that stands for exactly this stored value."""
     return TOKEN + encoder()(digest_of(bytes(stored)))
 
 
@@ -47,6 +48,8 @@ def key_for_errors(key: object) -> object:
 
 
 class StoredValues:
+    """Reads, writes, merges and compares the encoded values of one table, by its object's schema history."""
+
     __slots__ = ("history", "member_revisions", "read", "write")
 
     def __init__(self, row_hint: Any, history: SchemaHistory) -> None:
@@ -58,8 +61,8 @@ class StoredValues:
 
     def may_need_merge(self, written: Any) -> bool:
         """Whether `merge` can do anything but return `written`."""
-        # With a single revision, a value has a prefix only if a client of a former release has sent it. Such a client
-        # names no shape, so its value may lack any field.
+        # With a single revision, a value has a prefix only if a client of an earlier release has sent it. Such a client
+        # names no schema, so its value may lack any field.
         return self.history.has_named_types and (len(self.history.revisions) > 1 or has_prefix(bytes(written)))
 
     def merge(self, key: object, stored: Any, written: Any) -> Any:
@@ -102,7 +105,7 @@ class StoredValues:
         return kinds in (["str"], ["bytes"], ["int"])
 
     def is_written_as(self, fingerprint: int, stored: Any) -> bool:
-        """Whether a value has exactly this shape, and no kept fields of another."""
+        """Whether a value has exactly this schema, and no kept fields of another."""
         writers, _ = split_prefix(bytes(stored))
         return writers == (self.history.numbers.get(fingerprint),)
 

@@ -1,9 +1,9 @@
-"""`Translation`: shows a value in another shape of its type.
+"""`Translation`: converts a value from one schema of its type to another.
 
-It needs only the two described shapes, and none of the application's code, so every replica can do it. Entries depend
+It needs only the two described schemas, and none of the application's code, so every replica can do it. Entries depend
 on its results: later releases must give the same ones.
 
-The shapes are compared once. That makes a *plan*: a converter for each pair of parts, which each value then passes.
+The schemas are compared once. That makes a *plan*: a converter for each pair of parts, which each value then passes.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _FieldPlan: TypeAlias = tuple[str, str | None, Converter, Converter | None]
 
 
 class Misfit(ValueError):
-    """A part of a value does not fit the other shape. The message never shows the value, which may be secret."""
+    """A part of a value does not fit the other schema. The message never shows the value, which may be secret."""
 
     def __init__(self, problem: str, field: str) -> None:
         super().__init__(problem)
@@ -58,25 +58,27 @@ class NeedsReadersCode(Misfit):
 
 
 class LosesField(Misfit):
-    """See `Mode.LOSSLESS`."""
+    """The other schema lacks a field that has a value. Only `Mode.LOSSLESS` raises this."""
 
 
 class Mode(enum.Flag):
+    """Options of a `Translation`."""
+
     PLAIN = 0
     CANONICAL = enum.auto()
-    """Equal values give equal results, whoever has encoded them."""
+    """Equal values give equal results, whichever build has encoded them."""
     LENIENT = enum.auto()
     """A part that does not fit stays as it is, instead of raising `Misfit`."""
     ALL_FIELDS = enum.auto()
-    """For a reader of unknown shape: unknown fields stay unless removed, and a renamed one also has its first name."""
+    """For a reader of unknown schema: unknown fields stay unless removed, and a renamed one also has its first name."""
     LOSSLESS = enum.auto()
-    """A field that the other shape lacks is refused, unless it has its default."""
+    """A field that the other schema lacks is refused, unless it has its default."""
 
 
 class Translation:
-    """From the shape `old` to the shape `new`, both of one `SchemaHistory`.
+    """Converts values from the schema `old` to the schema `new`, both of one `SchemaHistory`.
 
-    Its attributes say what the plan has found.
+    Its public attributes say what the plan has found.
     """
 
     def __init__(self, old: Schema, new: Schema, distinct_names: DistinctNames, mode: Mode = Mode.PLAIN) -> None:
@@ -91,7 +93,8 @@ class Translation:
         """Whether a record has lost one field and gained another, without a declaration."""
         self.lacks_migration = False
         """Whether a part of `old` has a later version than in `new`."""
-        self._distinct_names, self._mode = distinct_names, mode
+        self._distinct_names = distinct_names
+        self._mode = mode
         self._converters: dict[tuple[Schema, Schema], Converter] = {}
         self.convert = self._plan(old, new, Place(WHOLE_VALUE))
 
@@ -100,7 +103,7 @@ class Translation:
         return data if self.convert is unchanged else encoder()(self.builtin(data))
 
     def builtin(self, data: bytes) -> Any:
-        """As `of`, and return builtin types."""
+        """Translate an encoded value, and return it as builtin types. Raises `Misfit`."""
         try:
             return self.convert(builtin(data))
         except Misfit:
@@ -109,7 +112,7 @@ class Translation:
             raise Misfit("it does not have the shape with which it was stored", WHOLE_VALUE) from None
 
     def _between(self, old: Schema, new: Schema) -> Translation:
-        """Return a translation of the same kind for two other shapes, whose findings do not count for this one."""
+        """Return a translation of the same kind for two other schemas, whose findings do not count for this one."""
         return Translation(old, new, self._distinct_names, self._mode)
 
     # The plan. Each method returns the converter for one pair of parts, and records in the attributes what it finds.
@@ -126,7 +129,7 @@ class Translation:
         """Choose the plan that suits the kinds and versions of two parts."""
         if new.kind in ("Any", "other"):  # it takes every value, or its class decides
             return unchanged
-        # The other modes change even a value that has the reader's own shape.
+        # The other modes change even a value that has the reader's own schema.
         if self._mode in (Mode.PLAIN, Mode.LOSSLESS) and schema_digest(old) == schema_digest(new):
             return unchanged
         if old.kind in ("Any", "other"):
@@ -171,7 +174,10 @@ class Translation:
         return self._plan(first_version_of(new), new, place)
 
     def _plan_migration(self, old: Schema, new: Schema, place: Place) -> Converter:
-        """A replica has no migrations. The subclass `Migrating` runs them here."""
+        """Leave a value that needs a migration to its reader: a replica has none.
+
+        The subclass `Migrating` runs them.
+        """
         return self._left_to_reader(f"it needs the migration of {new} to version {old.version + 1}", place)
 
     def _left_to_reader(self, problem: str, place: Place) -> Converter:
@@ -318,7 +324,7 @@ class Translation:
             # Only a Struct with `omit_defaults` has that detail. It has left out a field that had its writer's default.
             default, default_schema = old.traits.get("defaults", {}).get(stored_key), old.parts[stored_key]
         elif old is new and is_declared_added:
-            # A value in this very shape lacks the field. A class would have written it, so a caller without types has
+            # A value in this very schema lacks the field. A class would have written it, so a caller without types has
             # left it out of a new value, and `added` is for older values only.
             default, default_schema = new.traits.get("defaults", {}).get(key), new.parts[key]
         elif is_optional and new.traits.get("derives") and not is_declared_added:
@@ -341,7 +347,7 @@ class Translation:
         return _raising(message, Place.of_field(new, key), lambda _: True)
 
     def _translating_default(self, default: bytes, default_schema: Schema, new: Schema, key: str) -> Converter:
-        """Return what makes an encoded default, which has `default_schema`, into a value of the field's present type."""
+        """Return what turns an encoded default, which has `default_schema`, into a value of the field's type."""
         # Planned apart, and only when it is needed: its refusals concern only the values that lack the field.
         translation = functools.cache(lambda: self._between(default_schema, new.parts[key]))
 
@@ -349,7 +355,7 @@ class Translation:
             try:
                 return translation().builtin(default)
             except Misfit as problem:
-                if type(problem) is not Misfit:  # a subclass tells the caller what to do next
+                if type(problem) is not Misfit:  # the caller acts on the subclass, so it must stay
                     raise
                 message = f"it lacks {new}.{key}, whose first default no longer fits: {remedy_for_added(new, key)}"
                 raise Misfit(message, problem.field) from None

@@ -23,7 +23,7 @@ from ._values import member_of, parts_in
 
 
 class UnmigratedFields:
-    """The fields that the writes of one revision may lose in this way."""
+    """The fields that one revision's writes may lose by overwriting a value from before a migration."""
 
     def __init__(self, history: SchemaHistory, writer: int, member_revisions: tuple[int, ...]) -> None:
         """A field may go if all `member_revisions` declare its removal (rule E14)."""
@@ -31,7 +31,7 @@ class UnmigratedFields:
         self._versions = {part.name: part.version for part in root.walk() if part.version > 1}
         """The version of each of the writer's types that has had a migration."""
         self._richer: list[tuple[Schema, FieldSet]] = []
-        """Each shape that has the version of such a type, with its fields that the writer lacks."""
+        """Each schema that has the version of such a type, with its fields that the writer lacks."""
         members = [history.schemas[number] for number in member_revisions]
         for schema in history.schemas:
             if not any(self._versions.get(part.name) == part.version for part in schema.walk()):
@@ -67,7 +67,7 @@ class UnmigratedFields:
         return None
 
     def _unmigrated_parts(self, value: Any, stored: Schema, richer: Schema) -> Iterator[tuple[Schema, Schema]]:
-        """Yield the shape of each part of a value that lacks a migration, with the part of `richer` that it becomes.
+        """Yield the schema of each part of a value that lacks a migration, with the part of `richer` that it becomes.
 
         The value itself is followed, since a member of a union that it does not have cannot lose anything.
         """
@@ -91,11 +91,11 @@ class UnmigratedFields:
                 yield from self._unmigrated_parts(value[index], part, successors[part])
 
     def _may_have_value(self, record: Schema, key: str, unmigrated: Schema) -> bool:
-        """Whether a migration may give the field `key` of `record` a value, from a stored part of this shape.
+        """Whether a migration may give the field `key` of `record` a value, from a stored part of this schema.
 
         It may if any record in that part has a field of this name. Another class can have one by chance, such as
-        `name`, and the write is then refused needlessly. But the shapes look the same if the migration moves that field
-        from one class to the other, and `rewrite()` ends a refusal, whereas nothing brings back a lost value.
+        `name`, and the write is then refused needlessly. But the schemas look the same if the migration moves that
+        field from one class to the other, and `rewrite()` ends a refusal, whereas nothing brings back a lost value.
 
         Otherwise it may only if the field came together with a migration. A field that a later release has added just
         reads as its default, before and after the overwrite.
@@ -124,7 +124,7 @@ class UnmigratedFields:
 
 
 def _fields_of(schema: Schema) -> set[tuple[str, str]]:
-    """Return the name of the record and the first key of each field in a shape."""
+    """Return the name of the record and the first key of each field in a schema."""
     return {(part.name, part.origins[key].first_key) for part in schema.walk() if part.is_record for key in part.parts}
 
 
@@ -135,6 +135,7 @@ def unmigrated_fields(history: SchemaHistory, writer: int, member_revisions: tup
 
 
 def remedy_for_unmigrated(field: str) -> str:
+    """Return the end of a message about a field, such as "Order.note", that an overwrite would lose."""
     record, _, name = field.partition(".")
     return (
         f'if the field is gone for good, declare aioraft.removed({record}, "{name}"), which counts once every member '

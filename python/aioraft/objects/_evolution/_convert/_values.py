@@ -1,4 +1,4 @@
-"""Walks over a decoded value, which consists of builtin types, along its shape.
+"""Walks over a decoded value, which consists of builtin types, along its schema.
 
 A value of an unexpected form is passed on as it is: the decoder that gets it in the end refuses it.
 """
@@ -13,7 +13,7 @@ from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_l
 from .._describe._pairing import CONTAINER_ENCODINGS
 
 Converter: TypeAlias = Callable[[Any], Any]
-"""Takes a stored value as builtin types, and returns it in another shape. `unchanged` is the one that does nothing:
+"""Takes a stored value as builtin types, and returns it in another schema. `unchanged` is the one that does nothing:
 callers look for that very function, to save decoding the value."""
 
 _KINDS_BY_TYPE: Final[dict[type, tuple[str, ...]]] = {
@@ -26,7 +26,7 @@ _KINDS_BY_TYPE: Final[dict[type, tuple[str, ...]]] = {
     int: ("int", "enum", "literal", "float"),
     float: ("float",),
 }
-"""The kinds of shapes that a decoded value may belong to, the likeliest first."""
+"""The kinds of schemas that a decoded value may belong to, the likeliest first."""
 _KINDS_OF_TEXT: Final = ("str", "enum", "literal", "text", "UUID", "Decimal", "datetime", "date", "time", "timedelta")
 
 
@@ -47,7 +47,7 @@ def without(fields: Any, *keys: str) -> Any:
 
 
 def fields_in(record: Schema, value: Any) -> dict[str, Any]:
-    """Return the fields of a value by their keys, also if it is stored by positions. Raises TypeError for a scalar."""
+    """Return the fields of a value by their keys, even if it is stored by positions. Raises TypeError for a scalar."""
     if is_map(value):
         fields: dict[str, Any] = value
         return fields
@@ -85,7 +85,7 @@ def member_of(union: Schema, value: Any) -> tuple[Schema | None, Any]:
     if len(members) > 1 and members[0].kind in CONTAINER_ENCODINGS:
         members = [member for member in members if _is_instance(member, value)]
     elif not members and value is not None:
-        # The value was stored without a shape, and a migration has changed its kind. Only named types have those.
+        # The value was stored without a schema, and a migration has changed its kind. Only named types have those.
         members = [member for member in union.members if member.name]
     return (members[0] if members else None), value
 
@@ -159,7 +159,7 @@ def over_records(
 
 
 def parts_in(value: Any, schema: Schema | None) -> list[tuple[Any, Schema]]:
-    """Return the key or position of each part of a value, with its shape. Empty if the value has another form."""
+    """Return the key or position of each part of a value, with its schema. Empty if the value has another form."""
     if schema is None:
         return []
     encoding = CONTAINER_ENCODINGS.get(schema.kind)

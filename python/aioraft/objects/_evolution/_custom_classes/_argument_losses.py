@@ -1,4 +1,4 @@
-"""Whether another build can hold the arguments of a call to an own class (rule E5), and what to say if it cannot."""
+"""Whether another build can hold the arguments of a call to a custom class (rule E5), and what to say if it cannot."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from ._types import EncodedTypes, local_types_of, parse_types
 
 
 def losses_of_call(
-    method: Method, arguments: bytes, receiver: EncodedTypes, *, sender: EncodedTypes = None, is_elder: bool = False
+    method: Method, arguments: bytes, receiver: EncodedTypes, *, sender: EncodedTypes = None, is_older: bool = False
 ) -> Iterator[Loss]:
     """Yield what the build `receiver` cannot hold of the arguments that `sender`, by default this build, has encoded.
 
-    `is_elder`: the receiver was deployed before this build.
+    `is_older`: the receiver was deployed before this build.
     """
     class_schema = method.target._schema()
     sent = reader_for(sender or local_types_of(class_schema).encoded, class_schema).writer_arguments(method.key)
@@ -30,8 +30,8 @@ def losses_of_call(
     for value, sent_part, received_part, argument_name in parts:
         for loss in losses(value, sent_part, received_part, argument_name):
             # The receiver has a field that the value lacks. A later build has added it, and so with a default. In an
-            # elder one it may be required.
-            if loss.kind != "doubtful" or is_elder:
+            # older one it may be required.
+            if loss.kind != "doubtful" or is_older:
                 yield loss
 
 
@@ -53,7 +53,7 @@ def why_call_must_wait(
 ) -> str | None:
     """Return why a client's call must wait for some of the members' `builds`, each of which comes with its nodes.
 
-    If none of them can hold the arguments, no deployment is under way that could end the wait. It then raises TypeError
+    If none of them can hold the arguments, no deployment is in flight that could end the wait. It then raises TypeError
     if one would silently drop a field.
     """
     comparable = [(types, nodes) for types, nodes in builds if parse_types(types).type_id == method.type_id]
@@ -74,6 +74,7 @@ def why_call_must_wait(
 
 
 def describe_loss(nodes: Iterable[int], loss: Loss) -> str:
+    """Return the part of an error message that says what the build of these nodes cannot hold, and what to do."""
     return (
         f"the build of {name_nodes(nodes)} {loss.problem}: finish the deployment or roll it back, and remove members "
         "that are permanently lost"

@@ -1,4 +1,4 @@
-"""`BuildReader`: how this build reads the state and the arguments of an own class that another build has written."""
+"""`BuildReader`: how this build reads the state and the arguments of a custom class that another build has written."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from ._types import EncodedTypes, local_types_of, parse_types
 
 
 class BuildReader:
-    """The other build is called the *writer*. It may be older or newer than this one, or the same."""
+    """Converts what another build, the *writer*, has stored or sent. The writer may be older or newer, or the same."""
 
     def __init__(self, writer_types: EncodedTypes, class_schema: ClassSchema) -> None:
-        self._schema = class_schema
+        self._class_schema = class_schema
         local = self._local = local_types_of(class_schema)
         writer = self._writer = parse_types(writer_types)
         self._local_parsed = parse_types(local.encoded)
@@ -65,7 +65,7 @@ class BuildReader:
 
     def field(self, name: str, data: bytes) -> bytes:
         """Return a field in its present form; raises `TypeChanged`. An unknown field stays as it is."""
-        if self.is_same or name not in self._schema.fields:
+        if self.is_same or name not in self._class_schema.fields:
             return data
         return self._conversion_of(name, is_key=False).convert(data)
 
@@ -96,7 +96,7 @@ class BuildReader:
         return not {*self._local.vouched.get(table, ())} <= {*self._writer.vouched.get(table, ())}
 
     def richer_rows(self, table: str) -> Schema | None:
-        """Return the shape of the writer's rows in a table, if they have fields that this build lacks."""
+        """Return the schema of the writer's rows in a table, if they have fields that this build lacks."""
         if table not in self._writer.keys or self.is_same or self.migrates_object:
             return None
         schema = self._writer.state[table]
@@ -139,11 +139,11 @@ class BuildReader:
     # The migrations of the replicated class itself
 
     def for_object_migration(self, name: str, data: bytes) -> Any:
-        """Return a field, or a value of a table, as such a migration gets it: as builtin types."""
+        """Return a field, or a value of a table, as a migration of the replicated class gets it: as builtin types."""
         return self._conversion_of(name, is_key=False, is_for_migration=True).migrated(data)
 
     def migrate_object(self, values: dict[str, Any], version: int) -> dict[str, Any]:
-        """Run these migrations from the writer's version up to `version`. Raises `TypeChanged`."""
+        """Run the replicated class's migrations from the writer's version up to `version`. Raises `TypeChanged`."""
         if version <= self.version:
             return values
         local, runner = self._local, MigrationRunner()
@@ -176,7 +176,7 @@ class BuildReader:
         return self._argument_conversions[key, is_writer_certain]
 
     def writer_arguments(self, key: str) -> Schema | None:
-        """Return the shape that a command, such as "put/1", takes in the writer. None if that is not known."""
+        """Return the schema that a command, such as "put/1", takes in the writer. None if that is not known."""
         local, writer = self._local, self._writer
         if key not in self._writer_arguments and writer.is_before_format_6 and not self.is_same:
             inferred = infer_arguments(local.arguments[key], (local.state, writer.state), (local.keys, writer.keys))
@@ -190,7 +190,7 @@ class BuildReader:
         return self._takes_other_values[key]
 
     def _compare_arguments(self, key: str) -> bool:
-        """Return whether the shapes of a command's arguments, or their traits, differ between the two builds."""
+        """Return whether the schemas of a command's arguments, or their traits, differ between the two builds."""
         theirs, ours = self.writer_arguments(key), self._local_parsed.arguments.get(key)
         if theirs is None or ours is None:  # it has no arguments, or the writer lacks it and is never sent it
             return False
@@ -202,6 +202,7 @@ class BuildReader:
 
 
 def missed_deployment_error(problem: str) -> TypeChanged:
+    """Return the error for data that a later build has written while this node was down, and that it cannot hold."""
     return TypeChanged(
         f"this build {problem}, which a later build has written while this node was away: start this node with that "
         "build. Nothing is lost"

@@ -1,4 +1,4 @@
-"""Which classes can enter the registry. All others are own classes, which every replica decodes."""
+"""Decides which classes can enter the registry. All others are custom classes, whose state every replica decodes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def is_registrable(class_schema: ClassSchema) -> bool:
     )
 
 
-def own_queries(class_schema: ClassSchema) -> set[str]:
+def subclass_queries(class_schema: ClassSchema) -> set[str]:
     """Return the queries that a subclass of a ready-made class adds or overrides."""
     inherited = members_of(ready_made_base(class_schema.cls))
     return {name for name in class_schema.queries if class_schema.members[name] is not inherited.get(name)}
@@ -74,15 +74,15 @@ def overridden_helpers(class_schema: ClassSchema) -> dict[str, Callable[..., Any
 
 @functools.cache
 def _was_registrable_in_format_6(class_schema: ClassSchema) -> bool:
-    """Whether format 6 has admitted this class too. It has refused own queries, any override, and enums in keys."""
+    """Whether format 6 has admitted this class too. It has refused custom queries, any override, and enums in keys."""
     if not is_registrable(class_schema):
         return False
     return not (
-        own_queries(class_schema) or _overridden(class_schema) or has_members(schema_of(key_hint(class_schema)))
+        subclass_queries(class_schema) or _overridden(class_schema) or has_members(schema_of(key_hint(class_schema)))
     )
 
 
-def keeps_originals(class_schema: ClassSchema, *, has_registry: bool) -> bool:
+def keeps_unknown_fields(class_schema: ClassSchema, *, has_registry: bool) -> bool:
     """Whether the tables of an object outside of the registry keep the fields that a build lacks.
 
     A ready-made object in a log that has never had a registry does not: releases before format 6 have dropped them.
@@ -93,7 +93,7 @@ def keeps_originals(class_schema: ClassSchema, *, has_registry: bool) -> bool:
 def decoded_for_other_objects(declared: Mapping[str, Replicated]) -> set[str]:
     """Return the objects that must stay outside of the registry, because another object has them as an attribute.
 
-    In format 6 they were own classes, so the other object's commands could use the decoded values in their tables.
+    In format 6 they were custom classes, so the other object's commands could use the decoded values in their tables.
     """
     attributes = {id(value) for target in declared.values() for value in vars(target).values()}
     return {

@@ -1,4 +1,4 @@
-"""The encoded fields of replicated objects, and their initial values (`InitialFields`)."""
+"""Encodes and decodes the fields of replicated objects, and agrees on their initial values through the log."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ class InitialFields:
                 self._adopt(name, self._converted(name))
 
     def forget(self, name: str) -> None:
-        """An object was dropped. The next one of its name has its own initial values."""
+        """Forget the initial values of a dropped object. The next object of that name has its own."""
         self.logged_values.pop(name, None)
         self.logged_types.pop(name, None)
         dropped_id = id(self._targets.get(name))

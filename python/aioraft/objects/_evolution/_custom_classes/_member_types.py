@@ -1,8 +1,8 @@
-"""`MemberTypes`: which types each member runs for each own class, according to the announcements in the log.
+"""`MemberTypes`: which types each member runs for each custom class, according to the announcements in the log.
 
 An entry names the number of its sender's migrations, but not its build. A node proposes a command only after its own
-announcement, so one of the announced builds with that number has written it. The *eldest* of them is the one that came
-first. A node neither applies nor proposes an object's commands while the eldest build has a type that is not compatible
+announcement, so one of the announced builds with that number has written it. The *oldest* of them is the one that came
+first. A node neither applies nor proposes an object's commands while the oldest build has a type that is not compatible
 with its own. So a wrong deployment stops the nodes that got it, and the others continue.
 """
 
@@ -20,19 +20,19 @@ from ..._wire._type_ids import NO_MIGRATIONS
 from .._describe._migrations import TypeChanged
 from ._argument_losses import describe_loss, losses_of_call
 from ._build_reader import BuildReader, missed_deployment_error, reader_for
-from ._classification import keeps_originals
+from ._classification import keeps_unknown_fields
 from ._types import EncodedTypes, can_follow, local_types_of, parse_types
 
 Builds: TypeAlias = dict[EncodedTypes, list[int]]
-"""The nodes that run each build of an object, eldest build first. The last build with each number of migrations stays
-without nodes, because an entry that was under way may still need its shapes."""
+"""The nodes that run each build of an object, oldest build first. The last build with each number of migrations stays
+without nodes, because an entry that was in flight may still need its schemas."""
 
 
 def later_builds(builds: Builds, node: int, local: EncodedTypes) -> list[EncodedTypes]:
     """Return the builds that were deployed while `node` ran the build `local`.
 
     They wait before they write what this node cannot hold, unless it is an absent learner. If it meets such a value
-    all the same, it must stop: its copy would lack a field, also after its upgrade (rule E5).
+    all the same, it must stop: its replica would lack a field, also after its upgrade (rule E5).
     """
     if node not in builds.get(local, ()):
         return []
@@ -42,6 +42,8 @@ def later_builds(builds: Builds, node: int, local: EncodedTypes) -> list[Encoded
 
 
 class MemberTypes:
+    """Records the members' builds of each object, and derives when a command may be proposed and how it is decoded."""
+
     def __init__(self, targets: Mapping[str, Replicated], on_change: Callable[[], None]) -> None:
         """`on_change` is called when `decoder` may return other functions than before."""
         self.local = {name: local_types_of(target._schema()).encoded for name, target in targets.items()}
@@ -55,10 +57,10 @@ class MemberTypes:
 
     # Announcements
 
-    def receive(self, node: int, announced: Mapping[str, EncodedTypes], former_members: Iterable[int]) -> bool:
-        """Take the types of a node's objects, and forget the `former_members`. Return whether anything has changed."""
+    def receive(self, node: int, announced: Mapping[str, EncodedTypes], removed_members: Iterable[int]) -> bool:
+        """Take the types of a node's objects, and forget the `removed_members`. Return whether anything has changed."""
         before, self._builds = self._builds, {}
-        outdated = {node, *former_members}
+        outdated = {node, *removed_members}
         for name in sorted(before.keys() | announced.keys()):
             builds = {
                 types: [member for member in nodes if member not in outdated]
@@ -83,7 +85,7 @@ class MemberTypes:
         }
         return self.announced != before
 
-    def former_members(self, members: Callable[[], Container[int]]) -> list[int]:
+    def removed_members(self, members: Callable[[], Container[int]]) -> list[int]:
         """Return the nodes that ran another build than this one, and are no members any more."""
         with_other_builds = {
             node
@@ -102,9 +104,9 @@ class MemberTypes:
         """Whether commands may wait for another announcement of this node.
 
         A snapshot from a release without types erases what it has announced. And only an announcement removes the types
-        of former members.
+        of removed members.
         """
-        return any(map(self.is_unannounced, self.local)) or bool(self.former_members(members))
+        return any(map(self.is_unannounced, self.local)) or bool(self.removed_members(members))
 
     def encoding_on(self, node: int, name: str) -> bytes:
         """Return the `BuildTypes.encoding` of an object on a member."""
@@ -119,9 +121,9 @@ class MemberTypes:
             return [self.node]
         if self.conflict(method) is None:
             return []
-        eldest = self._possible_writers(method)[0]
+        oldest = self._possible_writers(method)[0]
         # Even if no node is known to run that build, the list must not be empty, or the call would go ahead.
-        return self._builds[method.target._name][eldest] or [self.node or 0]
+        return self._builds[method.target._name][oldest] or [self.node or 0]
 
     def conflict(self, method: Method) -> str | None:
         """Return why this node would refuse its own call of `method`, if it would."""
@@ -141,11 +143,11 @@ class MemberTypes:
     def receivers(self, name: str, members: Container[int]) -> Builds:
         """Return the builds of an object that these members run, except those that were deployed by mistake."""
         running = {types: nodes for types, nodes in self._builds.get(name, {}).items() if nodes}
-        eldest = next(iter(running), None)
+        oldest = next(iter(running), None)
         found: Builds = {}
         for types, nodes in running.items():
             among_members = [node for node in nodes if node in members]
-            if among_members and can_follow(eldest, types):
+            if among_members and can_follow(oldest, types):
                 found[types] = among_members
         return found
 
@@ -162,15 +164,15 @@ class MemberTypes:
         if not self.takes_other_values(method, members):
             return None
         receivers, local = self.receivers(method.target._name, members), self.local[method.target._name]
-        is_elder = True
-        for receiver, nodes in receivers.items():  # eldest first
+        is_older = True
+        for receiver, nodes in receivers.items():  # oldest first
             if receiver == local:
-                is_elder = False
+                is_older = False
             # The arguments may be a client's, with a field of any of these builds.
             for sender in dict.fromkeys([local, *receivers]):
-                for loss in losses_of_call(method, arguments, receiver, sender=sender, is_elder=is_elder):
+                for loss in losses_of_call(method, arguments, receiver, sender=sender, is_older=is_older):
                     # A call waits if a member would drop a field that some build declares, or could not decode it at
-                    # all. This build has decoded the arguments, so only its own shape says what is unreadable.
+                    # all. This build has decoded the arguments, so only its own schema says what is unreadable.
                     is_unreadable = not loss.is_silent and sender == local and receiver != local
                     if loss.kind == "dropped" or is_unreadable:
                         return nodes, describe_loss(nodes, loss)
@@ -182,12 +184,12 @@ class MemberTypes:
         """Return the decoder for the arguments in the next entries of `method`. It may raise `TypeChanged`."""
         name, class_schema, decode = method.target._name, method.target._schema(), method.signature.decode
         writers = self._possible_writers(method)
-        if method.needs_migration:  # the migrations must run exactly once, and so by the shapes of one build
+        if method.needs_migration:  # the migrations must run exactly once, and so by the schemas of one build
             writers = writers[:1] or [None]  # None stands for a release that has announced no types
         readers = [reader_for(types, class_schema) for types in writers]
         refusal = readers[0].refusal if readers else None
-        # An entry does not name its sender's build. It is read as the eldest one's, and the conversions from the others
-        # add only what is right whoever has sent it.
+        # An entry does not name its sender's build. It is read as the oldest one's, and the conversions from the others
+        # add only what is right for any sender.
         conversions = [
             reader.arguments(method.command, method.declared_version, is_writer_certain=reader is readers[0])
             for reader in readers
@@ -199,7 +201,7 @@ class MemberTypes:
         later = [types for types in later if reader_for(types, class_schema).takes_other_values(method.key)]
         richer = (
             _richer_rows(readers, class_schema.tables)
-            if keeps_originals(class_schema, has_registry=has_registry)
+            if keeps_unknown_fields(class_schema, has_registry=has_registry)
             else {}
         )
         if refusal is None and not conversions and not later and not richer:
@@ -222,9 +224,9 @@ class MemberTypes:
         return convert_and_decode
 
     def _possible_writers(self, method: Method) -> list[EncodedTypes]:
-        """Return the builds that may write an entry of `method`, eldest first.
+        """Return the builds that may write an entry of `method`, oldest first.
 
-        The entry's header names its number of migrations, and its arguments have the shapes of a build with exactly
+        The entry's header names its number of migrations, and its arguments have the schemas of a build with exactly
         that number. Converting them from any other build would skip a migration, or run one twice.
         """
         builds = self._builds.get(method.target._name, ())
@@ -253,9 +255,9 @@ class MemberTypes:
 
 
 def _richer_rows(readers: Sequence[BuildReader], tables: Iterable[str]) -> dict[str, Schema]:
-    """Return for each table the shape of the eldest writer whose rows have fields that this build lacks, if one has."""
+    """Return for each table the schema of the oldest writer whose rows have fields that this build lacks, if any."""
     found = dict[str, Schema]()
-    for reader in reversed(readers):  # so that the eldest comes last, and wins
+    for reader in reversed(readers):  # so that the oldest comes last, and wins
         for table in tables:
             schema = reader.richer_rows(table)
             if schema is not None:

@@ -12,7 +12,7 @@ from ._types import local_types_of
 
 
 class Methods:
-    """Each command is here in each of its versions, and for each number of migrations up to this build's.
+    """Every command of this build, in each of its versions, and for each number of migrations up to this build's.
 
     So a build with a new migration still knows the entries of the builds before it, and can call in their form.
     """

@@ -12,7 +12,7 @@ from ...._binding._codec._schemas import Schema, Traits, schema_of
 from ...._binding._codec._values import encoder
 from ..._classes._replicated import ClassSchema
 from ..._codec._determinism import vouched_in
-from ..._compat.classes import todays_types
+from ..._compat.classes import decode_types
 from ..._wire._type_ids import ByMigrations
 from .._convert._conversion import Conversion
 from .._describe._encoding import dump, load
@@ -24,14 +24,14 @@ EncodedTypes: TypeAlias = bytes | None
 
 
 class LocalTypes:
-    """The shapes of the state and of the arguments of one class, in this build."""
+    """The schemas of the state and of the arguments of one class, in this build."""
 
     def __init__(self, class_schema: ClassSchema) -> None:
         self.name = class_schema.cls.__name__
         self.migrations = migrations_of(class_schema.cls)
         """The migrations of the class itself, which get all its fields and tables at once."""
         self.version = max(self.migrations, default=1)
-        # These tables are used only while the object is registered, and former releases must not see them.
+        # These tables are used only while the object is registered, and earlier releases must not see them.
         registry_tables = class_schema.tables.keys() & class_schema.cls._unlisted
         self.state = {name: schema_of(hint) for name, hint in class_schema.hints.items() if name not in registry_tables}
         """The types of the fields, and of the values in the tables."""
@@ -60,7 +60,7 @@ class LocalTypes:
         ]
         passing_roots += [schema_of(signature.arguments) for signature in class_schema.queries.values()]
         all_parts = [*stored_parts, *(part for root in passing_roots for part in root.walk())]
-        versions = {id(part.migrations): part.version for part in all_parts}  # one type can have several shapes
+        versions = {id(part.migrations): part.version for part in all_parts}  # one type can have several schemas
         self.migration_count = self.version - 1 + sum(version - 1 for version in versions.values())
         self.type_id = ByMigrations(self.migration_count)
 
@@ -72,6 +72,7 @@ class LocalTypes:
 
     @functools.cached_property
     def encoded(self) -> bytes:
+        """These types as bytes, for announcements and snapshots. `BuildTypes` decodes them."""
         # Format 5 reads only the first three sections. It leaves arguments of builtin types to their decoder.
         with_classes = {
             key: schema for key, schema in self.arguments.items() if any(part.name for part in schema.walk())
@@ -93,16 +94,16 @@ class LocalTypes:
 
 
 def _traits_by_name(schemas: dict[str, Schema]) -> dict[str, dict[int, Traits]]:
-    """Return the traits of those shapes that have any. Leaving out the others keeps announcements short."""
+    """Return the traits of those schemas that have any. Leaving out the others keeps announcements short."""
     found = {name: traits_in(schema) for name, schema in schemas.items()}
     return {name: traits for name, traits in found.items() if traits}
 
 
 class BuildTypes:
-    """The `LocalTypes` of any build, decoded. Its shapes have no classes behind them."""
+    """The `LocalTypes` of any build, decoded. Its schemas have no classes behind them."""
 
     def __init__(self, encoded: EncodedTypes) -> None:
-        content = todays_types(encoded)
+        content = decode_types(encoded)
         seen: list[Schema] = []
         sections = [{name: load(dumped, seen) for name, dumped in section.items()} for section in content["shapes"]]
         for section, traits in zip(sections, content["traits"], strict=True):
@@ -133,9 +134,9 @@ def parse_types(encoded: EncodedTypes) -> BuildTypes:
 
 
 @functools.cache
-def can_follow(eldest: EncodedTypes, later: EncodedTypes) -> bool:
-    """Whether a later build accepts the state of the eldest one. Otherwise it was deployed by mistake, and stops."""
-    old, new = parse_types(eldest), parse_types(later)
+def can_follow(oldest: EncodedTypes, later: EncodedTypes) -> bool:
+    """Whether a later build accepts the state of the oldest one. Otherwise it was deployed by mistake, and stops."""
+    old, new = parse_types(oldest), parse_types(later)
     if new.version > old.version:  # the migration of the class converts everything
         return True
     # Only the arguments that had classes count: a build may change those with builtin types only, as it always could.

@@ -2,14 +2,14 @@
 
 The description is a `Schema`, which the binding derives from a type's annotations.
 
-| module | what |
+| module | job |
 |---|---|
-| `_migrations` | what a program declares: migrations, and renamed, added and removed fields |
-| `_traits` | adds those declarations, the defaults and the constraints to a shape |
-| `_encoding` | writes a shape as bytes, reads it again, and computes its digests |
-| `_pairing` | which part of one shape takes the values of a part of another |
-| `_field_identity` | which fields are the same, through renames and removals |
-| `_losses` | which parts of a value a build could not hold |
-| `_keys` | the keys of a `Map` or `Set`, as a replica sees them |
-| `_error_hints` | the sentences that say what has changed, and what to do |
+| `_migrations` | records what a program declares: migrations, and renamed, added and removed fields |
+| `_traits` | adds those declarations, the defaults and the constraints to a schema |
+| `_encoding` | writes a schema as bytes, reads it again, and computes its digests |
+| `_pairing` | finds which part of one schema takes the values of a part of another |
+| `_field_identity` | finds which fields are the same, through renames and removals |
+| `_losses` | finds the parts of a value that a build could not hold |
+| `_keys` | checks and compares the key types of a `Map` or `Set` |
+| `_error_hints` | builds the messages that say what has changed, and what to do |
 """

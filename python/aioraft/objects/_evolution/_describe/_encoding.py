@@ -1,6 +1,6 @@
 """Writes a `Schema` as data for the log and for snapshots, and reads it again.
 
-A *dump* is the structure of a shape as builtin types. A *description* is bytes: the dump, and the shape's traits.
+A *dump* is the structure of a schema as builtin types. A *description* is bytes: the dump, and the schema's traits.
 Both are stored, and other releases compute the same digests from them, so their form must not change.
 """
 
@@ -18,7 +18,7 @@ from ._migrations import removals_of
 from ._traits import add_traits, traits_in
 
 _GATE_POSITION: Final = -1
-"""A description has the traits of each part by the part's position. No part has this one, so former releases ignore
+"""A description has the traits of each part by the part's position. No part has this one, so earlier releases ignore
 it. Its presence says that the type gate is open."""
 
 
@@ -26,7 +26,7 @@ it. Its presence says that the type gate is open."""
 
 
 def dump(schema: Schema, seen: dict[Schema, int]) -> Any:
-    """Return the structure of a shape as builtin types.
+    """Return the structure of a schema as builtin types.
 
     A record may contain itself. So each record gets a number in `seen`, and is only that number when it occurs again.
     """
@@ -43,7 +43,7 @@ def dump(schema: Schema, seen: dict[Schema, int]) -> Any:
 
 
 def load(dumped: Any, seen: list[Schema]) -> Schema:
-    """Reverse `dump`. Shapes that were dumped with one `seen` must be loaded in the same order, with one `seen`."""
+    """Reverse `dump`. Schemas that were dumped with one `seen` must be loaded in the same order, with one `seen`."""
     if isinstance(dumped, int):
         return seen[dumped]
     if isinstance(dumped, str):
@@ -59,7 +59,7 @@ def load(dumped: Any, seen: list[Schema]) -> Schema:
 
 
 def first_version_of(schema: Schema) -> Schema:
-    """Return the shape to assume for values that were stored without one: the present one, before any migration."""
+    """Return the schema to assume for values that were stored without one: the present one, before any migration."""
     assumed = load(dump(schema, {}), [])
     for part in assumed.walk():
         part.version = 1
@@ -75,13 +75,13 @@ def describe(schema: Schema) -> bytes:
 
 
 def describe_loaded(schema: Schema) -> bytes:
-    """Return the description of a shape that was loaded from the log, and so has traits instead of classes."""
+    """Return the description of a schema that was loaded from the log, and so has traits instead of classes."""
     traits = {position: part.traits for position, part in enumerate(schema.walk()) if part.traits}
     return encoder()((dump(schema, {}), traits))
 
 
 def parse_description(description: bytes) -> Schema:
-    """Reverse `describe`. Each field is its own origin, until `inherit_origins` connects the shape with its parent."""
+    """Reverse `describe`. Each field is its own origin, until `inherit_origins` connects the schema with its parent."""
     dumped, traits = builtin(description)
     root = load(dumped, [])
     add_traits(root, traits)
@@ -96,7 +96,7 @@ def _set_first_origins(record: Schema, *, is_gate_open: bool) -> None:
     defaults = record.traits.get("defaults", {})
     renames = record.traits.get("renames", {})
     # Format 6 ignores `aioraft.added` and `aioraft.removed`. Its entries must keep their effect, so these two count
-    # only behind the gate. Before it, a declared value serves only as the default of a field that has none.
+    # only once the gate is open. Before it, a declared value serves only as the default of a field that has none.
     if is_gate_open:
         added = record.traits.get("added", {})
         record.field_history = FieldHistory(
@@ -108,7 +108,7 @@ def _set_first_origins(record: Schema, *, is_gate_open: bool) -> None:
 
     for key, part in record.parts.items():
         if key in renames:
-            first_key = renames[key][-1]  # the former keys are listed newest first
+            first_key = renames[key][-1]  # the previous keys are listed newest first
         elif key in record.field_history.removed:
             first_key = f"{key}'"  # a new field that reuses the name of a removed one must not get its values
         else:
@@ -116,19 +116,20 @@ def _set_first_origins(record: Schema, *, is_gate_open: bool) -> None:
         record.origins[key] = Origin(first_key, defaults.get(key), part)
 
 
-# The type gate. While it is closed, a shape means what it meant in format 6 (rule R2): `added` and `removed` have no
-# effect, and the target of a rename gets the values of a former field with that name.
+# The type gate. While it is closed, a schema means what it meant in format 6 (rule R2): `added` and `removed` have no
+# effect, and the target of a rename gets the values of an old field with that name.
 
 
 @functools.lru_cache(4096)
 def is_gate_open(description: bytes) -> bool:
+    """Whether a description is marked for an open type gate."""
     _, traits = builtin(description)
     return _GATE_POSITION in traits
 
 
 @functools.lru_cache(4096)
 def with_gate(description: bytes, *, is_open: bool) -> bytes:
-    """Return the description of the same shape, marked for an open or a closed type gate."""
+    """Return the description of the same schema, marked for an open or a closed type gate."""
     if is_gate_open(description) == is_open:
         return description
     dumped, traits = builtin(description)
@@ -144,7 +145,7 @@ def with_gate(description: bytes, *, is_open: bool) -> bytes:
 
 @functools.lru_cache(4096)
 def schema_digest(root: Schema) -> bytes:
-    """Return a digest of a parsed shape, which is equal for two shapes whose values mean the same.
+    """Return a digest of a parsed schema, which is equal for two schemas whose values mean the same.
 
     It counts which fields have defaults, but not their values: those may differ in every process, as a host name does.
     """
@@ -160,7 +161,7 @@ def schema_digest(root: Schema) -> bytes:
 def encoding_digest(hint: Any) -> int:
     """Return a digest of one of this build's types, which differs if two builds encode its values differently.
 
-    Nodes compare the bytes of an own class only while these digests are equal.
+    Nodes compare the bytes of a custom class only while these digests are equal.
     """
     schema = schema_of(hint)
     has_models = any(part.style == "model" for part in schema.walk())  # they also store which fields are unset

@@ -1,4 +1,7 @@
-"""The sentences that say how a type has changed, and what its program must declare. None of them shows a value."""
+"""Builds the messages that say how a type has changed, and what the program must declare.
+
+None of them shows a value.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ class Place(NamedTuple):
     """Where in a value a change is."""
 
     name: str
-    """Such as "Item.count"."""
+    """The location's name in messages, such as "Item.count"."""
     record: Schema | None = None
     """The record that has this field. Its migration could convert the field."""
 
@@ -28,6 +31,7 @@ class Place(NamedTuple):
 
 
 def swap_message(record: Schema, gone: str, added: str) -> str:
+    """Return the message for a record that has lost one field and gained another, which may be an undeclared rename."""
     return (
         f"{record}.{gone} is gone and {record}.{added} is new, so the stored {gone} would be lost if the field was "
         f'renamed: if it was not, declare aioraft.removed({record}, "{gone}"); otherwise {remedy_for(record)}'

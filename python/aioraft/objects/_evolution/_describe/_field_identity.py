@@ -1,6 +1,6 @@
-"""Says which fields of two shapes are the same field, although builds have renamed, removed and added fields.
+"""Says which fields of two schemas are the same field, although builds have renamed, removed and added fields.
 
-Each shape has a *parent*: the shape that the nodes ran when it first appeared. From there it inherits the `Origin` of
+Each schema has a *parent*: the schema that the nodes ran when it first appeared. From there it inherits the `Origin` of
 each field: the field's *first key*, which identifies it for ever, and the default with which it was added. So a
 rename, or a changed default, need not stay declared in the program.
 """
@@ -13,14 +13,14 @@ from collections.abc import Iterator
 from ...._binding._codec._schemas import FieldHistory, Schema
 from ._pairing import counterpart, paired_parts
 
-# A new shape and its parent
+# A new schema and its parent
 
 
 def inherit_origins(parent: Schema, child: Schema, *, is_gate_open: bool) -> None:
-    """Give the records in a new shape their `origins`, and what else they must know of their ancestors."""
+    """Give the records in a new schema their `origins`, and what else they must know of their ancestors."""
     for old, new in _continued_parts(parent, child, set()):
         new.before_migration = old if old.version < new.version else old.before_migration
-        # A migration may do anything to the fields, so their identities begin anew with each version.
+        # A migration may do anything to the fields, so their identities begin again with each version.
         if old.version == new.version and old.is_record and new.is_record:
             _inherit_fields(old, new, is_gate_open=is_gate_open)
 
@@ -58,13 +58,13 @@ def _continued_history(old: Schema, new: Schema, parent_keys: dict[str, str], *,
     lost = before.lost | newly_lost
 
     # A program keeps its `aioraft.removed` when it uses the name again. If the parent has declared that removal too,
-    # the line is about the former field, and must not remove the present one.
+    # the line is about the old field, and must not remove the present one.
     removed_keys = {key for key in declared.removed if key not in new.parts or key not in before.removed}
     removed_first_keys = {first_key for key, first_key in lost if key in removed_keys}
-    # Both keys are kept: a declaration names the field by its last key, and other shapes know it by its first.
+    # Both keys are kept: a declaration names the field by its last key, and other schemas know it by its first.
     removed = before.removed | removed_keys | removed_first_keys
     if not is_gate_open:
-        # Format 6 gives a field that returns its former values, whatever an ancestor has declared.
+        # Format 6 gives a field that returns its previous values, whatever an ancestor has declared.
         removed = removed.difference(new.parts)
 
     still_added = {key for key, parent_key in parent_keys.items() if parent_key in before.added}
@@ -79,7 +79,7 @@ def _continued_parts(old: Schema, new: Schema, seen: set[Schema]) -> Iterator[tu
         return
     else:
         seen.add(new)
-        # If the parent's migration was rolled back, `new` continues the shape from before it.
+        # If the parent's migration was rolled back, `new` continues the schema from before it.
         while old.version > new.version and old.before_migration is not None:
             old = old.before_migration
         yield old, new
@@ -106,7 +106,7 @@ def _keys_in_parent(old: Schema, new: Schema) -> dict[str, str]:
             if candidate in continued:
                 found[key] = candidate
 
-    # A build from before a rename may first appear after it. Its keys are then the former ones of its parent.
+    # A build from before a rename may first appear after it. Its keys are then the previous ones of its parent.
     candidates = _declared_renames(old)
     if old.kind == new.kind == "row":  # its values have no keys, so the position identifies a field
         candidates += zip(new.parts, old.parts, strict=False)
@@ -122,17 +122,17 @@ def _is_given_up(old: Schema, key: str, new: Schema) -> bool:
 
     A field ends if it is removed, or if another field is renamed to its key.
     """
-    chains = [[present, *former] for present, former in new.traits.get("renames", {}).items()]  # each newest first
+    chains = [[present, *previous] for present, previous in new.traits.get("renames", {}).items()]  # each newest first
     chain = next((chain for chain in chains if key in chain), None)
     if chain is not None:
         older_keys = chain[chain.index(key) + 1 :]
-        former_keys_in_parent = {old.origins[key].first_key, *old.traits.get("renames", {}).get(key, ())}
-        if not older_keys or not former_keys_in_parent.isdisjoint(older_keys):
+        previous_keys_in_parent = {old.origins[key].first_key, *old.traits.get("renames", {}).get(key, ())}
+        if not older_keys or not previous_keys_in_parent.isdisjoint(older_keys):
             # The parent's field is the renamed one itself. With "a" renamed to "b", `key` is "a", or it is a "b" that
-            # the parent already knows as the former "a".
+            # the parent already knows as the renamed "a".
             return False
         # The parent has both "a" and "b", so its "b" is another field, which loses its name.
-        # `rename_targets` is empty behind a closed type gate, where that field lives on as in format 6.
+        # `rename_targets` is empty with a closed type gate, where that field lives on as in format 6.
         if chain[0] in new.field_history.rename_targets and not old.parts.keys().isdisjoint(older_keys):
             return True
 
@@ -152,11 +152,11 @@ def possible_renames(parent: Schema, child: Schema) -> Iterator[tuple[str, str]]
                 yield f"{old}.{gone}", f"{new}.{added}"
 
 
-# Any two shapes of one history
+# Any two schemas of one history
 
 
 def matching_records(old: Schema, new: Schema) -> Iterator[tuple[Schema, Schema]]:
-    """Yield the records that two shapes of one history have in the same places, and in the same versions."""
+    """Yield the records that two schemas of one history have in the same places, and in the same versions."""
     pairs = [(old, new)]
     for old_part, new_part in pairs:  # the list grows meanwhile
         if "union" in (old_part.kind, new_part.kind):
@@ -193,7 +193,7 @@ def matching_keys(old: Schema, new: Schema) -> dict[str, str]:
     # A field that was left out and has come back has no common origin, and neither have the parts of a container.
     found = {key: key for key in old.parts if may_match(key, key)} | found
     # A rename may have been declared only after a build had run with the new name.
-    renamed_back = [(present, former) for former, present in _declared_renames(old)]
+    renamed_back = [(present, previous) for previous, present in _declared_renames(old)]
     for old_key, new_key in (*_declared_renames(new), *renamed_back):
         if old_key not in found and may_match(old_key, new_key):
             found[old_key] = new_key
@@ -214,7 +214,7 @@ def is_removed(old: Schema, key: str, new: Schema) -> bool:
     return first_key in new.field_history.removed
 
 
-def former_names(record: Schema, key: str) -> list[str]:
+def previous_names(record: Schema, key: str) -> list[str]:
     """Return the keys that a field has had before, apart from those that other fields have now."""
     first_key = record.origins[key].first_key if record.origins else key
     names = (*record.traits.get("renames", {}).get(key, ()), first_key)
@@ -222,6 +222,6 @@ def former_names(record: Schema, key: str) -> list[str]:
 
 
 def _declared_renames(record: Schema) -> list[tuple[str, str]]:
-    """Return each former key that the record declares by `aioraft.rename`, with the field's present key."""
+    """Return each previous key that the record declares by `aioraft.rename`, with the field's present key."""
     renames = record.traits.get("renames", {})
-    return [(former, present) for present, former_keys in renames.items() for former in former_keys]
+    return [(previous, present) for present, previous_keys in renames.items() for previous in previous_keys]

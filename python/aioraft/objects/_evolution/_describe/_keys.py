@@ -1,4 +1,4 @@
-"""The keys of a `Map` or `Set` in the registry.
+"""Checks and compares the key types of a `Map` or `Set` in the registry.
 
 Unlike a value, a key cannot be converted when it is read: a replica must find it by its bytes. So the registry takes
 only keys of builtin types. A replica sees an enum or a literal as the builtin types of its values, which lets builds
@@ -29,7 +29,7 @@ def _builtin_kinds(schema: Schema) -> list[str]:
         return []
     texts = schema.detail["values"].values() if schema.kind == "enum" else schema.detail["values"]
     try:
-        values = [ast.literal_eval(text) for text in texts]  # a shape has the repr of each value
+        values = [ast.literal_eval(text) for text in texts]  # a schema has the repr of each value
     except (SyntaxError, ValueError):  # a value is an instance of some class
         return []
     kinds = {"None" if value is None else type(value).__name__ for value in values}

@@ -1,7 +1,7 @@
 """`losses`: which parts of a value a build with other types could not read, or would drop.
 
-It judges by described shapes alone, so a node can ask this about the build of any other member (rule E5). In this
-module, `sent` is the shape with which a value was written, and `receiver` the shape that the other build declares.
+It checks by described schemas alone, so a node can ask this about the build of any other member (rule E5). In this
+module, `sent` is the schema with which a value was written, and `receiver` the schema that the other build declares.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ...._binding._codec._type_hints import msgspec
 from ...._binding._codec._values import builtin, decoder, encoder
 
 _ANY: Final = Schema("Any")
-"""Stands for the shape of a part about which the sender's type says nothing."""
+"""Stands for the schema of a part about which the sender's type says nothing."""
 
 SCALARS: Final[dict[str, Any]] = {
     "None": None,
@@ -26,13 +26,13 @@ SCALARS: Final[dict[str, Any]] = {
     **{kind.__name__: kind for kind in (datetime.datetime, datetime.date, datetime.time, datetime.timedelta)},
     "text": str,
 }
-"""The Python type of each kind of shape that has no parts and no members."""
+"""The Python type of each kind of schema that has no parts and no members."""
 
 _CONTAINERS: Final[dict[str, tuple[type, ...]]] = {
     **dict.fromkeys(("record", "dict"), (dict,)),
     **dict.fromkeys(("row", "list", "tuple"), (list, tuple)),
 }
-"""The builtin types as which each kind of shape with parts is decoded."""
+"""The builtin types as which each kind of schema with parts is decoded."""
 
 
 class Loss(NamedTuple):
@@ -105,7 +105,7 @@ def _member_that_wrote(value: Any, union: Schema, place: str) -> Schema:
 
 
 def _candidates(value: Any, union: Schema) -> list[Schema]:
-    """Return the members of a union that may take a value, judged by its outer form alone."""
+    """Return the members of a union that may take a value, checked by its outer form alone."""
     if value is None:
         return [member for member in union.members if member.kind not in _CONTAINERS and _fits_scalar(None, member)]
     return [member for member in union.members if member.kind != "None" and _may_take(value, member)]
@@ -123,7 +123,7 @@ def _may_take(value: Any, member: Schema) -> bool:
 
 
 def _fits_scalar(value: Any, receiver: Schema) -> bool:
-    """Whether a type without parts takes a value. Shapes list the values of enums and literals by their `repr`."""
+    """Whether a type without parts takes a value. Schemas list the values of enums and literals by their `repr`."""
     if receiver.kind == "literal":
         # A literal may list the member of an enum, whose repr ends with its value: <Colour.RED: 1>.
         return any(text == repr(value) or text.endswith(f": {value!r}>") for text in receiver.detail["values"])
@@ -142,7 +142,7 @@ def _fits_scalar(value: Any, receiver: Schema) -> bool:
 @functools.cache
 def _scalar_decoder(kind: str, *limits: tuple[str, Any]) -> Any:
     """Return a decoder that refuses what the other build's would. `limits` are the arguments of its `msgspec.Meta`."""
-    if kind not in SCALARS:  # "Any", or a class about which the shape says nothing: every value passes
+    if kind not in SCALARS:  # "Any", or a class about which the schema says nothing: every value passes
         return builtin
     if limits:
         return decoder(cast("Any", Annotated)[SCALARS[kind], msgspec().Meta(**dict(limits))])

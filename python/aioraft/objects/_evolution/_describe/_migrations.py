@@ -83,6 +83,7 @@ def retire_migrations(kind: object, /, *, version: int) -> None:
 
 
 def retired(value: object) -> NoReturn:
+    """Stands in for the migrations that `retire_migrations` has replaced. A value that still needs one fails here."""
     raise ConfigError("it is retired: declare it again, and rewrite the values")
 
 
@@ -147,7 +148,7 @@ def _names_for(declaration: str, kind: type) -> list[str]:
         raise ConfigError(
             f"{declaration}({safe_repr(kind)}): it must be a class with fields, such as a dataclass or model"
         )
-    if kind in _in_use:  # its shape is cached, and would lack the declaration
+    if kind in _in_use:  # its schema is cached, and would lack the declaration
         raise ConfigError(
             f"{declaration}({kind.__name__}): an object already uses this type: declare this right after the type"
         )
@@ -155,7 +156,10 @@ def _names_for(declaration: str, kind: type) -> list[str]:
 
 
 def _field_names(kind: type) -> list[str]:
-    """As `field_names`, which is about the attributes of instances. A `TypedDict` has keys instead."""
+    """Return the field names of a class.
+
+    `field_names` covers the attributes of instances, but a `TypedDict` has keys.
+    """
     return [*kind.__annotations__] if style_of(kind) == "typed dict" else field_names(kind)
 
 
@@ -170,8 +174,8 @@ def removals_of(kind: type) -> set[str]:
     for base in kind.__mro__:
         for name in _removals.get(base, ()):
             is_in_base = name in _field_names(base)
-            is_declared_anew = name in _additions.get(base, ()) or name in renames_of(base).values()
-            if is_in_base and not is_declared_anew:
+            is_declared_again = name in _additions.get(base, ()) or name in renames_of(base).values()
+            if is_in_base and not is_declared_again:
                 raise _still_a_field_error(base, name)
             has_moved_to_subclass = not is_in_base and name in _field_names(kind)
             if not has_moved_to_subclass:
@@ -180,7 +184,7 @@ def removals_of(kind: type) -> set[str]:
 
 
 def renames_of(kind: type) -> dict[str, str]:
-    """Return the next name for each former name of a record's fields, also those of its base classes."""
+    """Return the next name for each previous name of a record's fields, also those of its base classes."""
     return {old: new for base in reversed(kind.__mro__) for old, new in _renames.get(base, {}).items()}
 
 
@@ -193,7 +197,7 @@ def _key(kind: Any) -> Any:
 
 
 def _can_have_migrations(kind: Any) -> bool:
-    """Whether a type has a name under which a shape can record its version: it is a class, or names a builtin type."""
+    """Whether a type has a name under which a schema can record its version: it is a class, or names a builtin type."""
     if isinstance(kind, NewType) or label_of(kind):
         named: Any = kind.__supertype__ if isinstance(kind, NewType) else kind.__origin__
         origin = typing.get_origin(named) or named
@@ -245,6 +249,7 @@ class SkippedMigration(NamedTuple):
 
 
 def skipped_migrations(kind: Any) -> list[SkippedMigration]:
+    """Return the migrations of a class's bases that do not run for that class."""
     return _skipped_among(kind, migrations_of(kind))
 
 

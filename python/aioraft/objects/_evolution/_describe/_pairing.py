@@ -1,4 +1,4 @@
-"""Pairs the parts of two shapes of one type: which part of the new shape takes the values of a part of the old one.
+"""Pairs the parts of two schemas of one type: which part of the new schema takes the values of a part of the old one.
 
 Replicas decide by this what an overwrite stores, so later releases must give the same results.
 """
@@ -13,7 +13,7 @@ from ...._binding._codec._schemas import Schema
 from ._error_hints import remedy_for
 
 CONTAINER_ENCODINGS: Final = {"record": "map", "dict": "map", "row": "array", "list": "array", "tuple": "array"}
-"""How MessagePack stores each kind of shape that has parts. A "row" is a record without keys, as a named tuple is."""
+"""How MessagePack stores each kind of schema that has parts. A "row" is a record without keys, as a named tuple is."""
 
 _ENCODED_ALIKE: Final = (
     {"str", "text", "UUID", "Decimal", "datetime", "date", "time", "timedelta", "enum", "literal"},
@@ -108,7 +108,7 @@ def moved_members(old: Schema, new: Schema) -> MovedMembers | None:
         new_name = new_names.get(value, name)
         # A value under another name is only a renamed member, unless one of the two names exists in both enums.
         belongs_to_another = new_name != name and (name in new_values or new_name in old_values)
-        # An `IntFlag` also takes bits that it does not know, so it would read the former value without an error.
+        # An `IntFlag` also takes bits that it does not know, so it would read the previous value without an error.
         has_other_bits = is_flag and new_values.get(name, value) != value
         if belongs_to_another or has_other_bits:
             moved[value] = name

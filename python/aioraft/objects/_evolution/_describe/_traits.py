@@ -27,7 +27,7 @@ def traits_in(root: Schema) -> dict[int, Traits]:
 
 
 def _traits_of(schema: Schema) -> Traits:
-    """Read the traits of one part from its class. Their order is part of the shape's digest, and must not change."""
+    """Read the traits of one part from its class. Their order is part of the schema's digest, and must not change."""
     is_class_with_fields = schema.style is not None
     traits = _traits_of_fields(schema) if is_class_with_fields else Traits()
     if schema.has_extra:
@@ -55,7 +55,7 @@ def _traits_of_fields(record: Schema) -> Traits:
         if field.default and not field.is_fresh
     }
     traits = Traits(defaults=defaults)
-    renames = _former_keys(record)
+    renames = _previous_keys(record)
     if renames:
         traits["renames"] = renames
     added, removed = declared_fields(record)
@@ -85,7 +85,7 @@ def declared_fields(record: Schema) -> tuple[dict[str, bytes], list[str]]:
 
 
 def reused_keys(root: Schema) -> list[tuple[str, str]]:
-    """Return the name of the record and the key of each field in a loaded shape that has the name of a removed one."""
+    """Return the name of the record and the key of each field in a loaded schema that has the name of a removed one."""
     return [(part.name, key) for part in root.walk() for key in part.traits.get("removed", ()) if key in part.parts]
 
 
@@ -103,14 +103,14 @@ def _encode_added(record: Schema, field: Field, value: object) -> bytes:
         raise ConfigError(f"{declaration}: the value does not fit the field: give one of the type {schema}") from None
 
 
-def _former_keys(record: Schema) -> dict[str, list[str]]:
+def _previous_keys(record: Schema) -> dict[str, list[str]]:
     """Return the names that each renamed field has had, newest first, by its present key."""
-    previous_names = {new: old for old, new in renames_of(record.cls).items()}
+    old_names = {new: old for old, new in renames_of(record.cls).items()}
     found: dict[str, list[str]] = {}
     for field in record.fields:
         name = field.name
-        while name in previous_names:
-            name = previous_names.pop(name)  # taken out, so that renames in a circle end
+        while name in old_names:
+            name = old_names.pop(name)  # taken out, so that renames in a circle end
             found.setdefault(field.key, []).append(name)
     return found
 
@@ -126,7 +126,7 @@ def _encode_default(hint: Any, default: object) -> bytes | None:
 
 
 def add_traits(root: Schema, traits: Mapping[int, Traits]) -> None:
-    """Give a loaded shape its traits. If its release has stored none, every field counts as optional."""
+    """Give a loaded schema its traits. If its release has stored none, every field counts as optional."""
     for position, part in enumerate(root.walk()):
         part.traits = traits.get(position, Traits())
         if part.is_record:

@@ -1,7 +1,8 @@
 """`OperatorChanges`: `aioraft switch`, which brings objects with rows into the registry, and `aioraft drop`.
 
 Outside of the registry, each replica has encoded the rows with its own build. A switch converts nothing: the bytes
-simply become the values of revision 0. So the members first compare their copies, and one entry then adds the objects.
+simply become the values of revision 0. So the members first compare their replicas, and one entry then adds the
+objects.
 """
 
 from __future__ import annotations
@@ -28,16 +29,20 @@ from .._custom_classes._initial_fields import write_fields
 _log: Final = logging.getLogger("aioraft.objects")
 
 _ANSWER_S: Final = 10.0
-"""How long the members may take to answer a comparison, and the pause before an automatic switch is tried again."""
+"""How long the members may take to answer a comparison, and the backoff before an automatic switch is retried."""
 
 
 class OperatorChanges:
+    """Plans and proposes the switches and drops of one log, and answers the other members' comparison requests."""
+
     def __init__(self, context: ObjectContext, announcements: Announcements) -> None:
-        self._context, self._announcements, self._registry = context, announcements, announcements.registry
+        self._context = context
+        self._announcements = announcements
+        self._registry = announcements.registry
         self._answers: dict[int, dict[int, Announcement]] = {}
         """The members' answers by their ids, for each comparison that this node is waiting for."""
         self._automatic_switch: asyncio.Task[None] | None = None
-        """Kept here because the event loop holds tasks only weakly."""
+        """The task of the last automatic switch. The event loop holds tasks only weakly, so it is kept here."""
 
     async def run(self, kind: str, name: str) -> list[str]:
         """Drop the object `name`, or switch all objects. Return the names of those that this has changed."""
@@ -74,7 +79,7 @@ class OperatorChanges:
     async def _plan_switch(self) -> Plan:
         """Return the entries that register all ready-made objects.
 
-        Raises `NotCommittedError` unless all copies agree.
+        Raises `NotCommittedError` unless all replicas agree.
         """
         # A log without objects to switch still needs the entry once, so that later ones may enter by themselves.
         if self._registry.is_in_use and not self._registry.registrable_outside:
@@ -83,17 +88,17 @@ class OperatorChanges:
         if disconnected:  # this saves the wait for their answers
             raise _absence_error(disconnected)
 
-        copies = {node: _copies_in(answer) for node, answer in (await self._collect_answers()).items()}
-        local = copies[self._context.id]
-        for name in sorted({name for objects in copies.values() for name in objects}):
-            fingerprints = {node: objects[name][0] if name in objects else None for node, objects in copies.items()}
-            other_types = [node for node in copies if fingerprints[node] != fingerprints[self._context.id]]
+        digests = {node: _digests_in(answer) for node, answer in (await self._collect_answers()).items()}
+        local = digests[self._context.id]
+        for name in sorted({name for objects in digests.values() for name in objects}):
+            fingerprints = {node: objects[name][0] if name in objects else None for node, objects in digests.items()}
+            other_types = [node for node in digests if fingerprints[node] != fingerprints[self._context.id]]
             if other_types:
                 raise NotCommittedError(
                     f"nothing was switched: {name!r} has a different type on {_describe_nodes(other_types)} than on "
                     f"node {self._context.id}. Finish the deployment first"
                 )
-            other_rows = [node for node, objects in copies.items() if objects[name] != local[name]]
+            other_rows = [node for node, objects in digests.items() if objects[name] != local[name]]
             if other_rows:
                 raise NotCommittedError(
                     f"nothing was switched: the replica of {name!r} on {_describe_nodes(other_rows)} differs from the "
@@ -115,7 +120,7 @@ class OperatorChanges:
         with contextlib.suppress(AppliedWithoutResultError):
             await self._context.driver.propose(data, self._context.config.propose_timeout, kind)
 
-    # An object that was an own class for a while returns without an operator
+    # An object that was a custom class for a while returns without an operator
 
     def switch_automatically(self, candidates: Callable[[], list[str]]) -> asyncio.Task[None] | None:
         """Begin to switch the objects that `candidates` returns, as far as that loses nothing."""
@@ -125,9 +130,9 @@ class OperatorChanges:
         return self._automatic_switch
 
     async def _switch_lossless(self, candidates: Callable[[], list[str]]) -> None:
-        """Switch those candidates whose copies are equal and have no originals. Warn of the others.
+        """Switch those candidates whose replicas are equal and keep no unknown fields. Warn of the others.
 
-        An original has the fields of a row that this build lacks, and a switch would erase those.
+        Unknown fields are those of a row that this build lacks (`UnknownFields`), and a switch would erase them.
         """
         try:
             answers = (await self._collect_answers()).values()
@@ -135,12 +140,12 @@ class OperatorChanges:
                 name
                 for name in candidates()  # asked again, since a member may have restarted meanwhile
                 if all(name in answer.without_originals for answer in answers)
-                and len({_copies_in(answer)[name] for answer in answers}) == 1
+                and len({_digests_in(answer)[name] for answer in answers}) == 1
             ]
             if names:
                 for entry in self._entries_for(names):
                     await self._propose(entry, OBJECT)
-        except RaftError:  # a member is down, cut off or busy
+        except RaftError:  # a member is down, partitioned or busy
             asyncio.get_running_loop().call_later(_ANSWER_S, self._retry_when_connected, candidates)
             return
         for name in {*candidates()} - {*names}:
@@ -158,12 +163,12 @@ class OperatorChanges:
         else:
             self.switch_automatically(candidates)  # which does nothing once the node has stopped
 
-    # Comparing the copies
+    # Comparing the replicas
 
     async def _collect_answers(self) -> dict[int, Announcement]:
-        """Ask all members for digests of their copies, and return their answers. Raises `NotCommittedError`.
+        """Ask all members for digests of their replicas, and return their answers. Raises `NotCommittedError`.
 
-        The request is an entry, so all members compute their digests at the same index. Copies that are equal there
+        The request is an entry, so all members compute their digests at the same index. Replicas that are equal there
         stay equal until the switch, since the members then apply the same entries with the same types.
         """
         request = runtime.random.getrandbits(63)
@@ -192,14 +197,14 @@ class OperatorChanges:
             self._answer(announcement.comparison_request)
 
     def _answer(self, request: int) -> None:
-        """Compute the digests of this node's copies now, at the request's entry, and propose them after `apply`."""
+        """Compute the digests of this node's replicas now, at the request's entry, and propose them after `apply`."""
         registry, context = self._registry, self._context
-        copies = {
+        digests = {
             name: (registry.registrable[name].fingerprint, self._digest(name)) for name in registry.registrable_outside
         }
-        without_originals = [name for name in copies if not originals_of(registry.targets[name])]
+        without_originals = [name for name in digests if not originals_of(registry.targets[name])]
         answer = self._announcements.encode(
-            context.id, comparison_answer=(request, copies), without_originals=without_originals
+            context.id, comparison_answer=(request, digests), without_originals=without_originals
         )
         context.unawaited(lambda: context.driver.propose(answer, _ANSWER_S, NOTE))
 
@@ -210,12 +215,12 @@ class OperatorChanges:
         return zlib.crc32(repr((table_digests, write_fields(target))).encode())
 
 
-def _copies_in(answer: Announcement) -> dict[str, tuple[int, int]]:
+def _digests_in(answer: Announcement) -> dict[str, tuple[int, int]]:
     """Return the fingerprint and the digest of each object in a member's answer to a comparison."""
     if answer.comparison_answer is None:  # only answers are collected, which type checkers cannot know
         return {}
-    _, copies = answer.comparison_answer
-    return copies
+    _, digests = answer.comparison_answer
+    return digests
 
 
 def _absence_error(nodes: Iterable[int]) -> NotCommittedError:

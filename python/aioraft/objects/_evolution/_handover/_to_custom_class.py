@@ -112,7 +112,7 @@ def _decode_rows(
                     rows[builtin(convert_key(encoder()(key)))] = row
                 elif registered.kind == "Map":
                     # A `Map` has keys of any type, so a row is a key and its value. The table's own key is derived from
-                    # the former, and `_prepare_load` renews it.
+                    # that key, and `_prepare_load` renews it.
                     rows[key] = read_key(convert_key(encoder()(row[0]))), read_value(row[1])
                 elif table in registered.value_tables:  # as of a `Dict` or a queue, whose keys are texts or numbers
                     rows[key] = with_value(row, read_value(value_in(row)))
@@ -132,9 +132,9 @@ def _key_conversion(name: str, registered: RegisteredObject, successor: Replicat
 def _keep_unknown_fields(
     registered: RegisteredObject, successor: Replicated, table: str, staged: Table[Any, Any]
 ) -> None:
-    """Give the `staged` rows their originals, if decoding has dropped fields that the successor's type lacks.
+    """Give the `staged` rows their full rows, if decoding has dropped fields that the successor's type lacks.
 
-    An original is the whole row, kept beside the decoded one. So a build that has those fields again still finds them,
+    A full row is the whole row, kept beside the decoded one. So a build that has those fields again still finds them,
     as it would have in the registry (rule E9).
     """
     history, number = revision_for(registered, successor)
@@ -142,8 +142,8 @@ def _keep_unknown_fields(
     read_pair = decoder(types.GenericAlias(tuple, (raw(), raw())))
 
     @functools.cache
-    def prefix_in_originals(writers: Writers, is_pair: bool) -> bytes:
-        """The originals have a history of their own, whose shapes describe whole rows, and not only their values."""
+    def prefix_of_full_rows(writers: Writers, is_pair: bool) -> bytes:
+        """The full rows have a history of their own, whose schemas describe whole rows, and not only their values."""
         schema = history.schema(writers)
         if is_pair:
             schema = Schema("tuple", parts=row_schema.parts | {"1": schema})
@@ -157,8 +157,8 @@ def _keep_unknown_fields(
         is_pair = row.__class__ is tuple  # the row of a `Map` has the key before the value
         read_encoded = read_pair if is_pair else raw()
         converted = read_encoded(staged._find(key) or b"")
-        # The original is the converted value with the dropped fields, just as if it had overwritten the stored one.
+        # The full row is the converted value with the dropped fields, just as if it had overwritten the stored one.
         with contextlib.suppress(Misfit):  # it is not clear where those fields belong
             writers, whole = split_prefix(history.merge(stored, prefix_of((number,)) + bytes(value_in(converted))))
-            original = prefix_in_originals(writers, is_pair) + encoder()(with_value(converted, raw()(whole)))
-            staged._restore_originals([key], [original], renews_rows=False)
+            full_row = prefix_of_full_rows(writers, is_pair) + encoder()(with_value(converted, raw()(whole)))
+            staged._restore_originals([key], [full_row], renews_rows=False)

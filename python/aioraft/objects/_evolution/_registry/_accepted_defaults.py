@@ -1,7 +1,7 @@
-"""`AcceptedDefaults`: with which defaults each shape has run, which its fingerprint does not say (rule E13).
+"""`AcceptedDefaults`: with which defaults each schema has run, which its fingerprint does not say (rule E13).
 
-A build that has run before must always start again, so only new defaults are judged. A node announces its build before
-it is judged. The build counts as accepted once the log also has its `Registration`. No entry's effect depends on this
+A build that has run before must always start again, so only new defaults are checked. A node announces its build before
+it is checked. The build counts as accepted once the log also has its `Registration`. No entry's effect depends on this
 record: format 6 does not keep it.
 """
 
@@ -18,7 +18,7 @@ from ..._wire._registry import Declaration
 from .._describe._encoding import describe_loaded, parse_description
 
 _VARIANTS_MAX: Final = 3
-"""A shape that has run with so many sets of defaults may have others in every process. All are accepted then."""
+"""A schema that has run with so many sets of defaults may have others in every process. All are accepted then."""
 
 _VARYING_KINDS: Final = frozenset(("datetime", "date", "time", "UUID"))
 """The kinds whose defaults do not tell one build from another: `datetime.now()` differs in every process."""
@@ -26,7 +26,7 @@ _VARYING_KINDS: Final = frozenset(("datetime", "date", "time", "UUID"))
 
 @functools.lru_cache(1024)
 def digest_of_defaults(declaration: Declaration) -> int:
-    """Return a digest of a shape together with its defaults, apart from those that have a time or a UUID."""
+    """Return a digest of a schema together with its defaults, apart from those that have a time or a UUID."""
     root = parse_description(declaration.values)
     for record in root.walk():
         defaults = record.traits.get("defaults", {})
@@ -37,7 +37,7 @@ def digest_of_defaults(declaration: Declaration) -> int:
 
 
 class AcceptedDefaults:
-    """Each attribute is keyed by the name of an object first."""
+    """Records which defaults each schema has run with. Each attribute is keyed by the name of an object first."""
 
     def __init__(self) -> None:
         self._digests: dict[str, dict[int, list[int]]] = {}
@@ -52,7 +52,7 @@ class AcceptedDefaults:
         return self._is_accepted(name, declaration.fingerprint, digest_of_defaults(declaration))
 
     def _is_accepted(self, name: str, fingerprint: int, digest: int) -> bool:
-        """Whether a shape has been accepted with these defaults, or with so many or unknown ones that any will do."""
+        """Whether a schema has been accepted with these defaults, or with so many or unknown ones that any will do."""
         digests = self._digests.get(name, {}).get(fingerprint, ())
         return digest in digests or ANY_DEFAULTS in digests or len(digests) >= _VARIANTS_MAX
 
@@ -78,6 +78,7 @@ class AcceptedDefaults:
     # Entries
 
     def receive(self, announcement: Announcement) -> None:
+        """Record the defaults that a node announces. They are pending until they are accepted."""
         for name, (fingerprint, _) in announcement.fingerprints.items():
             digest = announcement.defaults[name]
             self._pending.setdefault(name, {})[announcement.node] = fingerprint, digest
@@ -86,7 +87,7 @@ class AcceptedDefaults:
             self._promote_pending(name)
 
     def accept(self, name: str, declaration: Declaration) -> None:
-        """A node has judged its build, and has registered it."""
+        """Record that a node has checked its build of an object, and has registered it."""
         if not self.has_run(name, declaration):
             digests = self._digests.setdefault(name, {}).setdefault(declaration.fingerprint, [])
             digests.append(digest_of_defaults(declaration))
@@ -105,7 +106,7 @@ class AcceptedDefaults:
 
     # Snapshots
 
-    def forget_former_members(self, members: Container[int]) -> None:
+    def forget_removed_members(self, members: Container[int]) -> None:
         all_by_node: list[dict[int, Any]] = [*self._running.values(), *self._pending.values()]
         for by_node in all_by_node:
             for node in [node for node in by_node if node not in members]:

@@ -1,6 +1,6 @@
-"""An *adapter* runs the methods of a registered object for the callers with one shape.
+"""An *adapter* runs the methods of a registered object for the callers with one schema.
 
-It gives the values in their arguments the prefix of that shape, and translates the values in results into it. In
+It gives the values in their arguments the prefix of that schema, and translates the values in results into it. In
 between, the ready-made class moves them without decoding them.
 """
 
@@ -33,20 +33,29 @@ from ._declarations import declaration_of
 
 
 class SchemaAdapter:
-    """For callers that have the shape as a type of their own, and have checked their values by it."""
+    """The adapter for callers that have the schema as a type in their code, and have checked their values by it."""
 
     is_typed = True
     mode = Mode.PLAIN
 
     def __init__(
-        self, replica_schema: ClassSchema, history: SchemaHistory, number: int, local_class_schema: ClassSchema | None
+        self,
+        replica_class_schema: ClassSchema,
+        history: SchemaHistory,
+        number: int,
+        local_class_schema: ClassSchema | None,
     ) -> None:
-        """`number` is the callers' revision. `local_class_schema` is this build's class for the object, if it has one."""
-        self.replica_schema, self.history, self.number = replica_schema, history, number
+        """`number` is the callers' revision.
+
+        `local_class_schema` is this build's class for the object, if it has one.
+        """
+        self.replica_class_schema = replica_class_schema
+        self.history = history
+        self.number = number
         self.prefix = prefix_of((number,))
         local = None if local_class_schema is None else declaration_of(local_class_schema)
         has_callers_schema = local is not None and local.fingerprint == history.revisions[number].fingerprint
-        self._local_schema = local_class_schema if has_callers_schema else None
+        self._local_class_schema = local_class_schema if has_callers_schema else None
         self._signatures: dict[tuple[str, int], Signature] = {}
 
     @property
@@ -56,16 +65,18 @@ class SchemaAdapter:
 
     @property
     def has_one_schema(self) -> bool:
-        """Whether it takes only values of the revision `number`."""
+        """Whether this adapter takes only values of the revision `number`."""
         return True
 
     def signature(self, method: str, version: int = 0) -> Signature | None:
         """Return a command in this version, or without a version a query. None if the ready-made class lacks it."""
         if (method, version) not in self._signatures:
-            on_replica = _signature_in(self.replica_schema, method, version)
+            on_replica = _signature_in(self.replica_class_schema, method, version)
             if on_replica is None:
                 return None
-            local = None if self._local_schema is None else _signature_in(self._local_schema, method, version)
+            local = (
+                None if self._local_class_schema is None else _signature_in(self._local_class_schema, method, version)
+            )
             self._signatures[method, version] = AdaptedSignature(self, method, on_replica, local)
         return self._signatures[method, version]
 
@@ -77,7 +88,7 @@ class SchemaAdapter:
         """Raise ValueError for a value that must not enter the log."""
 
     def to_caller(self, stored: bytes) -> bytes:
-        """Return a stored value in the callers' shape. Raises `Misfit`."""
+        """Return a stored value in the callers' schema. Raises `Misfit`."""
         has_this_schema = stored.startswith(self.prefix) if self.prefix else not has_prefix(stored)
         if has_this_schema:
             return stored[len(self.prefix) :]
@@ -86,7 +97,7 @@ class SchemaAdapter:
 
 
 class UntypedAdapter(SchemaAdapter):
-    """For the command line and `Dict[Any]`, which read and write in the shape of their host."""
+    """The adapter for the command line and `Dict[Any]`, which read and write in the schema of their host."""
 
     is_typed = False
 
@@ -137,14 +148,16 @@ class AdaptedSignature(Signature):
     def __init__(self, adapter: SchemaAdapter, method: str, on_replica: Signature, local: Signature | None) -> None:
         """`on_replica` is the method of the class that leaves values encoded.
 
-        `local` is that of this build's class, if that has the callers' shape.
+        `local` is that of this build's class, if that has the callers' schema.
         """
         # An override in a subclass may take and return other types, so only the ready-made method's own signature is
         # used.
         is_overridden = local is not None and inspect.unwrap(local.function) is not inspect.unwrap(on_replica.function)
         self._local = None if is_overridden else local
         self._copy_attributes(self._local or on_replica)
-        self.decode, self.check, self.surplus = on_replica.decode, on_replica.check, on_replica.surplus
+        self.decode = on_replica.decode
+        self.check = on_replica.check
+        self.surplus = on_replica.surplus
         self.adapter = adapter
         self._value_positions = on_replica.takes_values if isinstance(on_replica, ValueSignature) else []
         """The positions of the arguments that contain values of the application's type."""
@@ -161,9 +174,9 @@ class AdaptedSignature(Signature):
             # The function itself encodes its result for the callers, so a reply needs no further step.
             self.function, self.write, self.reply = self._translating_result(on_replica), self._write, unchanged
             self.plain = frozenset({type(None)})  # every other result must be decoded before a caller gets it
-        elif isinstance(self._local, MembersSignature):  # only the caller's build may judge the elements of a `Set`
+        elif isinstance(self._local, MembersSignature):  # only the caller's build may check the elements of a `Set`
             self.reply = lambda result: Encoded(result, on_replica.write(result), self.read)
-        elif adapter.replica_schema.cls is Set and method in ("add", "update") and self._local is not None:
+        elif adapter.replica_class_schema.cls is Set and method in ("add", "update") and self._local is not None:
             self.check = self._check_elements
         elif method == "_recall":
             self.function = self._recall
@@ -208,14 +221,14 @@ class AdaptedSignature(Signature):
         """Whether an argument is no value of the caller's type, although it stands in the place of one.
 
         The value that `compare_and_set` expects may be None for a missing key, or a *token*: the digest of a stored
-        value, which stands for it in any shape.
+        value, which stands for it in any schema.
         """
         return position == self.expected_at and bytes(argument).startswith((TOKEN, NIL))
 
     def _check_untyped(self, data: bytes) -> Sequence[Any]:
         """Decode the arguments of a caller without types, before the log. Raises ValueError if one is unfit."""
         if self._local is not None and self.adapter.has_one_schema:
-            self._local.check(data)  # this build's class knows more than its shape, such as what a URL is
+            self._local.check(data)  # this build's class knows more than its schema, such as what a URL is
             if not self.adapter.history.has_named_types:  # only records can have fields that it has silently dropped
                 return self.decode(data)
         arguments = self._split_arguments(data)
@@ -225,20 +238,20 @@ class AdaptedSignature(Signature):
         return self.decode(data)
 
     def _check_elements(self, data: bytes) -> Sequence[Any]:
-        """Decode what a client adds to a `Set`. No shape describes the elements, so this build's type judges them."""
+        """Decode what a client adds to a `Set`. No schema describes the elements, so this build's type checks them."""
         cast("Signature", self._local).check(data)
         return self.decode(data)
 
     # Results
 
     def _translating_result(self, on_replica: Signature) -> Callable[..., Any]:
-        """Return a function that runs a method, and encodes the values in its result in the callers' shape."""
+        """Return a function that runs a method, and encodes the values in its result in the callers' schema."""
         function, encode, read = on_replica.function, self._encode_for_caller, self.read
         has_key = next(iter(on_replica.hints), None) in ("key", "index")  # an error then names the first argument
         # A command such as `pop` must not remove a value that its caller cannot read. So the query that returns the
-        # same values runs first. With one shape, every value is readable.
+        # same values runs first. With one schema, every value is readable.
         peek_name = getattr(function, "_removes", None) if len(self.adapter.history.schemas) > 1 else None
-        peek = None if peek_name is None else self.adapter.replica_schema.queries[peek_name].function
+        peek = None if peek_name is None else self.adapter.replica_class_schema.queries[peek_name].function
 
         @functools.wraps(function)
         def run(target: object, *args: Any) -> Encoded | Listing | None:
@@ -266,7 +279,7 @@ class AdaptedSignature(Signature):
         return result.data if type(result) is Encoded else self._encode_for_caller(result, None)
 
     def _encode_for_caller(self, result: Any, key: object) -> bytes:
-        """Encode a result with its values in the callers' shape. No value makes it fail: its command has taken effect.
+        """Encode a result with its values in the callers' schema. No value makes it fail: its command has taken effect.
 
         If a value cannot be translated here, the result goes into an *envelope*: such values keep their prefixes, and
         the object's history comes along, so that the caller can run its migrations, or say what is wrong.
@@ -310,9 +323,11 @@ class AdaptedSignature(Signature):
     # The results that idempotency keys remember. They keep their values as stored, since any build may repeat the call.
 
     def for_receipt(self, result: Any, written: bytes) -> bytes:
+        """Return what an idempotency record keeps of a result: its values as they are stored, with their prefixes."""
         return self._encode_result_as_is(result.returned) if type(result) is Encoded else written
 
     def from_receipt(self, kept: bytes) -> bytes | None:
+        """Return the result in an idempotency record in the callers' schema, or None if it cannot be read."""
         if not self._returns_values or kept == NIL:
             return kept
         try:
@@ -321,8 +336,8 @@ class AdaptedSignature(Signature):
             return None
 
     def _recall(self, target: object, command: str, kept: bytes) -> bytes | None:
-        """Take the place of the query `Collection._recall`: return a remembered result in the callers' shape."""
-        newest_version = max(self.adapter.replica_schema.commands[command])
+        """Take the place of the query `Collection._recall`: return a remembered result in the callers' schema."""
+        newest_version = max(self.adapter.replica_class_schema.commands[command])
         signature = self.adapter.signature(command, newest_version)
         return kept if signature is None else signature.from_receipt(kept)
 

@@ -1,4 +1,4 @@
-"""From which shapes a new one descends. As a rule, its parent is the object's current revision.
+"""Finds the ancestors of a new schema. As a rule, its parent is the object's current revision.
 
 A field's identity is inherited from the parent. So the parent must be the release that really came before the build.
 """
@@ -19,7 +19,7 @@ def path_to(
     other_histories: Iterable[SchemaHistory],
     running_fingerprints: Callable[[], Container[int]],
 ) -> list[Declaration]:
-    """Return the `Registration.declarations` for a new shape: itself, after the ancestors that it needs first.
+    """Return the `Registration.declarations` for a new schema: itself, after the ancestors that it needs first.
 
     `other_histories` are those of the node's other groups, and `running_fingerprints` returns those of the members.
     """
@@ -32,13 +32,13 @@ def path_to(
 def _skipped_releases(
     registered: RegisteredObject, declaration: Declaration, other_histories: Iterable[SchemaHistory]
 ) -> list[Declaration]:
-    """Return the shapes between an object's current one and a new one, oldest first, as other groups have seen them.
+    """Return the schemas between an object's current one and a new one, oldest first, as other groups have seen them.
 
     A group that no process has opened while some build ran has missed that build's renames and defaults.
     """
     start, longest = registered.current_revision.fingerprint, list[Declaration]()
     for history in other_histories:
-        # Walk up from the new shape. A history that lacks it begins at its root, revision 0, and finds nothing.
+        # Walk up from the new schema. A history that lacks it begins at its root, revision 0, and finds nothing.
         number, skipped = history.numbers.get(declaration.fingerprint, 0), list[Declaration]()
         while number != 0:
             number = history.revisions[number].parent
@@ -54,10 +54,10 @@ def _skipped_releases(
 def _parent_before_removal(
     registered: RegisteredObject, declaration: Declaration, running_fingerprints: Callable[[], Container[int]]
 ) -> list[Declaration]:
-    """Return another parent for a new shape that replaces a canary, and still has a field that the canary has removed.
+    """Return another parent for a new schema that replaces a canary, and still has a field that the canary has removed.
 
-    As the canary's child, the shape would have a new field of that name, and never see the stored values. As the child
-    of a shape that another member still runs, it continues the field. The list is empty if there is no such case.
+    As the canary's child, the schema would have a new field of that name, and never see the stored values. As the child
+    of a schema that another member still runs, it continues the field. The list is empty if there is no such case.
     """
     is_new = declaration.fingerprint not in registered.history.numbers
     if not is_new or registered.current not in registered.history.removing_revisions:

@@ -1,6 +1,6 @@
 """Converts the values of an exported file to a node's types, for `aioraft import`. Only nodes have the migrations.
 
-The file's shapes and the node's form one `SchemaHistory`, so a line is read as a stored value would be.
+The file's schemas and the node's form one `SchemaHistory`, so a line is read as a stored value would be.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ._declarations import declaration_of
 from ._lookup import Lookup
 from ._registered_object import revision_of
 
-# Stand-ins for the fingerprints of shapes that no registry has. Real ones are far larger.
+# Stand-ins for the fingerprints of schemas that no registry has. Real ones are far larger.
 _FILE_FINGERPRINT: Final = 0
 _LOCAL_FINGERPRINT: Final = 1
 
@@ -33,7 +33,7 @@ _UNDECLARED: Final = object()
 
 
 class _Source(NamedTuple):
-    """The shapes of the exported object."""
+    """The schemas of the exported object."""
 
     history: SchemaHistory
     current: int
@@ -49,10 +49,11 @@ class _Destination(NamedTuple):
     hint: Any
     """`_UNDECLARED` if this build lacks the object, and only the registry knows its type."""
     histories: Sequence[SchemaHistory] = ()
-    """Those that may know the releases since the export."""
+    """The histories that may know the releases since the export."""
 
 
 def convert_exported(lookup: Lookup, name: str, exported: Exported) -> Converted:
+    """Return exported values in the type that the object `name` has on this node, up to the first that is refused."""
     destination = _destination_of(lookup, name, exported)
     if destination is None:
         return Converted(exported.values)  # the object has another class, as the check of its command will say
@@ -114,19 +115,19 @@ def _without_history(hint: Any) -> _Destination:
 
 
 def _source_of(exported: Exported, destination: _Destination) -> _Source:
-    """Return the shapes of the exported values, from what the file says. Raises various errors if that is damaged."""
+    """Return the schemas of the exported values, from what the file says. Raises various errors if that is damaged."""
     if exported.descent is not None:  # the file has its object's whole history
         (packed, current), writers = exported.descent
         history = unpack_history(base64.b64decode(packed))
         history.schema((*writers, current))  # raises if a number is out of range
         return _Source(history, current, (writers[0], *writers[1:]))
 
-    if exported.schema is not None:  # it has one shape, without traits. A revision with that structure supplies them.
+    if exported.schema is not None:  # it has one schema, without traits. A revision with that structure supplies them.
         known = [
             *(revision for history in destination.histories for revision in history.revisions),
             destination.revision,
         ]
-        # Such a file is older than any removal, so a name that was used again means its former field.
+        # Such a file is older than any removal, so a name that was used again means its old field.
         known = [revision for revision in known if not reused_keys(parse_description(revision.description))]
         structure = encoder()(exported.schema)
         same = (revision for revision in known if encoder()(builtin(revision.description)[0]) == structure)
@@ -143,7 +144,7 @@ def _revision_without_traits(fingerprint: int, dumped: Any) -> Revision:
     """Return a revision for a bare structure.
 
     Nothing is known about its defaults, so its records may lack any field, and have others: the destination's type
-    judges each value.
+    checks each value.
     """
     root = load(dumped, [])
     for record in root.walk():
@@ -158,7 +159,7 @@ def _revision_without_traits(fingerprint: int, dumped: Any) -> Revision:
 
 
 def _joined_history(source: _Source, destination: _Destination) -> SchemaHistory:
-    """Return the file's history, continued by the releases since the export and by the destination's shape.
+    """Return the file's history, continued by the releases since the export and by the destination's schema.
 
     Those releases have the renames that today's build may no longer declare.
     """

@@ -1,4 +1,4 @@
-"""`LegacyClientAdapter`: for clients that name only the number of their migrations, and not their shape.
+"""`LegacyClientAdapter`: serves clients that name only the number of their migrations, and not their schema.
 
 These are the clients of releases before format 6, and those whose type the nodes have not accepted.
 """
@@ -17,7 +17,7 @@ from ._adapters import UntypedAdapter
 
 
 class LegacyClientAdapter(UntypedAdapter):
-    """It shows all stored fields, and takes a value that fits any revision with as many migrations as the client's.
+    """Shows a client all stored fields, and takes a value that fits any revision with as many migrations.
 
     A field that such a value lacks counts as unknown to its writer, so it stays when the value replaces another.
     """
@@ -28,7 +28,7 @@ class LegacyClientAdapter(UntypedAdapter):
     def _candidates(self) -> list[int]:
         """The revisions that the client may have, newest first: all with its number of migrations.
 
-        Entries depend on these, so they must not depend on `number` otherwise, which may be this host's own shape.
+        Entries depend on these, so they must not depend on `number` otherwise, which may be this host's own schema.
         """
         revisions = self.history.revisions
         count = revisions[self.number].migration_count
@@ -51,7 +51,7 @@ class LegacyClientAdapter(UntypedAdapter):
         return encoder()(_rename(builtin(data), self.history.schemas[number]))
 
     def _why_unfit(self, number: int, data: bytes) -> str | None:
-        """As for any caller without types, but a renamed field may come under its first key."""
+        """Return why the revision `number` cannot hold a value, in which a renamed field may have its first key."""
         return super()._why_unfit(number, self._renamed(number, data))
 
     def to_stored(self, data: bytes) -> bytes:
@@ -69,12 +69,12 @@ class LegacyClientAdapter(UntypedAdapter):
 
     def check(self, data: bytes) -> None:
         if all(self._why_unfit(number, data) is not None for number in self._candidates):
-            super().check(data)  # raises, with the reason for the host's own shape
+            super().check(data)  # raises, with the reason for the host's own schema
 
     def to_caller(self, stored: bytes) -> bytes:
         if self.has_one_schema:
             return super().to_caller(stored)
-        # Even a value of the host's own shape needs the first keys of its renamed fields added.
+        # Even a value of the host's own schema needs the first keys of its renamed fields added.
         writers, data = split_prefix(stored)
         return self.history.translation(writers, self.number, self.mode).of(data)
 

@@ -1,6 +1,6 @@
 """`Lookup`: finds the method that an entry, a client or a call of this node names, or says why there is none.
 
-For a registered object, the method depends on the caller's types: it runs through the adapter for that shape.
+For a registered object, the method depends on the caller's types: it runs through the adapter for that schema.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from ._states import ObjectState
 from ._subclass_queries import check_caller, on_decoded_values
 
 _CLIENT_SCHEMAS_MAX: Final = 256
-"""A client whose shape is forgotten introduces it again."""
+"""A client whose schema is forgotten introduces it again."""
 
 
 class ObjectGoneError(ValueError):
-    """The result of an entry, on every replica."""
+    """An entry names an object that was dropped, or got another class. It is the entry's result on every replica."""
 
     def __str__(self) -> str:
         return f"{self.args[0]!r} was dropped, or got another class, while this call was under way: nothing was changed"
@@ -49,6 +49,7 @@ def name_in(head: bytes) -> str:
 
 
 def unknown_method_error(target: Replicated, method: str) -> ConfigError:
+    """Return the error for a call of a command or query that this node does not have."""
     if method in target._unlisted:  # only a registered object has it, so announcements do not list it
         return ConfigError(f"{method} of {target._name!r} {NEEDS_REGISTRY}")
     return ConfigError(
@@ -66,19 +67,23 @@ class RunningNode(Protocol):
 
 
 class Lookup:
+    """Resolves the names in entries and calls to objects and methods, and caches the results."""
+
     def __init__(
         self, registry: Registry, methods: Methods, wrap_query: Callable[[Replicated, str, Signature], Signature]
     ) -> None:
         """`methods` are those of this build's classes, which run for the objects outside of the registry."""
-        self._registry, self._methods, self._wrap_query = registry, methods, wrap_query
+        self._registry = registry
+        self._methods = methods
+        self._wrap_query = wrap_query
         self._client_schemas: dict[tuple[str, int], Declaration] = {}
-        """The new shapes of this node's clients, by object and fingerprint. One enters the log when its client
+        """The new schemas of this node's clients, by object and fingerprint. One enters the log when its client
         writes."""
         self._commands: dict[bytes, Method] = {}
         self._queries: dict[tuple[str, str, TypeId], tuple[Replicated, Signature]] = {}
         self._local_queries: dict[tuple[str, str], Signature] = {}
         self.other_histories: Iterable[SchemaHistory] = ()
-        """Those of the objects in all groups of this node. The first group's lookup has none."""
+        """The schema histories of the objects in all groups of this node. The main log's lookup has none."""
         self._node: RunningNode | None = None
 
     def attach(self, node: RunningNode, other_histories: Iterable[SchemaHistory]) -> None:
@@ -112,30 +117,30 @@ class Lookup:
         return ByFingerprint(registered.local_declaration.fingerprint)
 
     def has_local_types(self, name: str, type_id: TypeId) -> bool:
-        """Whether a client gets the same results as this node's own calls, also once an object is registered.
+        """Whether a client gets the same results as this node's own calls, even after the object is registered.
 
-        Those of an own class always are the same, since `check_type_id` admits only clients with its migrations.
+        Those of a custom class always are the same, since `check_type_id` admits only clients with its migrations.
         """
         if name in self._registry.registrable:
             return type_id == ByFingerprint(self._registry.registrable[name].fingerprint)
         return name not in self._registry.objects
 
     def declaration(self, name: str, fingerprint: int) -> Declaration | None:
-        """Return the shape of a registered object with this fingerprint, if this build or a client has it."""
+        """Return the schema of a registered object with this fingerprint, if this build or a client has it."""
         local = self._registry.objects[name].local_declaration
         if local is not None and local.fingerprint == fingerprint:
             return local
         return self._client_schemas.get((name, fingerprint))
 
     def path_to(self, registered: RegisteredObject, declaration: Declaration) -> list[Declaration]:
-        """Return a new shape, after the ancestors that must enter the object's history before it."""
+        """Return a new schema, after the ancestors that must enter the object's history before it."""
         if self._node is None:
             return path_to(registered, declaration, self.other_histories, frozenset)
         running = functools.partial(self._node.running_fingerprints, registered.target._name)
         return path_to(registered, declaration, self.other_histories, running)
 
     def history_with(self, registered: RegisteredObject, declaration: Declaration) -> SchemaHistory:
-        """Return an object's history as it will be once this shape has entered it."""
+        """Return an object's history as it will be once this schema has entered it."""
         return registered.history_with(self.path_to(registered, declaration))
 
     def check_type_id(self, name: str, type_id: TypeId) -> None:
@@ -152,7 +157,7 @@ class Lookup:
             is_known = self.state_of(name) is ObjectState.AWAITED  # the call waits until the object is registered
         elif type_id.fingerprint == registered.host_revision.fingerprint:
             is_known = True
-        else:  # an untyped caller may only borrow the host's shape
+        else:  # an untyped caller may only borrow the host's schema
             has_schema = (
                 type_id.fingerprint in registered.history.numbers or (name, type_id.fingerprint) in self._client_schemas
             )
@@ -167,9 +172,9 @@ class Lookup:
             )
 
     def is_outdated(self, method: Method) -> bool:
-        """Whether a client without types calls in a shape that it has borrowed before this node had its last migration.
+        """Whether an untyped client calls in a schema that it borrowed before this node had its last migration.
 
-        Such a call is not proposed: the client introduces itself again, and borrows the present shape.
+        Such a call is not proposed: the client introduces itself again, and borrows the present schema.
         """
         signature = method.signature
         if not isinstance(signature, AdaptedSignature) or signature.adapter.is_typed:
@@ -177,13 +182,13 @@ class Lookup:
         borrowed = signature.adapter.history.revisions[signature.adapter.number]
         return borrowed.migration_count != self._registry.objects[method.target._name].host_revision.migration_count
 
-    def introduce(self, question: Introduce) -> TypeId:
+    def introduce(self, introduction: Introduce) -> TypeId:
         """Return how a client with this declaration is to name its types. Raises TypeError if it would misread values.
 
         A client whose type does not continue that of the nodes may not use its fingerprint. It is served like a client
-        of a former release, and each of its values is checked.
+        of an earlier release, and each of its values is checked.
         """
-        name, declaration, is_untyped = question
+        name, declaration, is_untyped = introduction
         by_migrations = ByMigrations(declaration.migration_count)
         registered = self._registry.objects.get(name)
         if registered is None:
@@ -196,7 +201,7 @@ class Lookup:
         if is_untyped and declaration.kind == registered.kind:
             return ByFingerprint.of(registered.host_revision.fingerprint, is_untyped=True)
 
-        # A fingerprint leaves out the values of the defaults. So these are judged even if the history has the shape.
+        # A fingerprint leaves out the values of the defaults. So these are checked even if the history has the schema.
         if self._node is not None and registered.matches(declaration) and declaration != registered.local_declaration:
             self._node.check_client(name, declaration)
         if declaration.fingerprint in (*registered.history.numbers, registered.host_revision.fingerprint):
@@ -209,7 +214,7 @@ class Lookup:
         return ByFingerprint(declaration.fingerprint)
 
     def _continues_current_schema(self, name: str, registered: RegisteredObject, declaration: Declaration) -> bool:
-        """Whether a client with this new shape and the nodes can each read what the other writes.
+        """Whether a client with this new schema and the nodes can each read what the other writes.
 
         Raises TypeError for the two changes that checking each value would not notice: a renumbered enum in the keys,
         and a field that may have been renamed.
@@ -231,9 +236,9 @@ class Lookup:
     def _adapter(
         self, name: str, registered: RegisteredObject, type_id: TypeId, preferred: int | None = None
     ) -> SchemaAdapter | None:
-        """Return the adapter for a caller, also if its shape has yet to enter the log. None if the shape is unknown.
+        """Return the adapter for a caller, even if its schema has yet to enter the log. None if the schema is unknown.
 
-        `preferred` is the fingerprint whose shape a caller gets that names only its number of migrations.
+        `preferred` is the fingerprint whose schema a caller gets that names only its number of migrations.
         """
         fingerprint = type_id.fingerprint if isinstance(type_id, ByFingerprint) else preferred
         history = registered.history
@@ -246,7 +251,7 @@ class Lookup:
     # Commands
 
     def command(self, head: bytes) -> Method | None:
-        """Return the command with this header. Its shape may still have to enter the log."""
+        """Return the command with this header. Its schema may still have to enter the log."""
         method = self._commands.get(head)
         if method is not None:
             return method
@@ -262,7 +267,7 @@ class Lookup:
         type_id, version = split_version(int(digits) if digits.isdecimal() else 0)
         adapter = self._adapter(name, registered, type_id)
         signature = None if adapter is None or version == 0 else adapter.signature(command, version)
-        if signature is None:  # it may be a command of this build's own class, which waits for the object's release
+        if signature is None:  # it may be a command of this build's custom class, which waits for the object's release
             return self._methods.by_head.get(head)
         may_lose_fields = (
             registered.overwrites_values
@@ -279,14 +284,14 @@ class Lookup:
         return self._commands.setdefault(head, method)
 
     def logged_command(self, head: bytes) -> Method | None:
-        """As `command`, for an entry.
+        """Return the command with this header, for an entry that is being applied.
 
         Raises `ObjectGoneError` if the object has changed its state since the proposal.
         """
         method, name = self.command(head), name_in(head)
         registered = self._registry.objects.get(name)
         if registered is not None:
-            # Only the shapes in the log count here, and not those that this node alone knows.
+            # Only the schemas in the log count here, and not those that this node alone knows.
             is_valid = (
                 method is not None
                 and method.is_registered
@@ -365,7 +370,7 @@ class Lookup:
 def _adapted_query(
     registered: RegisteredObject, adapter: SchemaAdapter | None, name: str, declared: Signature
 ) -> Signature | None:
-    """Return a query of a registered object for the callers of `adapter`, which is None if their shape is unknown.
+    """Return a query of a registered object for the callers of `adapter`, which is None if their schema is unknown.
 
     `declared` is the query as the object's class has it. Raises `ConfigError`.
     """

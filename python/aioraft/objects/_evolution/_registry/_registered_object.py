@@ -1,4 +1,4 @@
-"""`RegisteredObject`: one object of the registry, with the history of the shapes that its values have had."""
+"""`RegisteredObject`: one object of the registry, with the history of the schemas that its values have had."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from ._legacy_clients import LegacyClientAdapter
 
 
 def revision_of(declaration: Declaration, parent: int, *, is_gate_open: bool = True) -> Revision:
-    """Return a declaration as a revision. By default it means what its build does, as behind an open gate."""
+    """Return a declaration as a revision. By default it means what its build does, as with an open gate."""
     description = with_gate(declaration.values, is_open=is_gate_open)
     return Revision(declaration.fingerprint, description, declaration.migration_count, parent)
 
 
 def _extended(history: SchemaHistory, parent: int, declarations: Iterable[Declaration]) -> SchemaHistory:
-    """Return a history with those of these shapes that it lacks, as the entry `REGISTER` adds them.
+    """Return a history with those of these schemas that it lacks, as the entry `REGISTER` adds them.
 
     The first descends from the revision `parent`, and each further one from the one before it. A full history takes no
     more: the node that would propose them refuses its build, and an entry must not fail.
@@ -48,30 +48,37 @@ def _extended(history: SchemaHistory, parent: int, declarations: Iterable[Declar
 def _extended_with_gate_if_needed(
     history: SchemaHistory, parent: int, declarations: tuple[Declaration, ...]
 ) -> SchemaHistory:
-    """As `_extended`, but first open the type gate if a new shape would otherwise not mean what its build declares.
+    """As `_extended`, but first open the type gate if a new schema would otherwise not mean what its build declares.
 
-    The gate ends the way back to format 6, so it stays closed as long as it makes no difference.
+    The gate prevents a downgrade to format 6, so it stays closed as long as it makes no difference.
     """
     without_gate = _extended(history, parent, declarations)
     if without_gate is history or history.is_gate_open:  # nothing is new, or there is no choice
         return without_gate
-    behind_gate = _extended(history.with_open_gate(), parent, declarations)
+    after_gate = _extended(history.with_open_gate(), parent, declarations)
     new_numbers = range(len(history.revisions), len(without_gate.revisions))
-    is_same = all(without_gate.gated_behaviour(number) == behind_gate.gated_behaviour(number) for number in new_numbers)
-    return without_gate if is_same else behind_gate
+    is_same = all(without_gate.gated_behaviour(number) == after_gate.gated_behaviour(number) for number in new_numbers)
+    return without_gate if is_same else after_gate
 
 
 @functools.lru_cache(1024)
 def _shared_adapter(
-    kind: Any, replica_schema: ClassSchema, history: SchemaHistory, number: int, local_class_schema: ClassSchema | None
+    kind: Any,
+    replica_class_schema: ClassSchema,
+    history: SchemaHistory,
+    number: int,
+    local_class_schema: ClassSchema | None,
 ) -> SchemaAdapter:
     """Make an adapter of the class `kind`, or find an equal one: thousands of groups share it, with its codecs."""
-    adapter: SchemaAdapter = kind(replica_schema, history, number, local_class_schema)
+    adapter: SchemaAdapter = kind(replica_class_schema, history, number, local_class_schema)
     return adapter
 
 
 class RegisteredObject:
-    """Its state is in the application's own instance if that has this kind and these keys, and otherwise in another."""
+    """An object in the registry: its schema history, and the instance `target` that holds its state.
+
+    That is the application's instance if it has this kind and these keys, and otherwise one that the replica creates.
+    """
 
     __slots__ = (
         "class_schema",
@@ -89,14 +96,15 @@ class RegisteredObject:
         self, kind: str, keys: bytes, revisions: Iterable[Any], current: int, declared: Replicated | None
     ) -> None:
         """`declared` is this build's object of the same name, if it has one."""
-        self.kind, self.keys = kind, keys
+        self.kind = kind
+        self.keys = keys
         self.history = history_of(tuple(Revision(*revision) for revision in revisions))
         self.current = current
-        """The revision of the node that has started last. It becomes the parent of the next new shape."""
+        """The revision of the node that has started last. It becomes the parent of the next new schema."""
         self.member_revisions: tuple[int, ...] = ()
         """The revisions of all members, or none. A write drops the fields whose removal each declares (rule E14)."""
         self.class_schema = class_schema_of(replica_class(kind, keys))
-        """The schema of the class whose methods entries run, which leaves the values encoded."""
+        """What the class declares whose methods entries run. That class leaves the values encoded."""
 
         self.local_declaration: Declaration | None = None
         """This build's declaration, if `target` is the application's instance."""
@@ -119,7 +127,7 @@ class RegisteredObject:
 
     @property
     def has_passing_values(self) -> bool:
-        """Jobs and messages pass through, so the stored ones do not show which values are in use."""
+        """Whether values only pass through, like jobs, so that the stored ones do not show which are in use."""
         return self.kind in ("Queue", "Topic")
 
     @property
@@ -136,7 +144,7 @@ class RegisteredObject:
         if isinstance(target, Dict | Topic):
             target._cache_limits = limits if any(limits) else NO_LIMITS
 
-    # Its shapes
+    # Its schemas
 
     @property
     def current_revision(self) -> Revision:
@@ -144,20 +152,20 @@ class RegisteredObject:
 
     @property
     def host_revision(self) -> Revision:
-        """The shape in which this node serves the callers that have none: this build's, or else the current one."""
+        """The schema in which this node serves the callers that have none: this build's, or else the current one."""
         if self.local_declaration is None:
             return self.current_revision
         return revision_of(self.local_declaration, self.current)
 
     @property
     def has_new_local_schema(self) -> bool:
-        """Whether this build has a shape for the object that its history lacks, as far as the log is applied."""
+        """Whether this build has a schema for the object that its history lacks, as far as the log is applied."""
         return self.local_declaration is not None and self.local_declaration.fingerprint not in self.history.numbers
 
     def history_with(self, declarations: Iterable[Declaration]) -> SchemaHistory:
-        """Return the history as it will be once these shapes are registered, after the type gate if they need that."""
+        """Return the history as it will be once these schemas are registered, after the type gate if they need that."""
         path, history = (*declarations,), self.history
-        # Behind a closed gate, `REGISTER` skips a declaration whose keys have other members, as format 6 does.
+        # With a closed gate, `REGISTER` skips a declaration whose keys have other members, as format 6 does.
         if any(declaration.keys != self.keys and self.matches(declaration) for declaration in path):
             history = history.with_open_gate()
         return _extended_with_gate_if_needed(history, self.current, path)
@@ -168,7 +176,7 @@ class RegisteredObject:
     def on_member_started(self, fingerprint: int | None) -> None:
         """Stop dropping a removed field if a member has started with a build that needs it.
 
-        A shape that is not in the history yet does not count: it will inherit the removals of its parent.
+        A schema that is not in the history yet does not count: it will inherit the removals of its parent.
         """
         if self.member_revisions and fingerprint is not None and fingerprint in self.history.numbers:
             self.update(self.history, tuple(sorted({*self.member_revisions, self.history.numbers[fingerprint]})))
@@ -199,8 +207,8 @@ class RegisteredObject:
         return _shared_adapter(kind, self.class_schema, history, number, local_class_schema)
 
     def why_writes_unreadable(self, history: SchemaHistory, fingerprint: int | None) -> str | None:
-        """Return why this build, whose shape is the last of `history`, cannot read what another one may yet write."""
-        if fingerprint is None or fingerprint not in self.history.numbers:  # it was refused, or is being judged too
+        """Return why this build, whose schema is the last of `history`, cannot read what another one may yet write."""
+        if fingerprint is None or fingerprint not in self.history.numbers:  # it was refused, or is being checked too
             return None
         writer, local = self.history.numbers[fingerprint], schema_of(value_hint(self.target._schema()))
         reading = history.migrating((writer,), len(history.revisions) - 1, local)
@@ -215,7 +223,7 @@ class RegisteredObject:
     def has_outdated_keys(self) -> bool:
         """Whether `keys` is of a build that was rolled back.
 
-        The planner then registers this build's shape again, so that the next build is judged against the right keys.
+        The planner then registers this build's schema again, so that the next build is checked against the right keys.
         """
         local = self.local_declaration
         return local is not None and local.keys != self.keys and local.fingerprint == self.current_revision.fingerprint

@@ -26,6 +26,8 @@ from ._used_features import UsedFeatures
 
 
 class Registry:
+    """The registered objects of one log, and what the members have announced about ready-made objects."""
+
     def __init__(
         self,
         declared: Mapping[str, Replicated],
@@ -39,7 +41,9 @@ class Registry:
         `adopt` makes a new instance a part of the replica. `on_change` gets the name of an object, and whether another
         instance has its state now.
         """
-        self._initial_fields, self._adopt, self._on_change = initial_fields, adopt, on_change
+        self._initial_fields = initial_fields
+        self._adopt = adopt
+        self._on_change = on_change
 
         # What this build declares
         self.declared = declared
@@ -58,7 +62,7 @@ class Registry:
         self.states = ObjectStates(declared, self.registrable)
         self.objects: Mapping[str, RegisteredObject] = self.states.registered
         self.targets = targets
-        """The instances that have the state of all objects, also of own classes, sorted by their names."""
+        """The instances that have the state of all objects, also of custom classes, sorted by their names."""
         self.is_in_use = False
         """Whether the log has had the entry `REGISTER`, which releases before format 6 cannot apply."""
         self.has_legacy_entries = False
@@ -89,7 +93,7 @@ class Registry:
     def fingerprint_on(self, node: int, name: str) -> int | None:
         """Return the fingerprint with which a member declares an object.
 
-        None if it has an own class for it, or none.
+        None if it has a custom class for it, or none.
         """
         announced = self.member_fingerprints.get(node, {}).get(name)
         return None if announced is None else announced[0]
@@ -104,7 +108,7 @@ class Registry:
     # Entries
 
     def receive(self, announcement: Announcement) -> bool:
-        """Record a member's build. Return whether it has other shapes than before."""
+        """Record a member's build. Return whether it has other schemas than before."""
         node, fingerprints = announcement.node, announcement.fingerprints
         before = self.member_fingerprints.get(node)
         self.member_fingerprints[node] = fingerprints
@@ -120,7 +124,7 @@ class Registry:
                 # Both take effect at once, so that nothing is dropped which this member's build would keep.
                 registered.set_limits(registered.limits.widened(announcement.limits.get(name, NO_LIMITS)))
                 registered.on_member_started(fingerprint)
-            # A new shape becomes the current one only by its registration, since its build may be refused.
+            # A new schema becomes the current one only by its registration, since its build may be refused.
             number = None if fingerprint is None else registered.history.numbers.get(fingerprint)
             if number is not None and number != registered.current:
                 registered.current = number
@@ -150,7 +154,7 @@ class Registry:
                 self._set_limits(self.objects[name], registration.limits, registration.last_announced_at)
 
     def _add_schemas(self, registration: Registration) -> None:
-        """Add the shapes of a build, or of a client, to the history of an object that is registered already."""
+        """Add the schemas of a build, or of a client, to the history of an object that is registered already."""
         registered, declaration = self.objects[registration.name], registration.declarations[-1]
         if not registered.matches(declaration):  # two builds have raced for the name with different classes or keys
             return
@@ -165,7 +169,7 @@ class Registry:
     def _add_object(self, name: str, declaration: Declaration, fields: dict[str, bytes], *, takes_rows: bool) -> None:
         """Bring an object into the registry. Its rows, if it has any, become the values of revision 0 as they are.
 
-        `takes_rows`: the members have compared their copies for this entry. Raises `TypeChanged`.
+        `takes_rows`: the members have compared their replicas for this entry. Raises `TypeChanged`.
         """
         # Only commands make rows, and those of an object outside of the registry wait until all members declare it. So
         # the replicas agree here, although each looks at its own build.
@@ -240,7 +244,7 @@ class Registry:
         if "clear" in registered.class_schema.commands:  # this also wakes its waiters
             registered.class_schema.commands["clear"][1].function(target)
         for table in registered.class_schema.tables:
-            if getattr(target, table):  # `clear` leaves the shapes of a queue's results
+            if getattr(target, table):  # `clear` leaves the schemas of a queue's results
                 getattr(target, table).clear()
         for table in registered.value_tables:
             getattr(target, table)._set_encoded(None)

@@ -4,8 +4,8 @@ A subclass with migrations of its own counts its own versions. So a migration th
 it, and its stored values are read unconverted. Running it unasked would be as wrong: a program that has dealt with
 this in another function would convert twice.
 
-The subclass's shape does not change by that, so its fingerprint does not show that the build is new. Each node
-therefore announces the migrations of each class's bases, and the log remembers the first that it has heard. No entry's
+The subclass's schema does not change by that, so its fingerprint does not show that the build is new. Each node
+therefore announces the migrations of each class's bases, and the log remembers the first such announcement. No entry's
 effect depends on this record, and format 7's first release does not keep it.
 """
 
@@ -21,6 +21,8 @@ from .._describe._migrations import SkippedMigration, skipped_migrations, versio
 
 
 class SkippedMigrations:
+    """Compares the base-class migrations that this build skips with those of the first accepted build."""
+
     def __init__(self, declared: Mapping[str, Replicated]) -> None:
         """`declared` has the objects of this build."""
         self._classes = {name: local_types_of(target._schema()).stored_classes for name, target in declared.items()}
@@ -36,7 +38,10 @@ class SkippedMigrations:
         self._accepted: dict[str, list[int]] = {}
         """The `BaseMigrations.versions` of each class, in the first accepted build that has announced it."""
         self.refused_on_node: set[SkippedMigration] = set()
-        """Those that any log of this node has found to be new. A running node gives all its logs the same set."""
+        """The skipped migrations that any log of this node has found to be new.
+
+        A running node's logs share this set.
+        """
 
     @property
     def is_any_skipped(self) -> bool:
@@ -50,7 +55,7 @@ class SkippedMigrations:
         The build is known to be a new one only if it `has_new_schemas`, or another group has refused it.
         """
         if not announcement.base_migrations:
-            # A former release may be running, which accepts any build. What it has run must start again afterwards.
+            # An earlier release may be running, which accepts any build. What it has run must start again afterwards.
             for name in announcement.commands:
                 for cls in self._classes.get(name, ()):
                     self._accepted.pop(cls.__name__, None)

@@ -3,14 +3,14 @@
 | from | event | to |
 |---|---|---|
 | `AWAITED` | the entry `REGISTER`, which a node proposes by itself | `REGISTERED` |
-| `UNSWITCHED` | the entry `REGISTER`, after the members have compared their copies | `REGISTERED` |
-| `REGISTERED` | this node starts with a build that has an own class, or other keys, for the object | `LEAVING` |
+| `UNSWITCHED` | the entry `REGISTER`, after the members have compared their replicas | `REGISTERED` |
+| `REGISTERED` | this node starts with a build that has a custom class, or other keys, for the object | `LEAVING` |
 | `LEAVING` | that build is rolled back | `REGISTERED` |
-| `LEAVING` | the entry `RELEASE`, once all members run that build | `OWN_CLASS`; after other keys, `UNSWITCHED` |
-| `OWN_CLASS` | this node starts with a ready-made class for it | `UNSWITCHED`, or `AWAITED` if empty |
+| `LEAVING` | the entry `RELEASE`, once all members run that build | `CUSTOM_CLASS`; after other keys, `UNSWITCHED` |
+| `CUSTOM_CLASS` | this node starts with a ready-made class for it | `UNSWITCHED`, or `AWAITED` if empty |
 | `REGISTERED` | the entry `DROP`, once no member declares the object | `DROPPED` |
 | `DROPPED` | this node starts with a ready-made class for it | `AWAITED` |
-| `DROPPED` | the entry `RELEASE`, which a build with an own class for it proposes | `OWN_CLASS` |
+| `DROPPED` | the entry `RELEASE`, which a build with a custom class for it proposes | `CUSTOM_CLASS` |
 
 The log decides whether an object is in the registry, dropped, or neither. The rest depends on this node's build, so
 two nodes may see one object in different states. What an entry does must not depend on that (rule E6): `apply` asks
@@ -27,19 +27,21 @@ from ._registered_object import RegisteredObject
 
 
 class ObjectState(enum.Enum):
+    """Where an object stands in relation to the registry, as this node sees it."""
+
     AWAITED = enum.auto()
     """It is ready-made and empty, and about to enter the registry. Its commands wait for that."""
     REGISTERED = enum.auto()
     """Every replica holds it as bytes. This build declares it as a ready-made object, or not at all."""
     LEAVING = enum.auto()
     """It is in the registry, but this build declares another class for it. That class's commands wait."""
-    OWN_CLASS = enum.auto()
+    CUSTOM_CLASS = enum.auto()
     """It runs the application's code, and every replica decodes it."""
     UNSWITCHED = enum.auto()
-    """It is ready-made, but treated as an own class: it has rows already, or its log or a member is not ready for the
+    """It is ready-made, but treated as a custom class: it has rows already, or its log or a member is not ready for the
     registry. `aioraft switch` brings it in."""
     DROPPED = enum.auto()
-    """It was deleted. Entries that were under way may still name it, and have no effect."""
+    """It was deleted. Entries that were in flight may still name it, and have no effect."""
 
 
 def has_rows(target: Replicated) -> bool:
@@ -56,15 +58,16 @@ class ObjectStates:
 
     def __init__(self, declared: Mapping[str, Replicated], registrable: Container[str]) -> None:
         """`declared` has the objects of this build, and `registrable` the names of those that need none of its code."""
-        self._declared, self._registrable = declared, registrable
+        self._declared = declared
+        self._registrable = registrable
         self.registered: dict[str, RegisteredObject] = {}
-        """Only the methods of this class change it."""
+        """The objects in the registry, by their names. Only the methods of this class change it."""
         self._dropped: set[str] = set()
         self.may_register: Callable[[str], bool] = lambda name: True
         """Whether the cluster lets an empty object enter the registry by itself. A running node replaces this."""
 
     def of(self, name: str) -> ObjectState | None:
-        """Return None for a name that neither the log nor this build knows."""
+        """Return the state of an object. None for a name that neither the log nor this build knows."""
         registered = self.registered.get(name)
         is_declared, is_registrable = name in self._declared, name in self._registrable
         if registered is not None:
@@ -76,7 +79,7 @@ class ObjectStates:
             return ObjectState.DROPPED
         if is_registrable:
             return ObjectState.UNSWITCHED
-        return ObjectState.OWN_CLASS if is_declared else None
+        return ObjectState.CUSTOM_CLASS if is_declared else None
 
     def was_dropped(self, name: str) -> bool:
         """Whether the last entry about this object has dropped it, even if this build awaits it again."""

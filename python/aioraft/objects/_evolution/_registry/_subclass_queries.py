@@ -23,7 +23,7 @@ from ._registered_object import RegisteredObject
 
 
 def revision_for(registered: RegisteredObject, local: Replicated) -> tuple[SchemaHistory, int]:
-    """Return an object's history with the shape of this build's object `local`, and the number of that shape in it."""
+    """Return an object's history with the schema of this build's object `local`, and that schema's number in it."""
     declarations = [*filter(None, [declaration_of(local._schema())])]
     history = registered.history_with(declarations)
     return history, history.numbers[declarations[0].fingerprint]

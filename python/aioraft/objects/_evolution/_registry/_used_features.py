@@ -32,13 +32,16 @@ def _features_of(registered: RegisteredObject | None) -> list[str]:
 
 
 class UsedFeatures:
-    """A class is identified by its object's name, and a digest of the names of its commands."""
+    """Records which custom classes have run, since only a new one may be refused.
+
+    A class is identified by its object's name, and a digest of the names of its commands.
+    """
 
     def __init__(self) -> None:
         self._accepted: set[tuple[str, int]] = set()
-        """The own classes that have run. They must always start again."""
+        """The custom classes that have run. They must always start again."""
         self._from_format_6: set[tuple[str, int]] = set()
-        """The same from former releases, to which a subclass with only a query was an own class too."""
+        """The custom classes that have run under earlier releases, to which a subclass with a query was one too."""
 
     def receive(
         self,
@@ -46,14 +49,17 @@ class UsedFeatures:
         objects: Mapping[str, RegisteredObject],
         registrable_before: Container[str] | None,
     ) -> None:
-        """`registrable_before` is from the same node's previous announcement, if there is one."""
+        """Record the custom classes in an announcement that must be able to start again.
+
+        `registrable_before` is from the same node's previous announcement, if there is one.
+        """
         for name, commands in announcement.commands.items():
             identity = name, digest_of_commands(commands)
-            is_own_class = name not in announcement.fingerprints
+            is_custom_class = name not in announcement.fingerprints
             if not announcement.protects_used_features:  # its release starts with any class
-                if is_own_class:
+                if is_custom_class:
                     self._from_format_6.add(identity)
-            elif is_own_class:
+            elif is_custom_class:
                 if identity in self._from_format_6 or not _features_of(objects.get(name)):
                     self._accepted.add(identity)
             elif registrable_before is not None and name not in registrable_before:
@@ -61,9 +67,9 @@ class UsedFeatures:
                 # subclass with a new field, which has the same commands.
                 self._from_format_6.discard(identity)
 
-    def why_refused(self, name: str, registered: RegisteredObject, own_object: Replicated) -> str | None:
-        """Return why this build's own class must not take an object."""
-        identity = name, digest_of_commands(own_object._schema().listed)
+    def why_refused(self, name: str, registered: RegisteredObject, custom_object: Replicated) -> str | None:
+        """Return why this build's custom class must not take an object."""
+        identity = name, digest_of_commands(custom_object._schema().listed)
         features = _features_of(registered)
         if not features or identity in self._accepted or identity in self._from_format_6:
             return None

@@ -1,15 +1,20 @@
-"""What a running node or client does while the members' builds differ: it announces, judges, proposes and waits.
+"""What a running node or client does while the members' builds differ: it announces, checks, proposes and waits.
 
 Nothing here is replicated, and no entry's effect depends on it. It decides only which entries are proposed.
 
-| module | what |
+| module | job |
 |---|---|
-| `_rollout` | puts the others together for one log, and passes them its events |
-| `_announcer`, `_members` | writes this node's announcement; what the members have announced, and which of them count |
-| `_compatibility`, `_dry_run`, `_defaults` | accepts or refuses this build; tries it on the stored values; checks its defaults |
-| `_startup_warnings` | what an accepted build is warned of |
-| `_planner`, `_registrar` | what to propose next, as a pure function; proposes it, and holds commands back until then |
-| `_negotiator`, `_waiting_commands` | in which version a command may be proposed; shows operators the calls that wait |
-| `_node_registries` | what the logs of one node share |
-| `_session_type_ids`, `_command_order` | how a client agrees on its types with its host; its commands that wait for that |
+| `_rollout` | creates the other components for one log, and passes them its events |
+| `_announcer` | proposes this node's announcement |
+| `_members` | finds the members that a command waits for, and what they have announced |
+| `_compatibility` | accepts or refuses this build |
+| `_dry_run` | reads the stored values with a new schema, before that enters the log |
+| `_defaults` | finds the fields whose default for older values is unclear |
+| `_startup_warnings` | logs likely mistakes in an accepted build |
+| `_planner` | decides what to propose next, as a pure function |
+| `_registrar` | proposes what the planner has decided, and holds commands back until it is applied |
+| `_negotiator` | chooses the version of a command, and shows operators the calls that wait |
+| `_node_registries` | holds the state that the logs of one node share |
+| `_session_type_ids` | negotiates a client's types with its host |
+| `_command_order` | holds a client's commands back, in their order, during that negotiation |
 """

@@ -17,6 +17,8 @@ from .._announcements import Announcements
 
 
 class Announcer:
+    """Proposes the announcement of this node's build to one log."""
+
     def __init__(
         self,
         context: ObjectContext,
@@ -28,12 +30,10 @@ class Announcer:
 
         `has_caught_up` returns whether this node has applied an announcement of this run.
         """
-        self._context, self._announcements, self._background_proposals, self._has_caught_up = (
-            context,
-            announcements,
-            background_proposals,
-            has_caught_up,
-        )
+        self._context = context
+        self._announcements = announcements
+        self._background_proposals = background_proposals
+        self._has_caught_up = has_caught_up
         self.run = runtime.random.getrandbits(63)
         """Marks the announcements of this run. The log may also have those of the node's earlier runs."""
         self.error: str | None = None
@@ -48,7 +48,7 @@ class Announcer:
     def _announce_if_led(self) -> asyncio.Future[Any] | None:
         """Announce now, and return that entry's future. Without a leader, try again when the leadership changes.
 
-        A proposal that waited for a leader in the core would delay the closing of the node.
+        A proposal that waited for a leader in the driver would delay the closing of the node.
         """
         driver = self._context.driver
         leadership_version, _, leader, _ = driver.leadership
@@ -65,14 +65,14 @@ class Announcer:
             self.announce_when_led()
 
     def announce(self, *, asks_for_repeats: bool = False) -> None:
-        """Propose the announcement, unless one is under way. One that asks for the others' is always proposed."""
+        """Propose the announcement, unless one is in flight. One that asks for the others' is always proposed."""
         if not asks_for_repeats and self._pending is not None and not self._pending.done():
             return
         context, types = self._context, self._announcements.types
         try:
-            former_members = types.former_members(context.members)
+            removed_members = types.removed_members(context.members)
             data = self._announcements.encode(
-                context.id, asks_for_repeats=asks_for_repeats, former_members=former_members, run=self.run
+                context.id, asks_for_repeats=asks_for_repeats, removed_members=removed_members, run=self.run
             )
             self._pending = context.driver.propose(data, None, NOTE)
         except (NodeClosedError, FatalError):  # the node ends
@@ -86,13 +86,13 @@ class Announcer:
         self._pending.add_done_callback(self._on_announced)
 
     def _on_announced(self, proposal: asyncio.Future[Any]) -> None:
-        """Announce again if a snapshot has brought the entry. This build is judged when the node applies it itself."""
+        """Announce again if a snapshot has brought the entry. This build is checked when the node applies it itself."""
         came_in_snapshot = isinstance(failure_of(proposal), AppliedWithoutResultError)
         if came_in_snapshot and not self._has_caught_up():
             self.announce_when_led()
 
     def complete_log(self, serving: list[int]) -> None:
-        """A command waits for announcements. Propose whatever may bring the missing ones into this copy."""
+        """Propose whatever may bring missing announcements to this replica. Call it when a command waits for some."""
         announced, context = self._announcements.commands, self._context
         # This node may have started from a snapshot that lacks a member's announcement. Asking once is enough, since a
         # member that is down announces its build anyway when it starts. Or this node has to announce again: a snapshot

@@ -1,4 +1,4 @@
-"""`CommandOrder`: holds a session's commands back while a question is open, and lets them go on in their order."""
+"""`CommandOrder`: holds a session's commands back until its host has answered, and releases them in their order."""
 
 from __future__ import annotations
 
@@ -11,23 +11,28 @@ from ...._binding._runtime._tasks import start_task
 
 
 class CommandOrder:
+    """Keeps a later command from overtaking one that waits for the introduction of its object."""
+
     def __init__(self) -> None:
         self.is_holding = False
         """Whether a new command would overtake others, unless it calls `wait`."""
-        self._questions: dict[Hashable, asyncio.Task[None]] = {}
+        self._requests: dict[Hashable, asyncio.Task[None]] = {}
         self._waiting: list[asyncio.Future[None]] = []
 
-    def hold_for(self, key: Hashable, ask: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Begin a question, unless one with this key is open. Its error is dropped: the commands get their own."""
+    def hold_for(self, key: Hashable, send: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Hold commands until `send()` has ended, unless a request with this key is in flight already.
+
+        The request's error is dropped: the commands get their own.
+        """
 
         def end(_: object) -> None:
-            del self._questions[key]
+            del self._requests[key]
             self._release()
 
-        if key not in self._questions:
-            self._questions[key] = start_task(ask())
-            self._questions[key].add_done_callback(end)
-            ignore_failure(self._questions[key])
+        if key not in self._requests:
+            self._requests[key] = start_task(send())
+            self._requests[key].add_done_callback(end)
+            ignore_failure(self._requests[key])
             self.is_holding = True
 
     async def wait(self) -> None:
@@ -36,7 +41,7 @@ class CommandOrder:
             await self._waiting[-1]
 
     def _release(self) -> None:
-        if self._questions:
+        if self._requests:
             return
         waiting, self._waiting = self._waiting, []
         for future in waiting:

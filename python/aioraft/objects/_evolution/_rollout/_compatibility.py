@@ -1,7 +1,10 @@
 """`CompatibilityCheck`: accepts or refuses this node's build, and the types of its clients, for one log.
 
-A build is judged only here, and only on what the log has not accepted yet: a new shape, new defaults, a newly skipped
+A build is checked only here, and only on what the log has not accepted yet: a new schema, new defaults, a newly skipped
 migration. Once it has run, it starts on any node (rule E8), so a rollback is never refused.
+
+A *dry run* reads the stored values with a new schema before that enters the log. A replica has *caught up* once it has
+applied the announcement of this run of its node, and so every entry from before the node's start.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from .._registry._lookup import Lookup
 from .._registry._registered_object import RegisteredObject
 from .._registry._registry import Registry
 from ._defaults import added_with_other_defaults, lost_declarations
-from ._dry_run import Trial
+from ._dry_run import DryRun
 from ._members import Members
 from ._node_registries import NodeRegistries
 
@@ -27,19 +30,24 @@ _log: Final = logging.getLogger("aioraft.objects")
 
 
 class CompatibilityCheck:
+    """Finds the reasons to refuse a build. A *refusal* is such a reason as text, and None accepts the build."""
+
     def __init__(
         self,
         context: ObjectContext,
         registry: Registry,
         lookup: Lookup,
         members: Members,
-        on_trial_end: Callable[[], None],
+        on_dry_run_end: Callable[[], None],
     ) -> None:
-        """`on_trial_end` is called when a trial has ended that was still running after `refusal` had begun it."""
-        self._context, self._registry, self._lookup, self._members = context, registry, lookup, members
+        """`on_dry_run_end` is called at the end of a dry run that was still running when `refusal` returned."""
+        self._context = context
+        self._registry = registry
+        self._lookup = lookup
+        self._members = members
         self._node_registries = NodeRegistries.of(context)
-        self._on_trial_end = on_trial_end
-        self._trials: dict[str, Trial] = {}
+        self._on_dry_run_end = on_dry_run_end
+        self._dry_runs: dict[str, DryRun] = {}
         self.has_caught_up = False
         """Whether this run's announcement is applied. Before that, the registry may be outdated."""
 
@@ -50,8 +58,11 @@ class CompatibilityCheck:
         refusals = (self.refusal(name, is_guess=is_guess) for name in self._registry.declared)
         return next((refusal for refusal in refusals if refusal is not None), None)
 
-    def pronounce(self) -> str | None:
-        """Return why the node must stop. A refusal in a group is only reported: the node has other logs to serve."""
+    def report_verdict(self) -> str | None:
+        """Return why the node must stop, if its build is refused.
+
+        In a group, log and record the refusal instead, and return None: the node has other logs to serve.
+        """
         refusal = self.first_refusal()
         if not self._context.is_group:
             return refusal
@@ -65,8 +76,8 @@ class CompatibilityCheck:
     def may_refuse(self) -> bool:
         """Whether a deployment should wait for this node's verdict, before it replaces the next node."""
         if self.has_caught_up:
-            is_stopping = self.has_failed_trial and not self._context.is_group and self.first_refusal() is not None
-            return self.is_trying or is_stopping
+            is_stopping = self.has_failed_dry_run and not self._context.is_group and self.first_refusal() is not None
+            return self.is_validating or is_stopping
         with_new_schemas = self.objects_with_new_schemas()
         if not self._context.is_group:
             return bool(with_new_schemas) or self._registry.skipped_migrations.is_any_skipped
@@ -85,13 +96,13 @@ class CompatibilityCheck:
         """Return why this build is refused if a class of it newly skips a migration of its base.
 
         A subclass with migrations of its own does not inherit those that its base gets later. The refusal holds for all
-        objects of the build: once one of its new shapes is in the log, the build may no longer be recognised as new.
+        objects of the build: once one of its new schemas is in the log, the build may no longer be recognised as new.
         """
         migrations = self._registry.skipped_migrations
         if not migrations.is_any_skipped:  # the usual case, which saves a look at all objects for each one's verdict
             return None
-        # If the builds before have not announced their migrations, only a new shape shows that this one is new. But a
-        # copy that has not caught up may lack shapes that other nodes have registered long ago.
+        # If the builds before have not announced their migrations, only a new schema shows that this one is new. But a
+        # copy that has not caught up may lack schemas that other nodes have registered long ago.
         has_new_schemas = (is_guess or self.has_caught_up) and bool(self.objects_with_new_schemas())
         skipped = migrations.first_new(has_new_schemas=has_new_schemas)
         if skipped is None:
@@ -109,19 +120,19 @@ class CompatibilityCheck:
     # The verdict on one object
 
     def refusal(self, name: str, *, is_guess: bool = False) -> str | None:
-        """Return why this build must not use an object. For a new shape, this begins a trial, which may end later.
+        """Return why this build must not use an object. For a new schema, this begins a dry run, which may end later.
 
-        Until this copy has caught up, the builds of the other members count only for a guess: they may have stopped
+        Until this replica has caught up, the builds of the other members count only for a guess: they may have stopped
         long ago.
         """
         skipped = self.refusal_of_skipped_migration(is_guess=is_guess)
         if skipped is not None:
             return skipped
         registered, declared = self._registry.objects.get(name), self._registry.declared.get(name)
-        if registered is None or declared is None:  # an own class is judged when it reads a snapshot or an entry
+        if registered is None or declared is None:  # a custom class is checked when it reads a snapshot or an entry
             return None
         if name not in self._registry.registrable:
-            # This build has an own class for it, which lacks what only the registry offers, such as expiry. If it
+            # This build has a custom class for it, which lacks what only the registry offers, such as expiry. If it
             # could not take the state at all, that is the more useful message.
             lost_features = self._registry.used_features.why_refused(name, registered, declared)
             if lost_features is not None:
@@ -135,13 +146,13 @@ class CompatibilityCheck:
     def _refusal_of_new_schema(
         self, name: str, registered: RegisteredObject, local: Declaration, *, is_guess: bool
     ) -> str | None:
-        """Judge a shape that the object's history lacks: by the stored values, the other members, and its defaults."""
+        """Check a schema that the object's history lacks: by the stored values, the other members, and its defaults."""
         history = self._lookup.history_with(registered, local)
-        if local.fingerprint not in history.numbers:  # a full history takes no further shape
+        if local.fingerprint not in history.numbers:  # a full history takes no further schema
             return f"the type of {name!r} has had {REVISIONS_MAX} shapes, which is the limit: copy it to another name"
         if self._is_older_than_group(registered, local):
             return None
-        problem = self._trial(name, registered, history).problem
+        problem = self._dry_run_of(name, registered, history).problem
         if problem is not None:
             return f"a stored value of {name!r} cannot be read: {problem}"
         if is_guess or self.has_caught_up:  # otherwise the members' announcements may be outdated
@@ -154,7 +165,7 @@ class CompatibilityCheck:
     def _is_older_than_group(self, registered: RegisteredObject, local: Declaration) -> bool:
         """Whether this build is a rollback, although this group has never seen it: a later build has created the group.
 
-        Another group shows that, if it has had this build's shape before the one that this group has now.
+        Another group shows that, if it has had this build's schema before the one that this group has now.
         """
         current = registered.current_revision.fingerprint
         for history in self._lookup.other_histories:
@@ -164,7 +175,7 @@ class CompatibilityCheck:
         return False
 
     def refusal_in_group(self, name: str, type_id: TypeId) -> str | None:
-        """Return why a caller with this build's types is refused, although the log has its shape, or needs none.
+        """Return why a caller with this build's types is refused, although the log has its schema, or needs none.
 
         A node does not stop for a group, so its calls are refused instead. That includes its queries, which would
         return a wrong value.
@@ -172,60 +183,61 @@ class CompatibilityCheck:
         if not self._context.is_group:
             return None
         registered = self._registry.objects.get(name)
-        if registered is None:  # an own class serves every caller with this build's types
+        if registered is None:  # a custom class serves every caller with this build's types
             return self.refusal_of_skipped_migration()
         local = registered.local_declaration
         if local is None or type_id != ByFingerprint(local.fingerprint):
             return None
         return self.refusal_of_skipped_migration() or self._refusal_of_defaults(name, registered)
 
-    # Trials
+    # Dry runs
 
-    def _trial(self, name: str, registered: RegisteredObject, history: SchemaHistory) -> Trial:
-        """Return the trial of this build's new shape, the last of `history`. Begin one if there is none that still
-        holds.
+    def _dry_run_of(self, name: str, registered: RegisteredObject, history: SchemaHistory) -> DryRun:
+        """Return the dry run of this build's new schema, the last of `history`. Begin one if none is still valid.
 
-        An earlier one no longer holds if the copy has caught up since, or another build has added a revision.
+        An earlier one is invalid if the replica has caught up since, or another build has added a revision.
+
+        An earlier one no longer holds if the replica has caught up since, or another build has added a revision.
         """
-        trial = self._trials.get(name)
-        if trial is None or trial.is_outdated or trial.history.revisions != history.revisions:
-            self._end_trial(name)
-            trial = self._trials[name] = Trial(registered, history, trial)
-            self._node_registries.trials.run(trial, self._on_trial_end)
-        return trial
+        dry_run = self._dry_runs.get(name)
+        if dry_run is None or dry_run.is_outdated or dry_run.history.revisions != history.revisions:
+            self._end_dry_run(name)
+            dry_run = self._dry_runs[name] = DryRun(registered, history, dry_run)
+            self._node_registries.dry_runs.run(dry_run, self._on_dry_run_end)
+        return dry_run
 
-    def _end_trial(self, name: str) -> None:
-        """Forget an object's trial, if it has one, and stop that if it is still running."""
-        if name in self._trials:
-            self._trials.pop(name).is_outdated = True
+    def _end_dry_run(self, name: str) -> None:
+        """Forget an object's dry run, if it has one, and stop that if it is still running."""
+        if name in self._dry_runs:
+            self._dry_runs.pop(name).is_outdated = True
 
-    def end_needless_trials(self) -> None:
-        """End the trials of the shapes that have entered the log meanwhile: another node has accepted this build."""
-        for name in [*self._trials]:
+    def end_needless_dry_runs(self) -> None:
+        """End the dry runs of the schemas that have entered the log meanwhile: another node has accepted this build."""
+        for name in [*self._dry_runs]:
             registered = self._registry.objects.get(name)
             if (
                 registered is not None
                 and registered.local_declaration is not None
                 and not registered.has_new_local_schema
             ):
-                self._end_trial(name)
+                self._end_dry_run(name)
 
-    def outdate_trials(self) -> None:
-        """Stop all trials. The next `refusal` begins them again, on the values that they have not passed."""
-        for trial in self._trials.values():
-            trial.is_outdated = True
+    def cancel_dry_runs(self) -> None:
+        """Stop all dry runs. The next `refusal` begins them again, on the values that they have not passed."""
+        for dry_run in self._dry_runs.values():
+            dry_run.is_outdated = True
 
-    def is_trying_object(self, name: str) -> bool:
-        return name in self._trials and self._trials[name].is_running
-
-    @property
-    def is_trying(self) -> bool:
-        """Whether `refusal` may still find a value."""
-        return any(trial.is_running for trial in self._trials.values())
+    def is_validating_object(self, name: str) -> bool:
+        return name in self._dry_runs and self._dry_runs[name].is_running
 
     @property
-    def has_failed_trial(self) -> bool:
-        return any(trial.problem is not None for trial in self._trials.values())
+    def is_validating(self) -> bool:
+        """Whether a dry run is still reading stored values, so that `refusal` may yet find an unreadable one."""
+        return any(dry_run.is_running for dry_run in self._dry_runs.values())
+
+    @property
+    def has_failed_dry_run(self) -> bool:
+        return any(dry_run.problem is not None for dry_run in self._dry_runs.values())
 
     # Defaults (rule E13)
 
@@ -234,7 +246,8 @@ class CompatibilityCheck:
         local, accepted = registered.local_declaration, self._registry.accepted_defaults
         if local is None or accepted.has_run(name, local):
             return None
-        # If this node has had the same shape before, only its process may be new, with a default such as its host name.
+        # If this node has had the same schema before, only its process may be new, with a default such as its host
+        # name.
         may_be_restart = accepted.last_on(name, self._context.id) == local.fingerprint
         return self.unclear_defaults(name, local, self._context.id, may_be_restart=may_be_restart)
 
@@ -277,7 +290,7 @@ class CompatibilityCheck:
             return None
         fingerprints = self._registry.accepted_defaults.running_beside(name, node, self._context.members())
         running = [history.numbers[fingerprint] for fingerprint in fingerprints if fingerprint in history.numbers]
-        if node is None and not running:  # only clients have this object, so its first shape stands for the nodes
+        if node is None and not running:  # only clients have this object, so its first schema stands for the nodes
             running = [0]
         number = history.numbers.get(build.fingerprint)
         if not running or number is None:  # there is no build to compare with, or the history is full

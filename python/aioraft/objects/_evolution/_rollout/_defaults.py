@@ -40,7 +40,7 @@ def added_with_other_defaults(
     """Yield a problem for each field that no `running` revision has, and an `earlier` one has with another default.
 
     The build has the revision `number`. Its own defaults are in `description`, since the history has only those of the
-    first build with that shape. While a member runs with the field, another default is just a change for new values.
+    first build with that schema. While a member runs with the field, another default is just a change for new values.
     """
     root = history.schemas[number]
     in_running = _same_fields_in(root, [history.schemas[other] for other in running])
@@ -66,7 +66,8 @@ def lost_declarations(
     in_running = _same_fields_in(root, [history.schemas[other] for other in running])
     for record in root.walk():
         for key in _fields_to_check(record, may_be_restart=may_be_restart):
-            # This build has no such line. But its shape inherits the mark from an ancestor in the history that had one.
+            # This build has no such line. But its schema inherits the mark from an ancestor in the history that had
+            # one.
             others, was_declared = in_running[record, key], key in record.field_history.added
             if others and all(
                 (other.is_declared_added or was_declared) and _have_other_defaults(record.origins[key], other.origin)
@@ -110,7 +111,7 @@ def _have_other_defaults(one: Origin, other: Origin) -> bool:
     one_types, other_types = (
         {schema_digest(member) for member in origin.default_schema.members} for origin in (one, other)
     )
-    if one_types.isdisjoint(other_types):  # the field has another type, which is judged by its own rules
+    if one_types.isdisjoint(other_types):  # the field has another type, which is checked by its own rules
         return False
     # Different bytes may still be equal values, such as 1 and 1.0.
     return one.default != other.default and builtin(one.default) != builtin(other.default)

@@ -1,6 +1,6 @@
-"""`Trial`: reads an object's keys and values with this build's new type, before that enters the log (rule E8).
+"""`DryRun`: reads an object's keys and values with this build's new type, before that enters the log (rule E8).
 
-A million values take most of a minute. So a trial is a series of small jobs, which run beside the node's other work.
+A million values take most of a minute. So a dry run is a series of small jobs, which run beside the node's other work.
 """
 
 from __future__ import annotations
@@ -16,26 +16,28 @@ from ...._binding._codec._values import decoder
 from ...._binding._runtime._job_queue import JobQueue
 from ..._ready_made_bases import value_hint
 from .._convert._history import SchemaHistory
-from .._convert._migrating import Migrating, TrialMigrating
+from .._convert._migrating import DryRunMigrating, Migrating
 from .._convert._schema_prefix import Writers, split_prefix
 from .._convert._stored_values import value_in
 from .._convert._translation import Misfit, NeedsReadersCode
 from .._registry._registered_object import RegisteredObject
 
 
-class Trial:
-    def __init__(self, registered: RegisteredObject, history: SchemaHistory, earlier: Trial | None) -> None:
-        """The last revision of `history` is this build's. `earlier` has run before this copy had caught up."""
+class DryRun:
+    """Tests whether this build can read the stored keys and values of one object."""
+
+    def __init__(self, registered: RegisteredObject, history: SchemaHistory, earlier: DryRun | None) -> None:
+        """The last revision of `history` is this build's. `earlier` has run before this replica had caught up."""
         self.history = history
         self.problem: str | None = None
         """Why this build cannot read a key or value that the nodes can."""
         self.is_outdated = False
-        """Set to end the trial: the copy has changed too much, or the verdict is no longer needed."""
+        """Set to end the dry run: the replica has changed too much, or the verdict is no longer needed."""
         self._registered = registered
         hint = value_hint(registered.target._schema())
         self._local, self._read = schema_of(hint), decoder(hint)
         self._passed = set[int]()
-        """The hashes of the values that this build can read. A repeated trial tries only the others."""
+        """The hashes of the values that this build can read. A repeated dry run tries only the others."""
         if earlier is not None and earlier.history.revisions == history.revisions:
             self._passed = earlier._passed
 
@@ -55,15 +57,12 @@ class Trial:
         return itertools.takewhile(lambda _: self.problem is None and not self.is_outdated, jobs)
 
     def _set_problem(self, problem: str | None) -> None:
-        """The job for one key.
-
-        `key_problems` has done the work when it yielded `problem`, which is None for a good key.
-        """
+        """Record the result for one key, which `key_problems` has checked already. None stands for a good key."""
         self.problem = problem
 
     def _translation(self, writers: Writers) -> Migrating:
         """Return how this build would read the values with this prefix, with its migrations."""
-        return self.history.migrating(writers, len(self.history.revisions) - 1, self._local, kind=TrialMigrating)
+        return self.history.migrating(writers, len(self.history.revisions) - 1, self._local, kind=DryRunMigrating)
 
     def _try_row(self, key: Any, row: Any) -> None:
         """The job for one row: convert and decode its value as a read would, and set `problem` if that fails."""
@@ -96,26 +95,26 @@ class Trial:
         return True
 
 
-class Trials:
-    """Runs the trials of all logs of a node. They take turns, since it may have thousands of groups."""
+class DryRuns:
+    """Runs the dry runs of all logs of a node. They take turns, since it may have thousands of groups."""
 
     @functools.cached_property
     def _queue(self) -> JobQueue:
-        """It runs jobs for a short slice of each turn of the event loop. It is made late, when that loop runs."""
+        """Runs jobs for a short slice of each turn of the event loop. It is created late, when that loop runs."""
         return JobQueue(asyncio.get_running_loop())
 
-    def run(self, trial: Trial, on_late_end: Callable[[], None]) -> None:
-        """Begin a trial. One with few values has ended when this returns. For any other, `on_late_end` is called."""
+    def run(self, dry_run: DryRun, on_late_end: Callable[[], None]) -> None:
+        """Begin a dry run. One with few values has ended when this returns. For any other, `on_late_end` is called."""
         has_returned = False
 
         def jobs() -> Iterator[Callable[[], None]]:
             try:
-                yield from trial.jobs()
+                yield from dry_run.jobs()
             finally:
-                trial.is_running = False
-            if has_returned and not trial.is_outdated:
+                dry_run.is_running = False
+            if has_returned and not dry_run.is_outdated:
                 asyncio.get_running_loop().call_soon(on_late_end)
 
-        if trial.is_running:
+        if dry_run.is_running:
             self._queue.add(jobs())
             has_returned = True

@@ -13,12 +13,16 @@ from ._planner import Member
 
 
 class Members:
-    """Each method reads the core's status, which takes a while. Call them only when the answer is needed."""
+    """Combines the membership of a log with the members' announcements.
+
+    Each method reads the driver's status, which takes a while. Call them only when the answer is needed.
+    """
 
     def __init__(
         self, context: ObjectContext, announcements: Announcements, machine_guard: MissingMachineGuard | None
     ) -> None:
-        self._context, self._announcements = context, announcements
+        self._context = context
+        self._announcements = announcements
         self._machine_guard = machine_guard
         self._time = asyncio.get_running_loop().time
         self._connected_by = self._time() + context.config.election_timeout

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
 
 from ...._binding._log._route import before_sending
+from ...._binding._runtime import runtime
 from ...._binding._wire._status import Status, why_no_leader
 from ..._classes._methods import Method
 from ..._classes._replicated import Replicated
@@ -27,10 +29,43 @@ from ._announcer import Announcer
 from ._compatibility import CompatibilityCheck
 from ._members import Members
 from ._registrar import Registrar
-from ._waiting_commands import WaitingCommands
+
+_SILENCE_S: Final = 4 * CHECK_AGAIN_S
+"""A waiting call is checked again and again. So it has ended after this time without a check, even if its client has
+died."""
+
+
+class _Wait(NamedTuple):
+    first_check_at: float
+    last_check_at: float
+    explain: Callable[[], str]
+
+
+class WaitingCommands:
+    """Lists for operators the calls that wait for a member's build."""
+
+    def __init__(self) -> None:
+        self._waits: dict[str, _Wait] = {}
+
+    def record(self, method: Method, explain: Callable[[], str]) -> None:
+        """Record that a check has found that a call must wait. `explain` is called only if an operator asks."""
+        command, now = f"{method.target._name}.{method.command}", runtime.monotonic()
+        wait = self._waits.get(command)
+        is_same_wait = wait is not None and now - wait.last_check_at < _SILENCE_S
+        self._waits[command] = _Wait(wait.first_check_at if wait and is_same_wait else now, now, explain)
+
+    def __iter__(self) -> Iterator[tuple[str, float, str]]:
+        """Yield each command with its seconds and its reason. Most first calls wait a moment: those are left out."""
+        now = runtime.monotonic()
+        self._waits = {command: wait for command, wait in self._waits.items() if now - wait.last_check_at < _SILENCE_S}
+        for command, wait in self._waits.items():
+            if wait.last_check_at - wait.first_check_at >= CHECK_AGAIN_S:
+                yield command, now - wait.first_check_at, wait.explain()
 
 
 class Negotiator:
+    """Chooses the version of each command that this node proposes, and says which members it waits for."""
+
     def __init__(
         self,
         context: ObjectContext,
@@ -38,11 +73,16 @@ class Negotiator:
         lookup: Lookup,
         members: Members,
         announcer: Announcer,
-        judge: CompatibilityCheck,
+        compatibility: CompatibilityCheck,
         registrar: Registrar,
     ) -> None:
-        self._context, self._announcements, self._lookup, self._members = context, announcements, lookup, members
-        self._announcer, self._judge, self._registrar = announcer, judge, registrar
+        self._context = context
+        self._announcements = announcements
+        self._lookup = lookup
+        self._members = members
+        self._announcer = announcer
+        self._compatibility = compatibility
+        self._registrar = registrar
         self._loop = asyncio.get_running_loop()
         self.agreed = announcements.agreed
         """The commands that need no negotiation. An empty name stands for the object as a whole."""
@@ -107,7 +147,7 @@ class Negotiator:
             self.record_wait(method, *delay)
         return delay
 
-    # Whom a command waits for
+    # The members that a command waits for
 
     def lacking(self, method: Method) -> list[int]:
         """Return the serving members that do not know this version of a command. May be called inside `apply`.
@@ -133,7 +173,7 @@ class Negotiator:
         return lacking
 
     def _lacking_version(self, method: Method) -> list[int]:
-        """As `lacking`, without the gates.
+        """Return the members whose builds a command waits for. Unlike `lacking`, it ignores the gates.
 
         If no member lacks this node's newest version, that is cached in `agreed`.
         """
@@ -143,7 +183,7 @@ class Negotiator:
             self._request_announcements(method)
             return waits_for
         if waits_for is not None:  # every replica knows the commands of a registered object
-            # A client's shape is not cached: the cache has one method for each command, for this node's own calls.
+            # A client's schema is not cached: the cache has one method for each command, for this node's own calls.
             if method.type_id == self._lookup.local_type_id(method.target) and self._is_newest(method):
                 self._agree(key, method, is_lasting=self._registrar.is_clearance_lasting(method))
             return []
@@ -222,7 +262,7 @@ class Negotiator:
         if not is_lasting:
             self._loop.call_later(CHECK_AGAIN_S, self.agreed.pop, key, None)
 
-    # Saying why
+    # Explaining a wait
 
     def record_wait(self, method: Method, lacking: list[int], reason: str | None = None) -> None:
         """Show to operators that a call has to wait. Without a `reason`, it is that of `_explain_wait`."""
@@ -239,14 +279,14 @@ class Negotiator:
         entry_not_committed = self._announcer.error or "a quorum did not respond in time"
         if self._context.id in lacking and types.is_unannounced(name):  # the log lacks this node's types for the object
             return entry_not_committed
-        if self._judge.is_trying_object(name):
+        if self._compatibility.is_validating_object(name):
             return "this node is still validating its new type against the stored values: wait for ready()"
         needs_schema_or_gate = (
             method.is_registered or method.is_gated or self._lookup.state_of(name) is ObjectState.AWAITED
         )
         if lacking == [self._context.id] and needs_schema_or_gate:
             return entry_not_committed
-        # An entry does not name its sender, so every node decodes it by the eldest build's types. A member that knows
+        # An entry does not name its sender, so every node decodes it by the oldest build's types. A member that knows
         # the command still holds it up if this build cannot read those.
         conflict = None if method.is_registered else types.conflict(method)
         return conflict or self._describe_lacking(method, lacking, status)

@@ -1,4 +1,4 @@
-"""`NodeRegistries`: what the registries of all logs on one node learn from each other."""
+"""`NodeRegistries`: the state that the registries of all logs on one node share."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from ...._core import DriverHandle
 from ..._replica_context import ObjectContext
 from .._convert._history import SchemaHistory
 from .._describe._migrations import SkippedMigration
-from .._handover._unswitched import UnswitchedLogs
-from ._dry_run import Trials
+from ._dry_run import DryRuns
 
 _log: Final = logging.getLogger("aioraft.objects")
 
@@ -21,27 +21,61 @@ class Permission(enum.Enum):
 
     GRANTED = enum.auto()
     NEEDS_SWITCH = enum.auto()
-    """Such a release has run in this cluster, so only an operator may end the way back to it."""
+    """Such a release has run in this cluster, so only an operator may rule out a downgrade to it."""
     UNKNOWN = enum.auto()
-    """The first group has not caught up: an entry that it has yet to apply may be of such a release."""
+    """The main log has not caught up: an entry that it has yet to apply may be of such a release."""
+
+
+class UnswitchedLogs:
+    """Counts the logs of a node that wait for `aioraft switch`, for its status.
+
+    A node may have thousands of logs, so each reports only itself, and the total is kept up to date.
+    """
+
+    def __init__(self, shared_condition: Callable[[], object]) -> None:
+        """`shared_condition` says whether the node may use the registry by itself, which depends on all its logs.
+
+        Whether one log needs the switch depends on that, so all are asked again when it changes.
+        """
+        self._shared_condition = shared_condition
+        self._last_condition: object = None
+        self._needs: dict[Callable[[], bool], bool] = {}
+        """For each log that has objects outside of the registry: the function that asks it, and its last answer."""
+        self._count = 0
+
+    def report(self, node_driver: DriverHandle, needs_switch: Callable[[], bool], *, has_objects_outside: bool) -> None:
+        """Count one log again. It is identified by its function `needs_switch`."""
+        count_before = self._count
+        self._count -= self._needs.pop(needs_switch, False)
+        if has_objects_outside:
+            self._needs[needs_switch] = needs_switch()
+            self._count += self._needs[needs_switch]
+        if self._needs and self._last_condition != self._shared_condition():
+            self._last_condition = self._shared_condition()
+            self._needs = {ask: ask() for ask in self._needs}
+            self._count = sum(self._needs.values())
+        if self._count != count_before:
+            node_driver.set_unswitched(self._count)
 
 
 class NodeRegistries:
+    """Exists once for each node, and is shared by its main log and its groups."""
+
     def __init__(self) -> None:
         self.is_any_in_use = False
-        """Whether the registry of any log is in use. The way back has ended then, so all logs may use theirs."""
+        """Whether the registry of any log is in use. A downgrade is ruled out then, so all logs may use theirs."""
         self.permission_by_origin: Callable[[], Permission] = lambda: Permission.GRANTED
-        """What the first group's log says about the releases that have written it. That log's `Rollout` sets this.
+        """What the main log says about the releases that have written it. That log's `Rollout` sets this.
         A log with only a state machine has no `Rollout`, and no objects that such a release could have written."""
         self.group_histories: dict[SchemaHistory, None] = {}
         """The histories of the objects in all groups, as an ordered set."""
         self.refused_skips: set[SkippedMigration] = set()
         """The skipped migrations for which any log has refused this build."""
-        self.trials = Trials()
+        self.dry_runs = DryRuns()
         self.unswitched = UnswitchedLogs(self.permission)
         self._warnings: set[str] = set()
         self._refusing_groups: set[int] = set()
-        """The copies of groups in which this build is refused, by the `id` of their `ObjectContext`."""
+        """The replicas of groups in which this build is refused, by the `id` of their `ObjectContext`."""
 
     @classmethod
     def of(cls, context: ObjectContext) -> NodeRegistries:

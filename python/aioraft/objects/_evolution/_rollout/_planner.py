@@ -26,7 +26,7 @@ class Member:
     """False until the log has any announcement of it. It may then run no objects at all."""
     declares_object: bool = True
     fingerprint: int | None = None
-    """That of its shape. None if it has an own class for the object, or does not declare it."""
+    """The fingerprint of its schema. None if it has a custom class for the object, or does not declare it."""
     limits: Limits = NO_LIMITS
 
 
@@ -46,14 +46,14 @@ class Situation:
 
     # This build
     path: Sequence[Declaration] = ()
-    """Its shape, after the ancestors that the object's history lacks. Empty if it has no shape for this object."""
+    """Its schema, after the ancestors that the object's history lacks. Empty if it has no schema for this object."""
     initial_fields: dict[str, bytes] = dataclasses.field(default_factory=dict[str, bytes])
     limits: Limits | None = None
     """The limits that it declares for a cache or topic."""
     is_accepted: bool = True
     """False if it is refused for this object, or is still being tried on the stored values."""
     are_defaults_recorded: bool = True
-    """Whether the log says that its shape has run with these defaults."""
+    """Whether the log says that its schema has run with these defaults."""
 
     # The log
     is_registry_in_use: bool = True
@@ -80,9 +80,9 @@ def next_proposals(situation: Situation) -> list[Proposal]:
         # Entries about it have no effect until it is released. An object of this build is in this state only if the
         # build will not register the name again: it would be `AWAITED` otherwise.
         return [Release(name)]
-    if registered is None:  # an own class needs no entry, and an unswitched object needs a comparison of the copies
+    if registered is None:  # a custom class needs no entry, and an unswitched object needs a comparison of the replicas
         return []
-    if not situation.is_accepted:  # once a shape is in the log, it is never judged again (rule E8)
+    if not situation.is_accepted:  # once a schema is in the log, it is never checked again (rule E8)
         return []
 
     proposals = _record_build(situation, registered)
@@ -105,7 +105,7 @@ def _first_registration(situation: Situation) -> list[Proposal]:
 
 
 def _record_build(situation: Situation, registered: RegisteredObject) -> list[Proposal]:
-    """Return the next entry by which the registry learns of this build: its shape, its defaults, or its limits."""
+    """Return the next entry by which the registry learns of this build: its schema, its defaults, or its limits."""
     name, local = situation.name, registered.local_declaration
     if local is None:  # the object is `LEAVING`, so this build only waits for its release
         return []
@@ -113,7 +113,7 @@ def _record_build(situation: Situation, registered: RegisteredObject) -> list[Pr
         if needs_type_gate_first(registered, situation.path):
             return [TypeGate(name, (), situation.last_announced_at)]
         return [Registration(name, [*situation.path], situation.initial_fields)]
-    # The shape is known, as after a rollback. Registering it again records its defaults and the enums in its keys.
+    # The schema is known, as after a rollback. Registering it again records its defaults and the enums in its keys.
     if registered.has_outdated_keys or not situation.are_defaults_recorded:
         return [Registration(name, [local], situation.initial_fields)]
     # An announcement widens the limits at once. Only this entry narrows them, when the last member needs no more.
@@ -141,9 +141,9 @@ def _widest_limits(situation: Situation) -> Limits | None:
 
 
 def needs_type_gate_first(registered: RegisteredObject, path: Sequence[Declaration]) -> bool:
-    """Whether these new shapes would be registered with another meaning than their build's while the gate is closed.
+    """Whether these new schemas would be registered with another meaning than their build's while the gate is closed.
 
-    The provisional history with them has an open gate in just that case, as for a shape whose `removed` frees a name.
+    The provisional history with them has an open gate in just that case, as for a schema whose `removed` frees a name.
     """
     return registered.history_with(path).is_gate_open and not registered.history.is_gate_open
 
@@ -160,7 +160,7 @@ def due_type_gate(
         return TypeGate(name, removing, last_announced_at)
     if history.is_gate_open:
         return None
-    # Behind a closed gate, an overwrite drops the unknown fields that have their defaults. The gate is also due if the
+    # With a closed gate, an overwrite drops the unknown fields that have their defaults. The gate is also due if the
     # history already has an `added` or `removed` that it keeps from having an effect.
     would_drop_defaults = writer is not None and registered.overwrites_values and history.lacks_fields(writer)
     if would_drop_defaults or history.needs_open_gate:
@@ -200,7 +200,7 @@ def unannounced(members: Sequence[Member]) -> list[int]:
 def unable_to_take_over(registered: RegisteredObject, members: Sequence[Member]) -> list[int]:
     """Return the serving members that have no other class for an object yet, and would stop at its release.
 
-    A member with an own class announces no fingerprint, and one with other keys a fingerprint that the history lacks.
+    A member with a custom class announces no fingerprint, and one with other keys a fingerprint that the history lacks.
     """
     return [
         member.node

@@ -1,5 +1,6 @@
-"""`Registrar`: proposes the entries that the registry needs for this build and for its clients, and says which commands
-have to wait for them. `_planner` decides what is due.
+"""`Registrar`: proposes the entries that the registry needs for this build and for its clients.
+
+It also says which commands have to wait for these entries. `_planner` decides what is due.
 """
 
 from __future__ import annotations
@@ -40,10 +41,12 @@ from ._planner import (
 )
 
 _RECHECK_S: Final = 10.0
-"""How long an unreadable value keeps an object from its own class, before all values are read again."""
+"""How long an unreadable value keeps an object from its custom class, before all values are read again."""
 
 
 class Registrar:
+    """Gathers the facts for the planner, and proposes the resulting entries to one log."""
+
     def __init__(
         self,
         context: ObjectContext,
@@ -51,35 +54,42 @@ class Registrar:
         command_gate: CommandGate,
         lookup: Lookup,
         members: Members,
-        judge: CompatibilityCheck,
+        compatibility: CompatibilityCheck,
     ) -> None:
-        self._context, self._announcements, self._registry = context, announcements, announcements.registry
-        self._command_gate, self._lookup, self._members, self._judge = command_gate, lookup, members, judge
+        self._context = context
+        self._announcements = announcements
+        self._registry = announcements.registry
+        self._command_gate = command_gate
+        self._lookup = lookup
+        self._members = members
+        self._compatibility = compatibility
         self._node_registries = NodeRegistries.of(context)
         self._in_flight: set[bytes] = set()
         """The entries that this node has proposed, and whose outcome it does not know yet."""
         self._release_obstacles: dict[str, tuple[float, str]] = {}
         """For an object that is `LEAVING`: why a row cannot be read, and until when that finding counts."""
         self._too_large: ProposalTooLargeError | None = None
-        """Set once any shape has not fitted into an entry. Until the node restarts, new objects then stay outside of
-        the registry, and the calls that need a new shape fail."""
+        """Set once any schema has not fitted into an entry. Until the node restarts, new objects then stay outside of
+        the registry, and the calls that need a new schema fail."""
 
     def may_register(self, name: str) -> bool:
         """Whether an empty ready-made object is to enter the registry before its first command, by itself."""
         if self._too_large is not None or self._node_registries.permission() is Permission.NEEDS_SWITCH:
             return False
-        with_own_class = {
+        with_custom_class = {
             node
             for node in self._announcements.commands
             if self._announcements.declares(node, name) and self._registry.fingerprint_on(node, name) is None
         }
-        return not with_own_class or with_own_class.isdisjoint(self._context.members())  # former members do not count
+        return not with_custom_class or with_custom_class.isdisjoint(
+            self._context.members()
+        )  # removed members do not count
 
     # Proposing what is due
 
     def propose_due_entries(self) -> asyncio.Future[Any] | None:
         """Plan for each object of this build, and propose the results. Return the future of the entry `REGISTER`."""
-        if not self._judge.has_caught_up or self._context.driver.stopped is not None:
+        if not self._compatibility.has_caught_up or self._context.driver.stopped is not None:
             return None
         registrations = list[Registration]()
         for name in self._registry.declared:
@@ -111,7 +121,8 @@ class Registrar:
             path=path,
             initial_fields=self._announcements.initial_fields.fields[name],
             limits=registry.local_limits.get(name),
-            is_accepted=self._judge.refusal(name) is None and not self._judge.is_trying_object(name),
+            is_accepted=self._compatibility.refusal(name) is None
+            and not self._compatibility.is_validating_object(name),
             are_defaults_recorded=local is None or registry.accepted_defaults.has_run(name, local),
             is_registry_in_use=registry.is_in_use,
             may_use_registry=self._node_registries.permission() is Permission.GRANTED,
@@ -121,7 +132,7 @@ class Registrar:
     def _members_of(self, name: str) -> GetMembers:
         """Return the planner's source of the members for one object.
 
-        It reads the core's status once, at its first call.
+        It reads the driver's status once, at its first call.
         """
         return functools.cache(functools.partial(self._members.about, name))
 
@@ -165,7 +176,10 @@ class Registrar:
         return runtime.random.randbytes(16)
 
     def _propose(self, entry: bytes) -> asyncio.Future[Any] | None:
-        """As `_propose_or_raise`, but record in `_too_large` that an entry is too long, instead of raising."""
+        """Propose an entry like `_propose_or_raise`.
+
+        If it is too long, record that in `_too_large` instead of raising.
+        """
         try:
             return self._propose_or_raise(entry)
         except ProposalTooLargeError as error:
@@ -173,11 +187,11 @@ class Registrar:
             return None
 
     def _propose_or_raise(self, entry: bytes) -> asyncio.Future[Any] | None:
-        """Propose an entry, and return its future. None if it is under way already, or cannot be proposed now.
+        """Propose an entry, and return its future. None if it is in flight already, or cannot be proposed now.
 
         Its outcome does not matter: a call that waits for the entry asks again. Raises `ProposalTooLargeError`.
         """
-        # Without a leader, the proposal would wait in the core, and delay the closing of the node.
+        # Without a leader, the proposal would wait in the driver, and delay the closing of the node.
         if entry in self._in_flight or not self._context.knows_leader:
             return None
         try:
@@ -187,7 +201,7 @@ class Registrar:
 
         def end(future: asyncio.Future[Any]) -> None:
             self._in_flight.remove(entry)
-            failure_of(future)  # or asyncio would log that nobody has retrieved it
+            failure_of(future)  # or asyncio would log that it was never retrieved
 
         self._in_flight.add(entry)
         proposed.add_done_callback(end)
@@ -208,23 +222,28 @@ class Registrar:
             if type_id.fingerprint not in registered.history.numbers:
                 self._request_schema(name, registered, type_id.fingerprint)
                 return [self._context.id]
-            if self._judge.has_caught_up:  # a node does not stop for a group that refuses its build, so the calls fail
-                _raise_if_refused(self._judge.refusal_in_group(name, ByFingerprint(type_id.fingerprint)))
+            if (
+                self._compatibility.has_caught_up
+            ):  # a node does not stop for a group that refuses its build, so the calls fail
+                _raise_if_refused(self._compatibility.refusal_in_group(name, ByFingerprint(type_id.fingerprint)))
         behind = self.members_behind(method)
         if not behind:  # the usual case, which saves finding the members
             return []
         return [node for node in self._members.serving() if node in behind]
 
     def object_waits_for(self, target: Replicated) -> list[int] | None:
-        """As `waits_for`, for a command that no adapter runs: its object is outside of the registry, or `LEAVING`."""
+        """Return the members for which a command must wait if its object is outside of the registry, or `LEAVING`.
+
+        No adapter runs such a command. The result means the same as that of `waits_for`.
+        """
         name, registry = target._name, self._registry
         # One instance may be declared under two names. If the other one is `LEAVING`, the registry still has its rows.
-        is_settled_outside = registry.states.of(name) in (ObjectState.OWN_CLASS, ObjectState.UNSWITCHED, None)
+        is_settled_outside = registry.states.of(name) in (ObjectState.CUSTOM_CLASS, ObjectState.UNSWITCHED, None)
         if is_settled_outside and not registry.is_state_elsewhere(target):
-            _raise_if_refused(self._judge.refusal_of_skipped_migration())
+            _raise_if_refused(self._compatibility.refusal_of_skipped_migration())
             return None
-        if self._judge.has_caught_up:
-            _raise_if_refused(self._judge.refusal(name) or self._release_obstacle(name))
+        if self._compatibility.has_caught_up:
+            _raise_if_refused(self._compatibility.refusal(name) or self._release_obstacle(name))
         asyncio.get_running_loop().call_soon(self.propose_due_entries)
         if name in registry.objects:
             blocking = unable_to_take_over(registry.objects[name], self._members.about(name))
@@ -239,7 +258,7 @@ class Registrar:
     def members_behind(self, method: Method) -> list[int]:
         """Return the nodes that could not read or overwrite what a command writes, because they lack a migration.
 
-        A rewrite of the stored values waits for more: for every node whose shape is not the writer's.
+        A rewrite of the stored values waits for more: for every node whose schema is not the writer's.
         """
         name, signature = method.target._name, method.signature
         if not (isinstance(signature, AdaptedSignature) and signature.writes_values):
@@ -247,9 +266,9 @@ class Registrar:
         history, writer = signature.adapter.history, signature.adapter.number
 
         def is_behind(fingerprint: int, migration_count: int) -> bool:
-            if method.command == "_rewrite":  # `rewrite()` erases the fields that only another shape has
+            if method.command == "_rewrite":  # `rewrite()` erases the fields that only another schema has
                 return method.type_id != ByFingerprint(fingerprint)
-            if fingerprint not in history.numbers:  # that build is still being judged, so only its count is known
+            if fingerprint not in history.numbers:  # that build is still being checked, so only its count is known
                 return migration_count < history.revisions[writer].migration_count
             return history.translation((writer,), history.numbers[fingerprint]).lacks_migration
 
@@ -257,17 +276,17 @@ class Registrar:
         return [node for node, announced in by_node.items() if name in announced and is_behind(*announced[name])]
 
     def _request_schema(self, name: str, registered: RegisteredObject, fingerprint: int) -> None:
-        """Have a caller's new shape entered into an object's history. Raises if it never will be."""
+        """Have a caller's new schema entered into an object's history. Raises if it never will be."""
         if self._too_large is not None:
             raise ProposalTooLargeError(f"the type of {name!r} is too large for an entry: {self._too_large}")
         loop, local = asyncio.get_running_loop(), registered.local_declaration  # the caller may be inside `apply`
         if local is not None and local.fingerprint == fingerprint:  # it is this build's, so the plan has it
-            if self._judge.has_caught_up:
-                _raise_if_refused(self._judge.refusal(name))
+            if self._compatibility.has_caught_up:
+                _raise_if_refused(self._compatibility.refusal(name))
             loop.call_soon(self.propose_due_entries)
             return
 
-        # It is a client's, which was judged at its introduction. If that is forgotten, the client repeats it.
+        # It is a client's, which was checked at its introduction. If that is forgotten, the client repeats it.
         declaration = self._lookup.declaration(name, fingerprint)
         if declaration is None:
             return
@@ -277,7 +296,7 @@ class Registrar:
         else:
             loop.call_soon(self._propose_registrations, [Registration(name, path, None)])
 
-    # The gates. Behind a closed one, a command would do what it did in format 6 (rule R2).
+    # The gates. With a closed one, a command would do what it did in format 6 (rule R2).
 
     def needs_gate(self, method: Method) -> bool:
         """Whether a command has to wait for an entry that opens a gate."""
@@ -303,11 +322,14 @@ class Registrar:
         return due_type_gate(name, registry.objects[name], self._members_of(name), registry.last_announced_at, writer)
 
     def _writer_revision(self, method: Method) -> int | None:
-        """Return the revision in which a command writes values. None if it writes none, or the log lacks that shape."""
+        """Return the revision in which a command writes values.
+
+        None if it writes none, or the log lacks that schema.
+        """
         registered, signature = self._registry.objects.get(method.target._name), method.signature
         if registered is None or not (isinstance(signature, AdaptedSignature) and signature.writes_values):
             return None
-        # The adapter of a new shape has a provisional history, in which that shape comes after those of the log.
+        # The adapter of a new schema has a provisional history, in which that schema comes after those of the log.
         is_in_log = signature.adapter.number < len(registered.history.revisions)
         return signature.adapter.number if is_in_log else None
 

@@ -1,6 +1,4 @@
-"""`Rollout`: this node's part in the deployments of one log. It has the other parts,
-and passes them the log's events.
-"""
+"""`Rollout`: this node's role in the deployments of one log."""
 
 from __future__ import annotations
 
@@ -28,10 +26,12 @@ from ._registrar import Registrar
 from ._startup_warnings import StartupWarnings
 
 _ELECTIONS_UNTIL_LEADER: Final = 5
-"""A copy that knows no leader this many election timeouts after its start may never get one."""
+"""A replica that knows no leader this many election timeouts after its start may never get one."""
 
 
 class Rollout:
+    """Creates the other components of this package for one log, and passes them the log's events."""
+
     def __init__(
         self,
         context: ObjectContext,
@@ -43,8 +43,13 @@ class Rollout:
         has_state_machine: bool,
         machine_guard: MissingMachineGuard | None,
     ) -> None:
-        """Call `announcer.announce_when_led` next. `background_proposals` lets the logs of a node propose a few at a time."""
-        self._context, self._announcements, self._background_proposals = context, announcements, background_proposals
+        """Call `announcer.announce_when_led` next.
+
+        `background_proposals` lets the logs of a node propose a few at a time.
+        """
+        self._context = context
+        self._announcements = announcements
+        self._background_proposals = background_proposals
         self._has_state_machine = has_state_machine
         self._registry = registry = announcements.registry
         self._node_registries = NodeRegistries.of(context)
@@ -52,17 +57,21 @@ class Rollout:
         self._leader_by = self._loop.time() + _ELECTIONS_UNTIL_LEADER * context.config.election_timeout
 
         members = Members(context, announcements, machine_guard)
-        self.judge = judge = CompatibilityCheck(context, registry, lookup, members, self._on_trial_end)
-        self.announcer = Announcer(context, announcements, background_proposals, lambda: judge.has_caught_up)
-        self.registrar = Registrar(context, announcements, command_gate, lookup, members, judge)
-        self.negotiator = Negotiator(context, announcements, lookup, members, self.announcer, judge, self.registrar)
+        self.compatibility = compatibility = CompatibilityCheck(
+            context, registry, lookup, members, self._on_dry_run_end
+        )
+        self.announcer = Announcer(context, announcements, background_proposals, lambda: compatibility.has_caught_up)
+        self.registrar = Registrar(context, announcements, command_gate, lookup, members, compatibility)
+        self.negotiator = Negotiator(
+            context, announcements, lookup, members, self.announcer, compatibility, self.registrar
+        )
         self.operator_changes = OperatorChanges(context, announcements)
-        self._warnings = StartupWarnings(context, registry, lookup, members, judge)
+        self._warnings = StartupWarnings(context, registry, lookup, members, compatibility)
 
         announcements.types.node = context.id
         registry.states.may_register = self.registrar.may_register
         registry.skipped_migrations.refused_on_node = self._node_registries.refused_skips
-        lookup.attach(judge, self._node_registries.group_histories if context.is_group else ())
+        lookup.attach(compatibility, self._node_registries.group_histories if context.is_group else ())
         if not context.is_group:
             self._node_registries.permission_by_origin = self._permission_by_origin
         self.on_registry_change()
@@ -71,23 +80,23 @@ class Rollout:
     def awaits_verdict(self) -> bool:
         """Whether this build may still be refused, so that `Node.ready` and a deployment have to wait.
 
-        It is judged at its announcement, so never if that cannot be written.
+        It is checked at its announcement, so never if that cannot be written.
         """
-        if self.judge.has_caught_up:
-            return self.judge.may_refuse
+        if self.compatibility.has_caught_up:
+            return self.compatibility.may_refuse
         if self.announcer.error is not None or self._context.driver.stopped is not None:
             return False
         if not self._context.is_group:
             return True
         # Thousands of groups take long to catch up, so only those with a new type are awaited, and none that has lost
         # its majority. If one refuses the build later, it reports that.
-        return self._may_get_leader and bool(self.judge.objects_with_new_schemas())
+        return self._may_get_leader and bool(self.compatibility.objects_with_new_schemas())
 
     @property
     def has_unaccepted_build(self) -> bool:
-        """Whether this group has refused the build, or is about to judge it."""
-        if self.judge.has_caught_up:
-            return self.judge.may_refuse or self._node_registries.is_refused_in(self._context)
+        """Whether this group has refused the build, or is about to check it."""
+        if self.compatibility.has_caught_up:
+            return self.compatibility.may_refuse or self._node_registries.is_refused_in(self._context)
         return self.announcer.error is None and self._context.driver.stopped is None and self._may_get_leader
 
     @property
@@ -103,7 +112,7 @@ class Rollout:
     # Events. Those named after an entry are called inside `apply`, after that has changed the replicated state.
 
     def on_announcement(self, announcement: Announcement) -> None:
-        """Raises `TypeChanged` if it is this node's own, and this build is refused."""
+        """Handle an applied announcement. Raises `TypeChanged` if it is this node's own, and this build is refused."""
         if announcement.asks_for_repeats and announcement.node != self._context.id:
             self._loop.call_soon(self.announcer.announce)
         self.operator_changes.receive(announcement)
@@ -117,18 +126,18 @@ class Rollout:
             self._plan_soon()
 
     def _on_local_announcement(self) -> None:
-        """Judge this build, now that the copy has all entries from before the node's start. Raises `TypeChanged`.
+        """Check this build, now that the replica has all entries from before the node's start. Raises `TypeChanged`.
 
-        A later announcement of this run matters only after a trial has failed: see `_on_trial_end`.
+        A later announcement of this run matters only after a dry run has failed: see `_on_dry_run_end`.
         """
-        judge = self.judge
-        if not judge.has_caught_up:
-            judge.has_caught_up = True
-            judge.outdate_trials()  # they have not seen the values that were written while this node was down
+        compatibility = self.compatibility
+        if not compatibility.has_caught_up:
+            compatibility.has_caught_up = True
+            compatibility.cancel_dry_runs()  # they have not seen the values that were written while this node was down
             self._warnings.log_all()
-        elif not judge.has_failed_trial:
+        elif not compatibility.has_failed_dry_run:
             return
-        refusal = judge.pronounce()
+        refusal = compatibility.report_verdict()
         if refusal is not None:
             raise TypeChanged(refusal)
         if self._node_registries.is_refused_in(self._context):  # commands that were cleared before must be refused too
@@ -143,15 +152,15 @@ class Rollout:
             self._context.unawaited(lambda: self._context.driver.snapshot(None))
 
     def on_type_gate(self) -> None:
-        self._plan_soon()  # this build's shape may have waited for the gate
+        self._plan_soon()  # this build's schema may have waited for the gate
 
     def on_release(self) -> None:
         if self._context.driver.leads:  # the object may have left only to convert its keys, and can return now
             self._switch_soon()
 
     def on_registry_change(self) -> None:
-        """Also call this after a snapshot was restored."""
-        self.judge.end_needless_trials()
+        """Update the dry runs and the node's status after the registry has changed, or a snapshot was restored."""
+        self.compatibility.end_needless_dry_runs()
         self._node_registries.is_any_in_use |= self._registry.is_in_use
         if self._context.is_group:
             histories = {registered.history: None for registered in self._registry.objects.values()}
@@ -159,18 +168,18 @@ class Rollout:
         self._update_status()
 
     def on_end(self) -> None:
-        """This copy has stopped, or has moved to another node."""
-        self.judge.outdate_trials()
+        """End the dry runs and update the node's status: this replica has stopped, or has moved to another node."""
+        self.compatibility.cancel_dry_runs()
         self._update_status()
 
-    def _on_trial_end(self) -> None:
-        """Act on the result of a long trial: register the shape, or stop the node.
+    def _on_dry_run_end(self) -> None:
+        """Act on the result of a long dry run: register the schema, or stop the node.
 
         A node can only stop at an entry. So it announces its build again, and `_on_local_announcement` raises.
         """
-        if not self.judge.has_caught_up or self._context.driver.stopped is not None:
-            return  # the trial is repeated once the copy has caught up, or no verdict is needed any more
-        if self.judge.pronounce() is not None:
+        if not self.compatibility.has_caught_up or self._context.driver.stopped is not None:
+            return  # the dry run is repeated once the replica has caught up, or no verdict is needed any more
+        if self.compatibility.report_verdict() is not None:
             self.announcer.announce_when_led()
         self.registrar.propose_due_entries()
 
@@ -181,14 +190,16 @@ class Rollout:
     # Objects that are outside of the registry, although they could be in it
 
     def _permission_by_origin(self) -> Permission:
-        """Say whether this cluster may begin to use the registry without `aioraft switch`, by its first group's log.
+        """Say whether this cluster may begin to use the registry without `aioraft switch`, by its main log.
 
         A node older than format 6 stops at the registry's first entry. So a node writes that by itself only if no such
         node has ever written to the log, and so no rollback to one is possible.
         """
         if self._registry.has_legacy_entries:
             return Permission.NEEDS_SWITCH
-        if not self.judge.has_caught_up:  # an entry that this copy has not applied yet may come from such a node
+        if (
+            not self.compatibility.has_caught_up
+        ):  # an entry that this replica has not applied yet may come from such a node
             return Permission.UNKNOWN
         return Permission.GRANTED
 
@@ -202,12 +213,12 @@ class Rollout:
         """Return the objects with rows that may be switched without an operator, because all members declare them
         alike.
 
-        They were own classes until a rollback, or until a newer aioraft could admit them.
+        They were custom classes until a rollback, or until a newer aioraft could admit them.
         """
         registry = self._registry
-        # A log that a release before the registry has written keeps its way back, even if other logs have left theirs.
+        # A log that a release before the registry has written stays open to a downgrade, even if other logs do not.
         is_permitted = self._node_registries.permission() is Permission.GRANTED and not registry.has_legacy_entries
-        if not self.judge.has_caught_up or not (registry.is_in_use or is_permitted):
+        if not self.compatibility.has_caught_up or not (registry.is_in_use or is_permitted):
             return []
         return [
             name
@@ -220,18 +231,18 @@ class Rollout:
         ]
 
     def _needs_switch(self) -> bool:
-        """Whether the node's status should tell operators to run `aioraft switch` for this log."""
+        """Whether the node's status should say that this log needs `aioraft switch`."""
         states = [self._registry.states.of(name) for name in self._registry.registrable_outside]
         if all(state is ObjectState.AWAITED for state in states):  # they enter the registry by themselves
             return False
-        # While a new cluster waits for one of its founders, a switch would fail, and may turn out to be needless. Only
-        # the first group has founders: other groups are created later.
-        is_founding = (
+        # While a new cluster waits for one of its initial members, a switch would fail, and may turn out to be
+        # needless. Only the main log has initial members: other groups are created later.
+        is_bootstrapping = (
             not self._context.is_group
             and not self._registry.has_legacy_entries
             and bool(self.registrar.blocking_first_entry())
         )
-        return not is_founding
+        return not is_bootstrapping
 
     def _update_status(self) -> None:
         """Report to the node whether this log needs a switch, and withdraw a refusal of the build that has ended."""
@@ -239,9 +250,11 @@ class Rollout:
         if context.node_driver.stopped is not None:  # the whole node has ended, and has no status any more
             return
         is_running = context.driver.stopped is None
-        has_objects_outside = is_running and self.judge.has_caught_up and bool(self._registry.registrable_outside)
+        has_objects_outside = (
+            is_running and self.compatibility.has_caught_up and bool(self._registry.registrable_outside)
+        )
         node_registries.unswitched.report(
             context.node_driver, self._needs_switch, has_objects_outside=has_objects_outside
         )
-        if node_registries.is_refused_in(context) and (not is_running or self.judge.first_refusal() is None):
+        if node_registries.is_refused_in(context) and (not is_running or self.compatibility.first_refusal() is None):
             node_registries.set_refused(context, is_refused=False)

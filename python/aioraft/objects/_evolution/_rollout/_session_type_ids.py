@@ -5,7 +5,7 @@ fingerprint if the object is registered and the type continues the nodes', and o
 
 A query first tries the fingerprint, which the nodes know if they run the same build. A command does not: later ones
 would overtake it if the host declined it. Nor does the query of a type with defaults, because a fingerprint leaves
-those out, and the host has to judge them (rule E13).
+those out, and the host has to check them (rule E13).
 """
 
 from __future__ import annotations
@@ -33,29 +33,32 @@ from .._registry._declarations import declaration_of
 from ._command_order import CommandOrder
 
 _RETRY_S: Final = 10.0
-"""How often a busy session asks whether it may use a fingerprint by now, and how long such a question may take."""
+"""How often a busy session asks whether it may use a fingerprint by now, and how long such a request may take."""
 
 _Key: TypeAlias = tuple[str, ClassSchema]
 """An object's name and class. A client may use one object through several classes."""
 
 
 class SessionTypeIds:
+    """Keeps the `TypeId` of each object that a session uses, and negotiates it with the host."""
+
     def __init__(
         self, ask: Callable[[Introduce, float | None], Coroutine[Any, Any, int]], on_change: Callable[[], None]
     ) -> None:
         """`ask` sends an introduction, and returns the host's type number. `on_change` is called when `of` changes."""
-        self._ask, self._on_change = ask, on_change
+        self._ask = ask
+        self._on_change = on_change
         self._type_ids: dict[_Key, TypeId] = {}
         self._not_introduced: dict[_Key, Introduce] = {}
         """The objects whose declaration no host has answered yet."""
         self.with_unjudged_defaults: set[_Key] = set()
-        """Those of them whose reads have to `introduce_defaults` first."""
+        """The objects among `_not_introduced` whose reads have to call `introduce_defaults` first."""
         self._without_fingerprint: dict[_Key, Introduce] = {}
         """The objects whose fingerprint a host has declined. It may accept it later, as after `aioraft switch`."""
         self.queued = CommandOrder()
         self._retry_at = 0.0
         self._retrying: asyncio.Task[None] | None = None
-        """Kept here because the event loop holds tasks only weakly."""
+        """The task of the last `_retry`. The event loop holds tasks only weakly, so it is kept here."""
 
     def of(self, target: Replicated) -> TypeId:
         """Return how the next call names its types."""
@@ -79,7 +82,7 @@ class SessionTypeIds:
         return ByFingerprint.of(introduction.declaration.fingerprint, is_untyped=introduction.is_untyped)
 
     def must_wait(self, target: Replicated) -> bool:
-        """Whether a command has to wait in `queued`, for the introduction of its object or behind other commands."""
+        """Whether a command has to wait in `queued`, for the introduction of its object or for earlier commands."""
         if self._without_fingerprint:
             self._retry_if_due()
         if self._not_introduced:
@@ -89,7 +92,7 @@ class SessionTypeIds:
         return self.queued.is_holding
 
     async def introduce_defaults(self, target: Replicated, seconds: float | None) -> None:
-        """Before a read, have the host judge an object's defaults, if it has any.
+        """Before a read, have the host check an object's defaults, if it has any.
 
         Raises TypeError if it refuses them.
         """
@@ -102,8 +105,8 @@ class SessionTypeIds:
         key = target._name, target._schema()
         is_about_types = error.args[1:2] == (OTHER_TYPES,)  # then the host's number of migrations follows in `args`
         introduction = _introduction(*key)
-        # Before its introduction a call only guesses its fingerprint, which a host of a former release rejects with any
-        # error.
+        # Before its introduction a call only guesses its fingerprint, which a host of an earlier release rejects with
+        # any error.
         if introduction is not None and (is_about_types or key in self._not_introduced):
             await self._introduce(key, introduction, deadline.seconds())
             if is_about_types and isinstance(self._type_ids[key], ByFingerprint):
@@ -154,25 +157,25 @@ class SessionTypeIds:
         self.with_unjudged_defaults.discard(key)
 
     def _set(self, key: _Key, type_id: TypeId) -> None:
-        """Use another `TypeId` for an object. The session's cached methods have the former one in their headers."""
+        """Use another `TypeId` for an object. The session's cached methods have the previous one in their headers."""
         if self._type_ids.get(key) != type_id:
             self._type_ids[key] = type_id
             self._on_change()
 
 
 def _introduction(name: str, class_schema: ClassSchema) -> Introduce | None:
-    """Return the question that introduces an object to a host. None if its calls can never name a fingerprint."""
+    """Return the request that introduces an object to a host. None if its calls can never name a fingerprint."""
     declaration, hint = declaration_of(class_schema), value_hint(class_schema)
-    if declaration is None or not is_registrable(class_schema):  # it is an own class
+    if declaration is None or not is_registrable(class_schema):  # it is a custom class
         return None
-    if hint is None:  # a `Counter` or `Set` has no values whose shape could differ
+    if hint is None:  # a `Counter` or `Set` has no values whose schema could differ
         return None
-    if len(name.encode()) > NAME_BYTES_MAX:  # the header of an entry has no room for the fingerprint
+    if len(name.encode()) > NAME_BYTES_MAX:  # the header of an entry has no space for the fingerprint
         return None
     return Introduce(name, declaration, is_untyped=hint in (Any, raw()))
 
 
 @functools.lru_cache(1024)
 def _has_defaults(description: bytes) -> bool:
-    """Whether any record in a described shape has a field with a default."""
+    """Whether any record in a described schema has a field with a default."""
     return any(part.traits.get("defaults") for part in parse_description(description).walk())

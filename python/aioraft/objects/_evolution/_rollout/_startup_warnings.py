@@ -1,7 +1,7 @@
 """`StartupWarnings`: what a node logs about an accepted build, once it has caught up with the log.
 
-Each of these would be a refusal if a build that has run before did not have to start again, or if aioraft could be
-sure.
+These are warnings, and not refusals, because a build that has run before must be able to start again, or because the
+finding is not certain.
 """
 
 from __future__ import annotations
@@ -30,23 +30,28 @@ _ROWS_PER_TURN: Final = 50
 
 
 class StartupWarnings:
+    """Looks for likely mistakes in an accepted build, and logs a warning for each."""
+
     def __init__(
-        self, context: ObjectContext, registry: Registry, lookup: Lookup, members: Members, judge: CompatibilityCheck
+        self,
+        context: ObjectContext,
+        registry: Registry,
+        lookup: Lookup,
+        members: Members,
+        compatibility: CompatibilityCheck,
     ) -> None:
-        self._context, self._registry, self._lookup, self._members, self._judge = (
-            context,
-            registry,
-            lookup,
-            members,
-            judge,
-        )
+        self._context = context
+        self._registry = registry
+        self._lookup = lookup
+        self._members = members
+        self._compatibility = compatibility
         self._warn_once = NodeRegistries.of(context).warn_once
 
     def log_all(self) -> None:
         registry = self._registry
         for name, registered in registry.objects.items():
             local = registered.local_declaration
-            if self._judge.refusal(name) is None and local is not None:
+            if self._compatibility.refusal(name) is None and local is not None:
                 self._warn_of_other_schemas(name, registered, local)
         for name in registry.local_limits:
             # Only the registry enforces limits. If a release without it has written to this log, an object does not
@@ -64,25 +69,25 @@ class StartupWarnings:
         That looks like a rename in `objects=`, which moves no data. It may also be meant, so it is no refusal. The
         warning comes once: at the next start the new name is in the registry.
         """
-        for former_name, former in self._registry.objects.items():
-            declared = self._registry.declared.get(former_name)
+        for previous_name, previous in self._registry.objects.items():
+            declared = self._registry.declared.get(previous_name)
             if declared is not None and not declared._is_left_over:  # that of a closed worker does not count
                 continue
-            if declaration.fingerprint not in former.history.numbers:  # it covers the class, the keys and the values
+            if declaration.fingerprint not in previous.history.numbers:  # it covers the class, the keys and the values
                 continue
-            has_count = former.kind == "Counter" and bool(vars(former.target)["total"])  # it has no rows
-            if has_count or has_rows(former.target):
+            has_count = previous.kind == "Counter" and bool(vars(previous.target)["total"])  # it has no rows
+            if has_count or has_rows(previous.target):
                 self._warn_once(
-                    f"{name!r} is new and empty, and this build no longer has {former_name!r}, a {former.kind} of the "
-                    f"same type with data. A new name in objects= moves no data: if this is a rename, keep the name "
-                    f"{former_name!r}, or copy its data. Nothing was deleted; `aioraft drop` deletes the old one"
+                    f"{name!r} is new and empty, and this build no longer has {previous_name!r}, a {previous.kind} of "
+                    "the same type with data. A new name in objects= moves no data: if this is a rename, keep the name "
+                    f"{previous_name!r}, or copy its data. Nothing was deleted; `aioraft drop` deletes the old one"
                 )
 
     def _warn_of_other_schemas(self, name: str, registered: RegisteredObject, local: Declaration) -> None:
         """Warn of what this build cannot read or write in an object whose values other builds have written too."""
         if registered.history.numbers.keys() == {local.fingerprint}:  # there has never been another build
             return
-        problem = self._judge.unclear_defaults(name, local, self._context.id)
+        problem = self._compatibility.unclear_defaults(name, local, self._context.id)
         if problem is not None:
             self._warn_once(problem)
         if registered.overwrites_values:
@@ -122,7 +127,7 @@ class StartupWarnings:
             return
         # The members will all come to declare the removals that this build declares.
         unmigrated = unmigrated_fields(history, number, (number,))
-        if cursor == 0 and not (history.may_block_edits(number) or unmigrated):  # the shapes alone rule it out
+        if cursor == 0 and not (history.may_block_edits(number) or unmigrated):  # the schemas alone rule it out
             return
 
         # Each kind of object that overwrites values has them in a single table.

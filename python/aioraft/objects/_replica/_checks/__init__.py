@@ -1,7 +1,7 @@
-"""What the binding's comparison of copies gets from the objects, and their own check.
+"""Consistency checks of the objects: digests for the binding's comparison of replicas, and the detection of bugs.
 
-| module | what |
+| module | job |
 |---|---|
-| `_digests` | of the objects' state |
-| `_defects` | logs what our commands must not raise |
+| `_digests` | computes the digests of the objects' state |
+| `_defects` | logs the exceptions that no ready-made command should raise |
 """

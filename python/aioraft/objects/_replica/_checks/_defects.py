@@ -1,7 +1,7 @@
 """Logs the exceptions that no command of a ready-made object should raise.
 
 An exception is the result of its entry, so a defect would look like the caller's mistake. If only some replicas raise
-it, their copies differ.
+it, their replicas differ.
 """
 
 from __future__ import annotations
@@ -24,12 +24,16 @@ _OF_COMMAND: Final[dict[str, type[Exception]]] = {
     "set": IndexError,
     "_finish_lease": LookupError,
 }
+"""The further exception that is a normal result of each of these commands."""
 
 _log: Final = logging.getLogger("aioraft.objects")
 
 
 def log_if_defect(method: Method, error: Exception) -> None:
-    """Log only the first defect of a method: a replay may repeat it a million times."""
+    """Log `error` if it shows a bug in a ready-made command.
+
+    Only a method's first is logged: a replay may repeat it a million times.
+    """
     if method.has_defect or isinstance(error, _OF_ANY_COMMAND) or type(error) is _OF_COMMAND.get(method.command):
         return
     target = method.target
@@ -37,7 +41,7 @@ def log_if_defect(method: Method, error: Exception) -> None:
         return
     modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
     # Outside of the registry, a command can run the application's code, such as the `__eq__` of a value.
-    is_ours = method.is_registered or all(it.startswith("aioraft.") for it in modules)
+    is_ours = method.is_registered or all(module.startswith("aioraft.") for module in modules)
     if is_ours and method.command in ready_made_methods(target.__class__):
         method.has_defect = True
         _log.error(

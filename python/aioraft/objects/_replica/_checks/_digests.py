@@ -1,4 +1,4 @@
-"""Digests of the state of replicated objects: to compare the nodes' copies, and to check a replay."""
+"""Digests of the state of replicated objects: to compare the nodes' replicas, and to check a replay."""
 
 from __future__ import annotations
 
@@ -23,29 +23,31 @@ _COMPARED_BYTES_MAX: Final = 1 << 16
 _CHECKED_BYTES_MAX: Final = 1 << 18
 
 _ENCODED_FORM: Final = 0
-"""The values of the registry are the same bytes in every build."""
+"""The `_form` of a registered object's tables, whose values are the same bytes in every build."""
 
 
 class ObjectDigests:
-    """Computes a digest of each field and table, by the names of the object and the attribute, and the digest of the
-    state machine `own`, if it has one.
+    """Computes a digest of each field and table, by the names of the object and the attribute.
+
+    It adds the digest of the application's state machine, if that has one.
 
     Only the fields in `logged` have one: their initial values are in the log (`InitialFields`), while others may still
     differ between nodes. What `Replicated.save` returns has none, since it may contain sets, whose order differs
     between processes.
     """
 
-    def __init__(self, targets: Mapping[str, Replicated], own: StateMachine[Any] | None) -> None:
+    def __init__(self, targets: Mapping[str, Replicated], state_machine: StateMachine[Any] | None) -> None:
         self._targets = targets
-        self._own = own
+        self._state_machine = state_machine
         self._sizes: dict[str, int] = {}
         """The sizes of the fields that were once too long for a comparison."""
 
     def for_comparison(self, logged: Mapping[str, Fields]) -> Digests:
+        """Return the digests that this replica compares with those of other nodes."""
         return self._compute(logged, is_check=False)[0]
 
     def for_check(self, logged: Mapping[str, Fields]) -> tuple[Digests, bool]:
-        """Also return whether the digests cover the whole state."""
+        """Return the digests by which a replay is checked, and whether they cover the whole state."""
         return self._compute(logged, is_check=True)
 
     def _compute(self, logged: Mapping[str, Fields], *, is_check: bool) -> tuple[Digests, bool]:
@@ -65,15 +67,16 @@ class ObjectDigests:
                     continue
                 number = _form(class_schema, table, is_check=is_check) if rows._encoded is None else _ENCODED_FORM
                 digests[f"{name}.{table}"] = number, *rows._digest()
-        if self._own is None:
+        if self._state_machine is None:
             return digests, is_complete
-        state = self._own.state_digest()
+        state = self._state_machine.state_digest()
         digest = None if state is None else value_digest(state)
         return (digests, False) if digest is None else ({**digests, STATE_DIGEST_PART: (0, digest)}, is_complete)
 
     def _encode(
         self, part: str, class_schema: ClassSchema, field: str, value: object, *, is_check: bool
     ) -> bytes | None:
+        """Return the bytes of a field for its digest. None if the field is too long, or cannot be encoded."""
         if self._sizes.get(part, 0) > (_CHECKED_BYTES_MAX if is_check else _COMPARED_BYTES_MAX):
             return None
         write = class_schema.writers[field]
@@ -97,7 +100,10 @@ def _may_gain_floats(class_schema: ClassSchema, name: str) -> bool:
 
 @functools.cache
 def _form(class_schema: ClassSchema, name: str, *, is_check: bool) -> int:
-    """Digests are comparable if this is equal. A migration of the class may change a value and keep its type."""
+    """Return a number for how a field or table is encoded. Two digests are comparable only if it is equal.
+
+    It includes the class's version, because a migration of the class may change a value and keep its type.
+    """
     revision = revision_of(
         schema_of(class_schema.hints[name]), compares_floats=not is_check and _may_gain_floats(class_schema, name)
     )

@@ -1,4 +1,4 @@
-"""`Overlay`: the rows of a table with some differences, which are kept beside them."""
+"""`Overlay`: a copy-on-write view of a table's rows. It keeps its differences apart, and never changes the rows."""
 
 from __future__ import annotations
 
@@ -11,14 +11,17 @@ from ...._core import Rows
 from ..._tables._listing import in_parts
 
 Row: TypeAlias = tuple[int, bytes]
-"""Its place in the table's order, and its value."""
+"""A row's place in the table's order, and its value."""
 
 _FIRST_ADDED: Final = 2**64
 """Follows the place of every row of `Rows`."""
 
 
 class Overlay:
-    """What `Table` and `Deadlines` use of `Rows`. `base` may change only in the keys of `differences`."""
+    """Implements the part of `Rows` that `Table` and `Deadlines` use.
+
+    `base` may change only in the keys of `differences`.
+    """
 
     __slots__ = ("_next_place", "_sorted", "base", "differences", "is_emptied", "length")
 
@@ -26,6 +29,7 @@ class Overlay:
         self.base = base
         self.length = len(base)
         self.differences: dict[Any, Row | None] = {}
+        """The row of each key that differs from `base`. None for a key that was removed."""
         self.is_emptied = False
         self._next_place = _FIRST_ADDED
         self._sorted: Rows | None = None
@@ -48,6 +52,7 @@ class Overlay:
         return None if (row := self.differences[key]) is None else row[0]
 
     def differ(self, key: Any, row: Row | None) -> None:
+        """Record that a key has this row here, or none. The caller updates `length`."""
         self.differences[key] = row
         if self._sorted is not None and row is None:
             self._sorted.remove(key)
@@ -80,42 +85,42 @@ class Overlay:
 
     def newest(self, count: int) -> list[Any]:
         same = [key for key in self.base.newest(len(self.differences) + count) if key not in self.differences]
-        own = [key for key, row in self.differences.items() if row is not None]
-        return sorted(same[:count] + own, key=self._order, reverse=True)[:count]
+        changed = [key for key, row in self.differences.items() if row is not None]
+        return sorted(same[:count] + changed, key=self._order, reverse=True)[:count]
 
     def sorted_keys(self, prefix: str, after: Any, limit: int, end: Any = None, reverse: bool = False) -> list[Any]:
         found, cursor, step = list[Any](), after, limit
         while len(found) < limit and (keys := self.base.sorted_keys(prefix, cursor, step, end, reverse)):
             found += [key for key in keys if self.has(key)]
             cursor, step = keys[-1], 2 * step
-        own = self._own_keys().sorted_keys(prefix, after, limit, end, reverse)
-        return sorted({*found, *own}, key=lambda key: (type(key) is int, key), reverse=reverse)[:limit]
+        changed = self._changed_keys().sorted_keys(prefix, after, limit, end, reverse)
+        return sorted({*found, *changed}, key=lambda key: (type(key) is int, key), reverse=reverse)[:limit]
 
     def count(self, prefix: str) -> int:
         hidden = sum(self.base.has(key) for key in self.differences if key.startswith(prefix))
-        return self.base.count(prefix) - hidden + self._own_keys().count(prefix)
+        return self.base.count(prefix) - hidden + self._changed_keys().count(prefix)
 
     def page(self, cursor: int, limit: int) -> tuple[list[Any], int]:
-        """The first page has all keys, which must be sorted for it anyway."""
+        """Return all keys on the first page, since they must all be sorted for it anyway. Later pages are empty."""
         return [] if cursor else self._keys_under(""), 1
 
     def under(self, prefix: str) -> SimpleNamespace:
-        """Return what stands for `RowParts`."""
+        """Return the rows whose keys begin with `prefix`, in an object that is read like `RowParts`."""
         keys = self._keys_under(prefix)
         parts = in_parts(keys, map(self.get, keys))
         return SimpleNamespace(read=lambda: next(parts, None))
 
     def _keys_under(self, prefix: str) -> list[Any]:
-        """In the table's order."""
+        """Return the keys that begin with `prefix`, in the table's order."""
         return sorted(self.sorted_keys(prefix, None, self.length), key=self._order)
 
     def first_time(self) -> None:
-        """Nothing becomes due in an overlay."""
+        """Return None: nothing becomes due in an overlay."""
 
     def _order(self, key: Any) -> float:
         return math.inf if (place := self.place(key)) is None else place
 
-    def _own_keys(self) -> Rows:
+    def _changed_keys(self) -> Rows:
         if self._sorted is None:
             keys, self._sorted = [key for key, row in self.differences.items() if row is not None], Rows()
             self._sorted.extend(keys, [b""] * len(keys))

@@ -1,6 +1,6 @@
 """`UndoLog`: lets a node show its ready-made objects as they were a short time ago (rule X1). It is not replicated.
 
-While transactions read, the `Journal` has what undoes each change. A `Moment` lays that over the present rows.
+While transactions read, the `Journal` has what undoes each change. A `PastState` lays that over the present rows.
 """
 
 from __future__ import annotations
@@ -12,25 +12,26 @@ from typing import Any, Final
 from ...._binding._memory import Budget
 from ...._core import Rows
 from ..._classes._replicated import Replicated
-from .._journal import Change, Journal, base_schema
+from .._journal import Change, Journal, recorded_attributes
 from ._overlay import Overlay
 
-_MOMENTS_MAX: Final = 32
+_PAST_STATES_MAX: Final = 32
 _DRAFTS_MAX: Final = 256
-"""For all moments together: transactions that begin together have the same one."""
+"""The limit on kept drafts, for all past states together: transactions that begin together share one state."""
 
 
-class Moment:
-    """One object after the entry `index`."""
+class PastState:
+    """The state of one object after the entry `index`, as the differences from its present state."""
 
     def __init__(self, target: Replicated, index: int) -> None:
-        self.target, self.seen = target, index
+        self.target = target
+        self.seen = index
         self.is_present = True
         self.fields: dict[str, Any] = {}
-        """Those that have changed since."""
+        """The values at `index` of the fields that have changed since."""
         self.rows: dict[str, Any] = {}
         self.drafts: dict[bytes, Any] = {}
-        """For `Reader`: they last as long as the state on which they lie."""
+        """The drafts that `Reader` keeps between requests. They last as long as this state, on which they are based."""
         self._cleared: set[str] = set()
 
     def catch_up(self, changes: list[Change]) -> None:
@@ -44,7 +45,7 @@ class Moment:
                 by_table.setdefault(part, []).append((how, key, before))
                 if how == "clear":  # the table has other rows from here on
                     self._cleared.add(part)
-        for name in base_schema(self.target).tables:
+        for name in recorded_attributes(self.target).tables:
             table, undone = getattr(self.target, name), by_table.get(name, [])
             rows = undone.pop()[2] if undone and undone[-1][0] == "clear" else table._rows
             if not table._is_list:
@@ -53,6 +54,7 @@ class Moment:
                 self.rows[name] = _list_before(rows, undone)
 
     def _lay_over(self, name: str, rows: Rows, undone: list[tuple[str, Any, Any]]) -> None:
+        """Add the previous rows from these changes to the overlay of the table `name`. A key's oldest change counts."""
         is_new = name not in self.rows
         overlay: Overlay = self.rows.setdefault(name, Overlay(rows))
         for _, key, before in undone:
@@ -62,6 +64,7 @@ class Moment:
 
 
 def _list_before(present: Rows, undone: list[tuple[str, Any, Any]]) -> Rows:
+    """Return a copy of a list's rows with these changes undone."""
     rows = copy.deepcopy(present)  # it shares their blocks
     for how, place, before in reversed(undone):
         moves_earlier = how.endswith("earlier")
@@ -75,29 +78,35 @@ def _list_before(present: Rows, undone: list[tuple[str, Any, Any]]) -> Rows:
 
 
 class UndoLog:
+    """Rebuilds past states from the journal, and caches the most recently used ones."""
+
     def __init__(self, journal: Journal, budget: Budget) -> None:
         self._journal = journal
-        self._moments: dict[tuple[int, int], Moment] = {}
-        journal.budget, journal.on_drop = budget, self._drop_moments
+        self._past_states: dict[tuple[int, int], PastState] = {}
+        journal.budget, journal.on_drop = budget, self._drop_past_states
 
-    def at(self, index: int, target: Replicated) -> Moment | None:
+    def at(self, index: int, target: Replicated) -> PastState | None:
+        """Return an object's state after the entry `index`, or None if the journal cannot rebuild it."""
         now = self._journal.progress.entry.index
         if not self._journal.horizon <= index <= now or id(target) not in self._journal.undoable:
             return None
-        moment = self._moments.pop((index, id(target)), None) or Moment(target, index)
-        self._moments[index, id(target)] = moment
-        if len(self._moments) > _MOMENTS_MAX:
-            del self._moments[next(iter(self._moments))]
-        later = takewhile(lambda change: change[0] > moment.seen, reversed(self._journal.changes))
-        moment.catch_up([it for it in later if it[1] is target][::-1])
-        moment.seen = now
-        return moment
+        past_state = self._past_states.pop((index, id(target)), None) or PastState(target, index)
+        self._past_states[index, id(target)] = past_state
+        if len(self._past_states) > _PAST_STATES_MAX:
+            del self._past_states[next(iter(self._past_states))]
+        later = takewhile(lambda change: change[0] > past_state.seen, reversed(self._journal.changes))
+        past_state.catch_up([change for change in later if change[1] is target][::-1])
+        past_state.seen = now
+        return past_state
 
-    def make_room_for_draft(self) -> None:
-        drafts = [it.drafts for it in self._moments.values() if it.drafts]
+    def evict_draft_if_full(self) -> None:
+        """If `_DRAFTS_MAX` drafts are kept, drop the oldest draft of the least recently used state."""
+        drafts = [state.drafts for state in self._past_states.values() if state.drafts]
         if sum(map(len, drafts)) >= _DRAFTS_MAX:
             del drafts[0][next(iter(drafts[0]))]
 
-    def _drop_moments(self) -> None:
-        if self._moments:
-            self._moments = {key: it for key, it in self._moments.items() if key[0] >= self._journal.horizon}
+    def _drop_past_states(self) -> None:
+        if self._past_states:
+            self._past_states = {
+                key: state for key, state in self._past_states.items() if key[0] >= self._journal.horizon
+            }

@@ -42,7 +42,7 @@ from ..._wire._transactions import (
 from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, split_version
 from .._dispatcher import Step
 from .._drafts._draft import NoSuchStateError
-from .._memory_gate import NO_ROOM_YET
+from .._memory_gate import NO_CAPACITY_YET
 from .._running_replica import RunningReplica
 from .._transactions._ledger import Ledger
 from ._overwrites import check_overwrites
@@ -52,12 +52,16 @@ _RESULT_BYTES: Final = 1024
 
 
 class Admission:
+    """Checks the entries of clients, and this node's transactions and guarded commands, before they are proposed."""
+
     def __init__(self, ledger: Ledger, lookup: Lookup, running: RunningReplica) -> None:
         self._ledger = ledger
         self._lifting: asyncio.Future[Any] | None = None
         self._lookup = lookup
-        self._context, self._gate = running.context, running.memory_gate
-        self._negotiator, self._registrar = running.rollout.negotiator, running.rollout.registrar
+        self._context = running.context
+        self._gate = running.memory_gate
+        self._negotiator = running.rollout.negotiator
+        self._registrar = running.rollout.registrar
         self._decoders = decoder_of(tuple[Guarded]), decoder_of(tuple[Commit])
 
     def check_record(self, record: Commit | Guarded) -> int | str:
@@ -77,14 +81,17 @@ class Admission:
         check_overwrites(self._ledger, steps)
         what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what
         size_bytes = self._gate.check(what, steps, 0 if record.key is None else self._check_key(record))
-        return NO_ROOM_YET if size_bytes is None else size_bytes
+        return NO_CAPACITY_YET if size_bytes is None else size_bytes
 
     def check_overwrite(self, method: Method, data: bytes) -> None:
         """Raise `UnknownFieldError` if a single command would lose a field."""
         check_overwrites(self._ledger, [(method, data)])
 
     def _check_key(self, record: Commit | Guarded) -> int:
-        """Return the bytes of the receipt. The limit on keys is lifted only when it is near: that ends the way back."""
+        """Return the bytes that the entry's idempotency record will take.
+
+        This also lifts the limit on keys, but only when it is near, because that entry prevents a downgrade.
+        """
         if self._ledger.receipts.nears_limit and (self._lifting is None or self._lifting.done()):
             self._lifting = start_task(self._lift_limit())
         if isinstance(record, Commit):
@@ -98,8 +105,8 @@ class Admission:
 
     # The entries of clients
 
-    def admits_all(self, entries: list[bytes], *, is_trial: bool = False) -> bool:
-        """Return whether every member can apply all these entries. After a trial they are not proposed."""
+    def admits_all(self, entries: list[bytes], *, is_dry_run: bool = False) -> bool:
+        """Return whether every member can apply all these entries. After a dry run they are not proposed."""
         by_head = defaultdict[bytes, list[bytes]](list)
         for data in entries:
             by_head[data and data[: data[0] + 1]].append(data)
@@ -108,56 +115,61 @@ class Admission:
             for head, commands in by_head.items():
                 if head in (COMMIT, GUARDED):
                     for data in commands:
-                        if is_trial or self.admit_record(data, is_unchecked=True) is not None:
+                        if is_dry_run or self.admit_record(data, is_unchecked=True) is not None:
                             return False
                         promised.append(data)
-                elif not self._admits_calls(head, commands, is_trial=is_trial):
+                elif not self._admits_calls(head, commands, is_dry_run=is_dry_run):
                     return False
-                elif not is_trial:
+                elif not is_dry_run:
                     promised += commands
             promised.clear()
             return True
         finally:
             self._gate.budget.settle(promised)  # none is proposed, and the client asks again for each
 
-    def _admits_calls(self, head: bytes, commands: list[bytes], *, is_trial: bool) -> bool:
-        """Nearly all commands of clients come this way, so what depends on their method is checked once for all."""
+    def _admits_calls(self, head: bytes, commands: list[bytes], *, is_dry_run: bool) -> bool:
+        """Whether all these calls of one command may be proposed. If so, reserve memory for them.
+
+        Nearly all commands of clients come this way, so what depends on their method is checked once for all.
+        """
         method, negotiator = self._lookup.command(head), self._negotiator
         if method is None or method.needs_migration or self._lookup.is_outdated(method) or negotiator.lacking(method):
             return False
-        sizes = self._gate.check_each(method, commands, is_trial=is_trial)  # first, because decoding takes memory
+        sizes = self._gate.check_each(method, commands, is_dry_run=is_dry_run)  # first, because decoding takes memory
         if sizes is None:
             return False
         check, start = method.signature.check, len(head)
         try:
             for data in commands:
                 arguments = check(data[start:])
-                if not method.is_registered and (_doubt(method, data, arguments) or negotiator.loss(method, data)):
+                if not method.is_registered and (
+                    _why_client_must_compare(method, data, arguments) or negotiator.loss(method, data)
+                ):
                     return False
-                if method.may_lose_fields and not is_trial:
+                if method.may_lose_fields and not is_dry_run:
                     self.check_overwrite(method, data)
         except (ValueError, UnknownFieldError):  # the client asks for each command again, and gets its error
             return False
         self._gate.budget.promise(commands, sizes)
         return True
 
-    def admit_call(self, question: AdmitCall | TryCall) -> Admitted:
+    def admit_call(self, request: AdmitCall | TryCall) -> Admitted:
         """Choose the version of a command that `admits_all` has declined. Raises if it is invalid."""
-        negotiator, known = self._negotiator, known_versions(self._lookup, question)
+        negotiator, known = self._negotiator, known_versions(self._lookup, request)
         if not known:
-            return 0, negotiator.lacking_object(self._lookup.target(question.target))
+            return 0, negotiator.lacking_object(self._lookup.target(request.target))
         lacking = [negotiator.lacking(method) for method, _ in known]
         if all(lacking):
             negotiator.record_wait(known[0][0], lacking[0])
             return 0, lacking[0]
         method, data = command = known[lacking.index([])]
-        size_bytes = self._gate.check(method.signature.what, [command], is_trial=isinstance(question, TryCall))
+        size_bytes = self._gate.check(method.signature.what, [command], is_dry_run=isinstance(request, TryCall))
         if size_bytes is None:
             return 0, []  # the client asks again
         method.signature.read_arguments(data[len(method.head) :])
         if (delay := negotiator.delay(method, data)) is not None:
             return 0, delay[0]
-        if isinstance(question, AdmitCall):  # a `TryCall` is for a step, which is checked with its whole transaction
+        if isinstance(request, AdmitCall):  # a `TryCall` is for a step, which is checked with its whole transaction
             self.check_overwrite(method, data)
         self._gate.budget.promise([data], [size_bytes])
         return method.version, []
@@ -179,12 +191,16 @@ class Admission:
             if not method.is_registered or self._lookup.is_outdated(method):
                 self._lookup.check_type_id(method.target._name, method.type_id)
             arguments = _decode(method, step, is_tried=head == COMMIT)
-            if is_unchecked and not method.is_registered and (doubt := _doubt(method, step, arguments)):
-                return doubt
+            if (
+                is_unchecked
+                and not method.is_registered
+                and (reason := _why_client_must_compare(method, step, arguments))
+            ):
+                return reason
         self._gate.budget.promise([data], [verdict])
         return None
 
-    def check_trial(self, data: bytes) -> Step:
+    def check_draft_step(self, data: bytes) -> Step:
         """Decode a step before it runs on a draft. Its client may have agreed on it before the last upgrade."""
         arguments = _decode(method := self._method(data), data, is_tried=True)
         if self._registrar.open_gates_for(method):
@@ -211,9 +227,9 @@ def _decode(method: Method, data: bytes, *, is_tried: bool) -> Sequence[Any]:
     return arguments
 
 
-def known_versions(lookup: Lookup, question: AdmitCall | TryCall) -> list[tuple[Method, bytes]]:
+def known_versions(lookup: Lookup, request: AdmitCall | TryCall) -> list[tuple[Method, bytes]]:
     """Return a client's command in the versions that this node has; in none while its object awaits the registry."""
-    name, command, calls = question
+    name, command, calls = request
     target, known = lookup.target(name), list[tuple[Method, bytes]]()
     declared = target._schema().commands.get(command, {})
     for version, arguments in calls:
@@ -228,7 +244,7 @@ def known_versions(lookup: Lookup, question: AdmitCall | TryCall) -> list[tuple[
     return known
 
 
-def _doubt(method: Method, data: bytes, arguments: Sequence[object]) -> str | None:
+def _why_client_must_compare(method: Method, data: bytes, arguments: Sequence[object]) -> str | None:
     """Return why the client must compare its values with the members' types. Only it knows their defaults.
 
     Values that the replicas store as they are need no such check.

@@ -32,12 +32,12 @@ _FIELDS: Final = "(fields)"
 
 
 def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObject:
-    """Its time does not depend on the size of the object."""
+    """Return an object's line in the list of objects. The time that this takes does not depend on the object's size."""
     class_schema, base = target._schema(), ready_made_base(type(target))
-    sizes = [it._size()[1] for it in tables_of(target).values()]
+    sizes = [table._size()[1] for table in tables_of(target).values()]
     entries = sum(len(getattr(target, table)) for table in _tables(class_schema).values())
     fields: list[Any] = [getattr(target, field, None) for field in _fields(class_schema)]
-    entries += sum(len(it) if it.__class__ in (list, dict, set) else 1 for it in fields)
+    entries += sum(len(value) if value.__class__ in (list, dict, set) else 1 for value in fields)
     return {
         **place,
         "name": name,
@@ -68,18 +68,18 @@ def _is_shown(class_schema: ClassSchema, attribute: str) -> bool:
 
 @functools.cache
 def _tables(class_schema: ClassSchema) -> dict[str, str]:
-    """Return the attributes, by the names of their parts."""
-    shown = [it for it in class_schema.tables if _is_shown(class_schema, it)]
-    return {it if it.lstrip("_") in shown else it.removeprefix("_"): it for it in shown}
+    """Return the attribute of each table that is shown, by the name under which operators see it."""
+    shown = [table for table in class_schema.tables if _is_shown(class_schema, table)]
+    return {table if table.lstrip("_") in shown else table.removeprefix("_"): table for table in shown}
 
 
 @functools.cache
 def _fields(class_schema: ClassSchema) -> list[str]:
-    return [it for it in class_schema.fields if _is_shown(class_schema, it)]
+    return [field for field in class_schema.fields if _is_shown(class_schema, field)]
 
 
 def browse(target: Replicated, registered: RegisteredObject | None, asked: Browse) -> Page:
-    """Raises `ConfigError`."""
+    """Return the requested page of an object's rows. Raises `ConfigError`."""
     tables = _tables(class_schema := target._schema())
     parts = [*tables, *([_FIELDS] if _fields(class_schema) or not tables else [])]
     if (part := asked.part or parts[0]) not in parts:
@@ -104,15 +104,16 @@ def _row(start: str, key: Any, data: bytes, mask: Mask, most_bytes: int, *, need
 
 
 class _FieldRows:
+    """Shows the plain fields of an object as rows."""
+
     is_sorted = True
 
     def __init__(self, target: Replicated) -> None:
         self._target = target
 
     def find(self, prefix: str, start: str, limit: int) -> list[tuple[str, Any]]:
-        return [(it, it) for it in sorted(_fields(self._target._schema())) if it >= start and it.startswith(prefix)][
-            :limit
-        ]
+        fields = sorted(_fields(self._target._schema()))
+        return [(field, field) for field in fields if field >= start and field.startswith(prefix)][:limit]
 
     def row(self, start: str, key: str, most_bytes: int) -> Row:
         class_schema = self._target._schema()
@@ -121,6 +122,8 @@ class _FieldRows:
 
 
 class _TableRows:
+    """Shows the rows of one table of an object, with their secrets masked."""
+
     def __init__(self, target: Replicated, registered: RegisteredObject | None, name: str) -> None:
         class_schema, has_values = target._schema(), name in getattr(target, "_value_tables", ())
         self._target = target
@@ -172,8 +175,7 @@ class _TableRows:
     def _add_job(self, row: Row, job: JobStatus) -> None:
         row["key"] = job.id
         if job.state == "failed":
-            is_safe = (
-                "value" in row or not self._mask.has_secrets
-            )  # the secrets of an item are known once it is decoded
+            # The secrets of an item are known once it is decoded.
+            is_safe = "value" in row or not self._mask.has_secrets
             row["error"] = self._mask.text(job.error) if job.error and is_safe else None
             row["attempts"], row["failed_at"] = job.attempts, job.ended_at.timestamp() if job.ended_at else None

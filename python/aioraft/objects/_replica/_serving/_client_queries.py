@@ -1,4 +1,4 @@
-"""`Answers` handles the read-only requests of clients about a node's objects: their *questions*."""
+"""`ClientQueries`: answers the read-only requests of clients about a node's objects."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from ._browsing import browse
 _REASON_CHARS_MAX: Final = 1000
 
 
-class Answers:
+class ClientQueries:
     """Answers a client's read-only requests: runs its queries, and passes those about commands to `Admission`."""
 
     def __init__(self, lookup: Lookup, ledger: Ledger) -> None:
@@ -52,49 +52,49 @@ class Answers:
         self._negotiator: Negotiator | None = None
         """None before the node has started."""
 
-    def attach(self, running: RunningReplica, past: UndoLog, upkeep: Eviction) -> None:
+    def attach(self, running: RunningReplica, undo_log: UndoLog, eviction: Eviction) -> None:
         self._negotiator = running.rollout.negotiator
         self.admission = Admission(self._ledger, self.lookup, running)
-        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial, upkeep)
+        self.reader = Reader(self._ledger, self.lookup, undo_log, self.admission.check_draft_step, eviction)
 
-    def answer(self, question: bytes) -> Any:
-        """Return the answer. Exceptions are sent to the client."""
+    def answer(self, request: bytes) -> Any:
+        """Return the answer to an encoded `ObjectQuery`. Exceptions are sent to the client."""
         try:
-            return self._answer(decode_object_query(question), self._negotiator)
+            return self._answer(decode_object_query(request), self._negotiator)
         except MemoryLimitError as error:
             raise to_client(error) from None
 
-    def _answer(self, question: ObjectQuery, negotiator: Negotiator | None) -> Any:
-        match question:  # the most frequent come first
+    def _answer(self, request: ObjectQuery, negotiator: Negotiator | None) -> Any:
+        match request:  # the most frequent come first
             case RunQuery():
-                return self.run_query(*question)
+                return self.run_query(*request)
             case ReadRequest() if negotiator is not None:
-                return self.read_for_client(question)
+                return self.read_for_client(request)
             case AdmitCall() | TryCall():
                 if negotiator is None:
-                    known_versions(self.lookup, question)  # for its errors
+                    known_versions(self.lookup, request)  # for its errors
                     return 0, list[int]()
-                return self.admission.admit_call(question)
+                return self.admission.admit_call(request)
             case Introduce():
-                return self.lookup.introduce(question).number
+                return self.lookup.introduce(request).number
             case ListBuilds(head):
                 method = self.lookup.command(head)
                 return [] if negotiator is None or method is None else [*negotiator.receivers(method).items()]
             case Convert(target, exported):
                 return convert_exported(self.lookup, target, exported)
             case Browse(target):
-                return browse(self.lookup.target(target), self.lookup.registered(target), question)
+                return browse(self.lookup.target(target), self.lookup.registered(target), request)
             case ReportWait(head, reason):
                 if negotiator is not None and (method := self.lookup.command(head)) is not None:
                     negotiator.record_wait(method, [], reason[:_REASON_CHARS_MAX])
                 return None
             case AdmitEntries(entries) | TryEntries(entries):
-                is_trial = isinstance(question, TryEntries)
-                return negotiator is not None and self.admission.admits_all(entries, is_trial=is_trial)
+                is_dry_run = isinstance(request, TryEntries)
+                return negotiator is not None and self.admission.admits_all(entries, is_dry_run=is_dry_run)
             case AdmitRecord(entry) if negotiator is not None:
                 return self.admission.admit_record(entry)
             case WasApplied() if negotiator is not None:
-                return self.reader.was_applied(*question)
+                return self.reader.was_applied(*request)
             case AdmitRecord() | WasApplied() | ReadRequest():
                 raise NodeClosedError("a transaction: the node of this object is not started yet")
 

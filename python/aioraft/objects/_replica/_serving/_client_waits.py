@@ -1,4 +1,4 @@
-"""`ObjectWaits`: finds the news for which a client waits at an object, exactly as a caller on this node would.
+"""`ObjectWaits`: serves the long polls of clients, by waiting at an object exactly as a caller on this node would.
 
 The binding's `ClientWaits` has a task for each such wait. `_log._remote_wait` is the client's side.
 """
@@ -20,43 +20,45 @@ from ..._topics._subscribers import Listening
 from ..._topics._topic import Topic
 from ..._watching._waiting import Cursor
 from ..._wire._queries import RunQuery, Wait, decode_object_query
-from ._client_queries import Answers
-from ._watched_queries import Results
+from ._client_queries import ClientQueries
+from ._watched_queries import WatchedObjectQueries
 
 
 class ObjectWaits:
     """The waits of clients at the objects of one log."""
 
-    def __init__(self, progress: Progress, answers: Answers, results: Results) -> None:
+    def __init__(
+        self, progress: Progress, client_queries: ClientQueries, watched_queries: WatchedObjectQueries
+    ) -> None:
         self._progress = progress
-        self._answers = answers
-        self._results = results
+        self._client_queries = client_queries
+        self._watched_queries = watched_queries
 
-    def attach(self, orders: OperatorChanges) -> None:
-        self._orders = orders
+    def attach(self, operator_changes: OperatorChanges) -> None:
+        self._operator_changes = operator_changes
 
-    async def wait(self, question: bytes) -> bytes:
-        """Wait for news, and return the encoded result of the query."""
-        wait: Wait = decoder_of(Wait)(question)
+    async def wait(self, data: bytes) -> bytes:
+        """Wait for the event that an encoded `Wait` names, and return the encoded result of its query."""
+        wait: Wait = decoder_of(Wait)(data)
         if wait.kind in ("drop", "switch"):
-            return encoder()(await self._orders.plan(wait.kind, *decoder_of(tuple[str])(wait.query)))
+            return encoder()(await self._operator_changes.plan(wait.kind, *decoder_of(tuple[str])(wait.query)))
         if not isinstance(asked := decode_object_query(wait.query), RunQuery):
             raise ConfigError("the client waits for something that needs a newer aioraft: upgrade the nodes")
         await self._progress.entry_ended()
         (kind, detail, _), (_, query, arguments, _) = wait, asked
-        target, signature = self._answers.find_query(*asked)
+        target, signature = self._client_queries.find_query(*asked)
         if kind == "result" and isinstance(detail, bytes | None):
-            if len(result := await self._results.next(asked, detail)) > SHORT_ANSWER_BYTES:
-                check_read(2 * len(result))  # each watcher gets its own copy
+            if len(result := await self._watched_queries.next(asked, detail)) > SHORT_ANSWER_BYTES:
+                check_read(2 * len(result))  # each watcher gets its own replica
             return result
         if kind == "changes" and isinstance(target, Dict):
             cursor = Cursor(*signature.read_arguments(arguments))
             found = await cast(Any, target)._changes.read(cursor)
-            return self._answers.find_query(*asked)[1].write(found)  # it may have values of a shape that is new
+            return self._client_queries.find_query(*asked)[1].write(found)  # it may have values of a schema that is new
         if kind == "messages" and isinstance(target, Topic):
             listening = Listening(*signature.read_arguments(arguments))
             await target._audience.wait(listening)
-            target, signature = self._answers.find_query(*asked)  # it may have values of a shape that is new
+            target, signature = self._client_queries.find_query(*asked)  # it may have values of a schema that is new
             return signature.write(signature.function(target, *listening))
         if kind == "turn" and isinstance(target, Queue) and not isinstance(detail, bytes):
             seconds = check_timeout(detail, warns=False)  # it was written in another program

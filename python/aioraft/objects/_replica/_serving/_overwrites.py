@@ -3,7 +3,7 @@
 `_evolution/_convert/_unmigrated.py` says why no replica can keep that field. Which values a command overwrites depends
 on the state, and on the steps before it in a transaction. So the node that is to propose it first runs it on a draft.
 
-That node's copy may lag a little. It has all such values nevertheless, since only builds without the migration write
+That node's replica may lag a little. It has all such values nevertheless, since only builds without the migration write
 them, and the writes of a build with it wait until no member is without.
 """
 
@@ -30,8 +30,10 @@ class _CheckedValues(StoredValues):
     __slots__ = ()
 
     def __init__(self, values: StoredValues) -> None:
-        self.history, self.member_revisions = values.history, values.member_revisions
-        self.read, self.write = values.read, values.write
+        self.history = values.history
+        self.member_revisions = values.member_revisions
+        self.read = values.read
+        self.write = values.write
 
     def merge(self, key: object, stored: Any, written: Any) -> Any:
         """Raise `_LosesField`, or return `written`. What a real merge would keep does not matter here."""

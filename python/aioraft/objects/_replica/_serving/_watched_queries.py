@@ -1,4 +1,4 @@
-"""`Results`: runs the queries that are watched on a node again when what they read changes."""
+"""`WatchedObjectQueries`: runs the queries that are watched on a node again when what they read changes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ..._wire._transactions import KEY
 from ..._wire._type_ids import parse_type_number
 from .._journal import Journal
 
-OWN: Final = -1
+LOCAL_TYPES: Final = -1
 """Stands for the type number of this build, which changes when an object enters the registry."""
 
 _Key: TypeAlias = str | int | None
@@ -29,21 +29,24 @@ _Key: TypeAlias = str | int | None
 
 
 def _key_of(target: Any, query: str, arguments: Sequence[Any]) -> _Key:
+    """Return the only key that a call of a query reads, or None if it may read anything."""
     if scope_of(target, query) != KEY or query not in ready_made_methods(target.__class__):
         return None
     key = target._encode_key(arguments[0]) if ready_made_base(target.__class__) is Map else arguments[0]
     return key if type(key) in (str, int) else None
 
 
-class _Result:
+class _WatchedResult:
     """The result of one query with its arguments, which all its watchers share."""
 
-    def __init__(self, watched: _Watched, asked: RunQuery, waiters: Waiters) -> None:
-        self._watched, self._asked, self.waiters = watched, asked, waiters
+    def __init__(self, watched: _WatchedObject, asked: RunQuery, waiters: Waiters) -> None:
+        self._watched = watched
+        self._asked = asked
+        self.waiters = waiters
         self.watchers = 0
         self.key: _Key = None
         self.changed_at: int | None = None
-        """That of its object when the query has last run. None if it must run again."""
+        """The object's `Trail.changed_at` when the query last ran. None if it must run again."""
         self.digest = b""
         self.cache = AnswerCache[bytes]()
         self.is_true = False
@@ -56,7 +59,7 @@ class _Result:
         has_changed = self.key is None and self.changed_at != self._watched.trail.changed_at
         if is_wanted or has_changed or self.changed_at is None:
             name, query, encoded, type_number = self._asked
-            is_local = type_number == OWN
+            is_local = type_number == LOCAL_TYPES
             type_id = lookup.local_type_id(lookup.target(name)) if is_local else parse_type_number(type_number)
             target, signature = lookup.query(name, query, type_id)
             arguments = signature.read_arguments(encoded)
@@ -74,19 +77,20 @@ class _Result:
             self.changed_at = self._watched.trail.changed_at
 
 
-class _Watched:
-    """The results of one object."""
+class _WatchedObject:
+    """The watched results of one object, indexed by the key that each reads."""
 
     def __init__(self, journal: Journal, name: str) -> None:
         self._journal, self.trail = journal, journal.trails[name]
         self.trail.is_read = True
-        self.results: dict[RunQuery, _Result] = {}
-        self.by_key: dict[object, dict[_Result, None]] = {}
+        self.results: dict[RunQuery, _WatchedResult] = {}
+        self.by_key: dict[object, dict[_WatchedResult, None]] = {}
         self.changed_at = self.trail.changed_at
-        """As of the last round of slices."""
+        """The object's `Trail.changed_at` at the last refresh round."""
         self._connected: Replicated | None = None
 
-    def file(self, result: _Result, target: Replicated, key: _Key) -> None:
+    def file(self, result: _WatchedResult, target: Replicated, key: _Key) -> None:
+        """Index a result under the key that it reads, and have the journal report the changes of that key."""
         self._unfile(result)
         result.key = key
         self.by_key.setdefault(key, {})[result] = None
@@ -99,31 +103,32 @@ class _Watched:
         if not self.results and self._connected is not None:
             self._journal.connect(self._connected)
 
-    def _unfile(self, result: _Result) -> None:
+    def _unfile(self, result: _WatchedResult) -> None:
         if result in (alike := self.by_key.get(result.key, {})):
             del alike[result]
             if not alike:
                 del self.by_key[result.key]
 
 
-class Results:
+class WatchedObjectQueries:
     """The queries for whose results tasks and clients wait at this node."""
 
     def __init__(self, progress: Progress, lookup: Lookup, journal: Journal) -> None:
-        self._lookup, self._journal = lookup, journal
-        self.watched: dict[str, _Watched] = {}
-        """By the names of their objects."""
-        self._due: dict[_Result, None] = {}
-        """The next round of slices refreshes these, and the results of changed objects that have no key."""
+        self._lookup = lookup
+        self._journal = journal
+        self.watched: dict[str, _WatchedObject] = {}
+        """The watched objects, by their names."""
+        self._due: dict[_WatchedResult, None] = {}
+        """The next refresh round runs these queries, and those of changed objects that read no single key."""
         self._rounds = RefreshRounds(progress, self._take_outdated, self._refresh)
 
     async def next(self, asked: RunQuery, seen: bytes | None) -> bytes:
         """Return the encoded result of a query once its digest differs from `seen`; with None, once it is true."""
         name = (target := self._lookup.target(asked.target))._name  # it may have several
         if self._lookup.has_local_types(asked.target, parse_type_number(asked.type_number)):
-            asked = asked._replace(type_number=OWN)
-        watched = self.watched[name] = self.watched.get(name) or _Watched(self._journal, name)
-        result = watched.results[asked] = watched.results.get(asked) or _Result(watched, asked, Waiters(target))
+            asked = asked._replace(type_number=LOCAL_TYPES)
+        watched = self.watched[name] = self.watched.get(name) or _WatchedObject(self._journal, name)
+        result = watched.results[asked] = watched.results.get(asked) or _WatchedResult(watched, asked, Waiters(target))
         result.watchers += 1
         try:
             while True:
@@ -144,7 +149,7 @@ class Results:
                     del self.watched[name]
 
     def read_journal(self) -> None:
-        """Entries were applied."""
+        """Schedule a refresh of the results whose data has changed. Call this after entries were applied."""
         for watched in self.watched.values():
             if touched := watched.trail.touched:
                 self._outdate(result for key in touched for result in watched.by_key.get(key, ()))
@@ -152,22 +157,22 @@ class Results:
             if watched.changed_at != watched.trail.changed_at and None in watched.by_key:
                 self._rounds.schedule()
 
-    def note_fields(self) -> None:
-        """The fields of any object may have changed without a command."""
+    def invalidate_field_queries(self) -> None:
+        """Refresh the results that may read fields, because those of any object may have changed without a command."""
         for watched in self.watched.values():
             self._outdate(watched.by_key.get(None, ()))
 
-    def note_replaced(self, names: Iterable[str]) -> None:
-        """Any key of these objects may have another value, or be read in another way."""
+    def invalidate_objects(self, names: Iterable[str]) -> None:
+        """Refresh all results of these objects, because any key may have another value, or be read in another way."""
         for name in sorted(self.watched.keys() & names):
             self._outdate(self.watched[name].results.values())
 
-    def _outdate(self, results: Iterable[_Result]) -> None:
+    def _outdate(self, results: Iterable[_WatchedResult]) -> None:
         for result in results:
             result.changed_at = self._due[result] = None
         self._rounds.schedule()
 
-    def _take_outdated(self) -> list[_Result]:
+    def _take_outdated(self) -> list[_WatchedResult]:
         outdated = list(self._due)
         self._due.clear()
         for watched in self.watched.values():
@@ -176,7 +181,7 @@ class Results:
                 outdated.extend(watched.by_key.get(None, ()))
         return outdated
 
-    def _refresh(self, result: _Result) -> None:
+    def _refresh(self, result: _WatchedResult) -> None:
         try:
             if result.watchers:
                 result.refresh(self._lookup)

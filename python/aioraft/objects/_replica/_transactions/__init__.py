@@ -1,9 +1,9 @@
 """The replica's side of transactions. The caller's is `aioraft.objects._transactions`.
 
-| module | what |
+| module | job |
 |---|---|
-| `_reader` | answers the reads of an attempt |
-| `_ledger` | applies its entry, or rejects it |
-| `_priorities` | the right of way of transactions that keep conflicting |
-| `_idempotency_records` | remembers idempotency keys |
+| `_reader` | answers the reads of an attempt at a transaction |
+| `_ledger` | applies the commit of a transaction, or rejects it |
+| `_priorities` | gives priority to transactions that keep conflicting |
+| `_idempotency_records` | remembers idempotency keys, with their results |
 """

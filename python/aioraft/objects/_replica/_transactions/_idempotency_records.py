@@ -1,10 +1,12 @@
-"""`Receipts`: the idempotency keys of transactions and of objects' commands, with their results.
+"""`IdempotencyRecords`: the idempotency keys of transactions and of objects' commands, with their results.
 
-The engine's keys, which `propose` uses, would not do: they have no results, and an attempt that conflicts would use
-its key up.
+The engine's keys, which `propose` uses, would not do: they have no results, and an attempt that conflicts would use its
+key up.
 
 A busy service has millions of keys, so a key is no row of a table, but a record of 56 bytes in a *shard*: one `bytes`
 for all digests that begin alike, sorted by expiry.
+
+A `Receipt` is the part of a record that holds the outcome of the key's first call.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from ..._transactions._fingerprints import ANY_CALL, reused_key_receipt
 from ..._wire._transactions import RECEIPTS, Receipt, RequestKey
 
 RESULT_SCHEMAS: Final = "\0shapes"
-"""In a snapshot, former releases take this for the name of an unknown object, and ignore its part."""
+"""Names the schemas of results in a snapshot. Earlier releases take it for an unknown object, and ignore that part."""
 
 _KEYS_MAX: Final = 1 << 20
 """The limit of format 5. All replicas must use it until it is lifted."""
@@ -34,26 +36,29 @@ _RECORD: Final = struct.Struct(f"{_DIGEST_BYTES}s{_TIME_BYTES}s8s19p")
 """The key's digest, the expiry, the call digest, and the receipt unless it is long. An encoded time sorts as its bytes
 do.
 
-The padding of the receipt ends with the id of its result's shape, where former releases do not look."""
+The padding of the receipt ends with the id of its result's schema, where earlier releases do not look."""
 
 _SHORT_BYTES_MAX: Final = 18
-_STAMPED_BYTES_MAX: Final = _SHORT_BYTES_MAX - SCHEMA_ID_BYTES
+_SHORT_WITH_SCHEMA_BYTES_MAX: Final = _SHORT_BYTES_MAX - SCHEMA_ID_BYTES
 _WIDE_HEADER: Final = b"\xdd\0\0\0\3"
-"""Makes a receipt long that leaves no room for that id: `restore_rows` knows the long ones by their size."""
+"""Makes a receipt long that leaves no space for that id: `restore_rows` knows the long ones by their size."""
 _SHARD_BYTES: Final = 200
 """What a shard takes besides its records."""
 
 _CHUNK_BYTES: Final = 64 << 10
 
 
-class Receipts:
-    """Times are replicated time. An expired key counts as unused, whenever a replica removes it."""
+class IdempotencyRecords:
+    """The idempotency keys of one log, each with the outcome of its first call.
+
+    Times are replicated time. An expired key counts as unused, whenever a replica removes it.
+    """
 
     def __init__(self) -> None:
         self.count = 0
         self.is_limited = True
         self.schemas: dict[bytes, PackedSchema] = {}
-        """The shapes of the kept results, by their ids. With them, a later build can convert a result to its types."""
+        """The schemas of the kept results, by their ids. With them, a later build can convert a result to its types."""
         self._shards: dict[int, bytes] = {}
         self._first_ends = Rows()
         """For each shard, the expiry of its first record."""
@@ -71,6 +76,7 @@ class Receipts:
         return self.is_limited and self.count >= _KEYS_MAX * 15 // 16
 
     def first_end(self) -> float | None:
+        """Return when the first key expires, or None if there are no keys."""
         return self._first_ends.first_time()
 
     def find(
@@ -85,12 +91,15 @@ class Receipts:
             return None
         receipt: Receipt = decoder_of(Receipt)(data or self._long.get(digest) or b"")
         schema = self.schemas.get(shard[at : at + _RECORD.size][-SCHEMA_ID_BYTES:])
-        if as_parcel and schema and receipt.result and len(data) <= _STAMPED_BYTES_MAX:
+        if as_parcel and schema and receipt.result and len(data) <= _SHORT_WITH_SCHEMA_BYTES_MAX:
             receipt = receipt._replace(result=parcel_of_declared(receipt.result, schema))
         return reused_key_receipt(receipt.applied_at, stored_call_digest, call_digest) or receipt
 
-    def make_room(self, now: float) -> None:
-        """Call this before `add`. Raises `NotCommittedError`."""
+    def ensure_capacity(self, now: float) -> None:
+        """Remove some expired keys, and raise `NotCommittedError` if there is no capacity for another.
+
+        Call it before `add`.
+        """
         self.expire(now, 4)
         if self.is_full():
             raise NotCommittedError(
@@ -107,7 +116,7 @@ class Receipts:
         data = encoder()(receipt)
         if schema_id := schema[:SCHEMA_ID_BYTES]:
             self.schemas.setdefault(schema_id, schema)
-            data = _WIDE_HEADER + data[1:] if len(data) > _STAMPED_BYTES_MAX else data
+            data = _WIDE_HEADER + data[1:] if len(data) > _SHORT_WITH_SCHEMA_BYTES_MAX else data
         self._put(key.digest, encoder()(now + key.lifetime_s), call_digest, data, schema_id)
 
     def expire(self, now: float, most: int = 500) -> None:
@@ -173,7 +182,9 @@ class Receipts:
             for some in (shards[start : start + step] for start in range(0, len(shards), step)):
                 yield "history", RECEIPTS, some
                 if is_limited:
-                    digests, ends, _, short = zip(*_RECORD.iter_unpack(b"".join(it for _, it in some)), strict=True)
+                    digests, ends, _, short = zip(
+                        *_RECORD.iter_unpack(b"".join(shard for _, shard in some)), strict=True
+                    )
                     keys = [*map(bytes.decode, digests)]
                     yield "receipts", 0, keys, ends
                     yield "receipts", 1, keys, short

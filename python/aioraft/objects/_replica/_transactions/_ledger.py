@@ -1,4 +1,8 @@
-"""`Ledger`: applies the entries of transactions, and keeps the replicated state by which it decides on them."""
+"""`Ledger`: applies the entries of transactions, and keeps the replicated state by which it decides on them.
+
+An object's *history* records which of its keys the recent entries have changed. A *step* is one command of a
+transaction, and a *verdict* says whether a commit was applied, or why not.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ from .._checks._defects import log_if_defect
 from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
 from .._journal import Journal
-from ._idempotency_records import RESULT_SCHEMAS, Receipts
+from ._idempotency_records import RESULT_SCHEMAS, IdempotencyRecords
 from ._priorities import Priorities, Priority, WrittenKeys
 
 _CONSUMERS_WAIT_MAX_S: Final = 0.5
@@ -67,12 +71,12 @@ class SavedLedger:
 
     def __init__(self) -> None:
         self.histories: dict[str, list[Any]] = {}
-        self.receipts = Receipts()
+        self.receipts = IdempotencyRecords()
         self.rejected = Recent(0, 0)
         self.priorities = Priorities()
 
     def read(self, part: str, *content: Any) -> None:
-        """Add one chunk. Receipts pose as histories of unknown objects, which nodes of format 5 ignore."""
+        """Add one chunk. Idempotency records pose as histories of unknown objects, which nodes of format 5 ignore."""
         if part == "history" and content[0] == RECEIPTS:
             self.receipts.restore_shards(content[1])
         elif part == "history" and content[0] == RESULT_SCHEMAS:
@@ -88,9 +92,12 @@ class SavedLedger:
 
 
 class Ledger:
-    """A verdict depends on indexes and keys alone. It must not depend on values: builds encode them differently."""
+    """Decides on commits, and applies their steps.
 
-    receipts: Receipts
+    A verdict depends on indexes and keys alone. It must not depend on values: builds encode them differently.
+    """
+
+    receipts: IdempotencyRecords
     rejected: Recent
     """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
     _priorities: Priorities
@@ -103,10 +110,13 @@ class Ledger:
         dispatcher: Dispatcher,
         move_alarm: Callable[[], None],
     ) -> None:
-        """`move_alarm` is called when the first receipt to expire is another one."""
-        self.progress, self.registry = progress, registry
-        self._dispatcher, self._move_alarm = dispatcher, move_alarm
-        self.journal, self._trails = journal, journal.trails
+        """`move_alarm` is called when the first idempotency record to expire is another one."""
+        self.progress = progress
+        self.registry = registry
+        self._dispatcher = dispatcher
+        self._move_alarm = move_alarm
+        self.journal = journal
+        self._trails = journal.trails
         self._drafts: dict[str, Draft] = {}
         self.restore(SavedLedger())
 
@@ -187,7 +197,7 @@ class Ledger:
         steps = [*map(self._dispatcher.decode_step, commit.steps)]
         try:
             if commit.key is not None:
-                self.receipts.make_room(entry.timestamp)
+                self.receipts.ensure_capacity(entry.timestamp)
             self._try_steps(steps, entry)
             if self._priorities.all and (protected := self._protected_from(commit, steps, entry)) is not None:
                 return Decision(Verdict.GIVES_WAY, protected, None)
@@ -207,11 +217,11 @@ class Ledger:
 
         All steps of an object run on a draft of it if one of them may fail.
         """
-        doubtful: dict[int, Replicated] = {}
+        may_fail: dict[int, Replicated] = {}
         for method, arguments in steps:
             if _may_fail(method, arguments):
-                doubtful[id(method.target)] = method.target
-        for target in doubtful.values():
+                may_fail[id(method.target)] = method.target
+        for target in may_fail.values():
             with self.draft(target).at(entry) as draft:
                 _run_on(draft, target, steps)
 
@@ -255,7 +265,7 @@ class Ledger:
             raise
 
     def apply_guarded(self, guarded: Guarded) -> Receipt | str:
-        """Apply a command unless its key was used. Return the receipt of the first call, or why there can be none."""
+        """Apply a command unless its key was used. Return the first call's `Receipt`, or why there can be none."""
         entry, key = self.progress.entry, guarded.key
         call_digest = ANY_CALL
         method, _ = step = self._dispatcher.decode_step(guarded.step)
@@ -265,7 +275,7 @@ class Ledger:
             if receipt is not None:
                 return receipt._replace(result=receipt.result and method.signature.from_receipt(receipt.result))
             try:
-                self.receipts.make_room(entry.timestamp)
+                self.receipts.ensure_capacity(entry.timestamp)
             except NotCommittedError as error:
                 return str(error)
         try:
@@ -287,7 +297,7 @@ class Ledger:
         self.receipts.is_limited = False
 
     def _remember(self, key: RequestKey, call_digest: bytes, receipt: Receipt, schema: bytes = b"") -> None:
-        """Keep the receipt of a key's first call for the key's lifetime. `schema` describes the type of its result."""
+        """Keep the outcome of a key's first call for the key's lifetime. `schema` describes the type of its result."""
         now, first_end = self.progress.entry.timestamp, self.receipts.first_end()
         self.receipts.add(key, call_digest, now, receipt, schema)
         if first_end is None or now + key.lifetime_s < first_end:
@@ -332,18 +342,24 @@ class Ledger:
         return _first_change_in_ranges(ranges_by_changes, index) if ranges_by_changes else None
 
     def begin_ranges(self) -> None:
-        """The log gets its registry. Until now, a replica that restored a snapshot has lost `History.resized`."""
+        """Reset `History.resized` when the log gets its registry.
+
+        Until now, a replica that restored a snapshot has lost it.
+        """
         for _, history in self.journal.histories():
             history.forget_resized(self.progress.entry)
 
     def begin_job_keys(self) -> None:
-        """The command gate opens. Until now, the histories of queues had only their leases."""
+        """Count all jobs as changed when the command gate opens.
+
+        Until now, the histories of queues had only their leases.
+        """
         for name, history in self.journal.histories():
             if isinstance(self.registry.targets.get(name), Queue):
                 history.note_all(self.progress.entry)
 
     def forget(self, name: str) -> None:
-        """Another instance has the object's state now, or none."""
+        """Drop an object's draft, because another instance has its state now, or none."""
         self._drafts.pop(name, None)
 
     def draft(self, target: Replicated) -> Draft:
@@ -356,7 +372,7 @@ class Ledger:
 
     def save(self) -> Iterator[bytes]:
         """Return chunks that later entries do not change. There are none until the log has had a transaction or a key,
-        so former releases read the snapshots of unchanged programs.
+        so earlier releases read the snapshots of unchanged programs.
         """
         parts: list[tuple[Any, ...]] = [
             ("history", name, history.save(self._trails[name].changed_at, is_former=not self.registry.is_in_use))
@@ -370,7 +386,7 @@ class Ledger:
         return chunks if self.receipts.is_limited else chain([encoder()(("unlimited keys",))], chunks)
 
     def restore(self, saved: SavedLedger) -> None:
-        """Called once the objects have the snapshot's state."""
+        """Replace the ledger's state by that of a snapshot. Call it once the objects have the snapshot's state."""
         self.receipts = saved.receipts
         self.rejected = saved.rejected
         self._priorities = saved.priorities
@@ -434,10 +450,10 @@ def _commands_of(target: Replicated, steps: list[Step]) -> list[str]:
 
 def _put_keys(target: Replicated, steps: list[Step]) -> set[Read] | None:
     """Return the keys that the steps change in an object, as reads. None unless all its steps are `Dict.put`."""
-    own_steps = [(method, arguments) for method, arguments in steps if method.target is target]
-    if ready_made_base(target.__class__) is not Dict or any(method.command != "put" for method, _ in own_steps):
+    target_steps = [(method, arguments) for method, arguments in steps if method.target is target]
+    if ready_made_base(target.__class__) is not Dict or any(method.command != "put" for method, _ in target_steps):
         return None
-    return {Read(target._name, KEY, shortened(arguments[0])) for _, arguments in own_steps}
+    return {Read(target._name, KEY, shortened(arguments[0])) for _, arguments in target_steps}
 
 
 def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
@@ -460,5 +476,5 @@ def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
 
 
 def _if_small(data: bytes) -> bytes | None:
-    """Return a result or error if it is short enough to be kept in a receipt."""
+    """Return a result or error if it is short enough to be kept in an idempotency record."""
     return data if len(data) <= RESULT_BYTES_MAX else None

@@ -80,6 +80,8 @@ class Priority:
 
 
 class Priorities:
+    """The transactions that have priority now."""
+
     def __init__(self) -> None:
         self.all: list[Priority] = []
         """The oldest transaction first."""
@@ -101,7 +103,7 @@ class Priorities:
             del self.all[_PRIORITIES_MAX:]
 
     def grant_without_registry(self, commit: Commit, now: float) -> None:
-        """As `grant`, in a log that nodes of format 5 may still apply: only the oldest has priority."""
+        """Give a conflicting commit priority in a log that format 5 may still apply: only the oldest gets it."""
         older = self.older_than(commit, now)
         if commit.priority_s and not older:
             self.all = [Priority(commit.age, now + commit.priority_s, commit.reads)]

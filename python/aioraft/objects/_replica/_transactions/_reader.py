@@ -1,4 +1,4 @@
-"""`Reader`: answers the reads of transactions, on a node's copy of the objects."""
+"""`Reader`: answers the reads of transactions, on a node's replica of the objects."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from ..._wire._transactions import (
 from ..._wire._type_ids import ByFingerprint, TypeId, parse_type_number
 from .._dispatcher import Step
 from .._drafts._draft import Draft, NoSuchStateError
-from .._drafts._undo_log import Moment, UndoLog
+from .._drafts._undo_log import PastState, UndoLog
 from .._eviction import Eviction
 from ._ledger import Ledger
 
@@ -56,21 +56,27 @@ class _Call:
     signature: Signature
     arguments: Sequence[Any]
     type_id: TypeId
-    """By which the caller knows the object's types."""
+    """How the caller names the object's types."""
 
 
 class Reader:
+    """Answers each `ReadRequest` from one consistent state: the present one, a past one, or a draft."""
+
     def __init__(
         self,
         ledger: Ledger,
         lookup: Lookup,
-        past: UndoLog,
+        undo_log: UndoLog,
         check_step: Callable[[bytes], Step],
-        upkeep: Eviction,
+        eviction: Eviction,
     ) -> None:
-        self._ledger, self._lookup, self._past = ledger, lookup, past
-        self._progress, self._registry = ledger.progress, ledger.registry
-        self._check_step, self._upkeep = check_step, upkeep
+        self._ledger = ledger
+        self._lookup = lookup
+        self._undo_log = undo_log
+        self._progress = ledger.progress
+        self._registry = ledger.registry
+        self._check_step = check_step
+        self._eviction = eviction
 
     def read(self, request: ReadRequest) -> Reading | None:
         """Answer the asks of a request from a state in which the attempt's earlier reads hold too (rule X1).
@@ -85,7 +91,7 @@ class Reader:
         """
         index, earlier_reads, asks = request
         present_index = self._progress.entry.index
-        if self._upkeep.hides_keys() and _is_first_read_of_objects(request):
+        if self._eviction.hides_keys() and _is_first_read_of_objects(request):
             return None  # the caller asks again, until an entry has removed the expired keys (rule E10)
         if index is None:
             index = present_index
@@ -121,8 +127,8 @@ class Reader:
         """Answer from the state after the entry `index`. Raises `NoSuchStateError` if that cannot be rebuilt."""
         target = self._registry.targets.get(ask.name)
         is_ready_made = ask.query is None or ask.query in ready_made_methods(target.__class__)
-        if target is not None and is_ready_made and (moment := self._past.at(index, target)) is not None:
-            return self._answer(ask, moment)
+        if target is not None and is_ready_made and (past_state := self._undo_log.at(index, target)) is not None:
+            return self._answer(ask, past_state)
         if has_draft(ask):
             raise _no_draft_error()
         # Without an earlier state of this object, the present one will do only if the answer has not changed.
@@ -131,20 +137,20 @@ class Reader:
             raise NoSuchStateError
         return answer
 
-    def _answer(self, ask: Ask, moment: Moment | None = None) -> Answer:
-        """Answer from the present state, or from `moment`, an earlier state of the asked object."""
+    def _answer(self, ask: Ask, past_state: PastState | None = None) -> Answer:
+        """Answer from the present state, or from `past_state`, an earlier state of the asked object."""
         if ask.name == RECEIPTS:
             return self._look_up_key(ask)
         call = self._decode(ask)
-        if moment is None and ask.query is not None and not ask.earlier:  # the common case needs no draft
+        if past_state is None and ask.query is not None and not ask.earlier:  # the common case needs no draft
             return self._run(call, call.target, None, ())
-        if moment is not None and has_draft(ask):
-            return self._run_on_kept_draft(call, ask, moment)
-        with self._ledger.draft(call.target).at(self._next_entry(call.target), moment) as draft:
+        if past_state is not None and has_draft(ask):
+            return self._run_on_kept_draft(call, ask, past_state)
+        with self._ledger.draft(call.target).at(self._next_entry(call.target), past_state) as draft:
             return self._run(call, draft, Earlier(), ask.earlier)
 
     def _look_up_key(self, ask: Ask) -> Answer:
-        """Answer with the receipt of an idempotency key, or with None if the key is unused.
+        """Answer with the `Receipt` of an idempotency key, or with None if the key is unused.
 
         If another call has used the key, the receipt has a `KeyReusedError`.
         """
@@ -200,33 +206,33 @@ class Reader:
                 return error
         return None
 
-    def _run_on_kept_draft(self, call: _Call, ask: Ask, moment: Moment) -> Answer:
+    def _run_on_kept_draft(self, call: _Call, ask: Ask, past_state: PastState) -> Answer:
         """Continue the draft that the ask names, and keep it under its next name unless the call has failed."""
         name, *new_steps = ask.earlier
-        draft, earlier = self._take_draft(moment, name)
+        draft, earlier = self._take_draft(past_state, name)
         answer = self._run(call, draft, earlier, new_steps)
         if answer.error is None:
             if ask.query is None:  # the command itself has run on the draft too
                 earlier.add(call.method, call.arguments)
                 new_steps.append(ask.data)
-            moment.drafts[draft_after(name, new_steps)] = draft, earlier
+            past_state.drafts[draft_after(name, new_steps)] = draft, earlier
         return answer
 
-    def _take_draft(self, moment: Moment, name: bytes) -> tuple[Any, Earlier]:
+    def _take_draft(self, past_state: PastState, name: bytes) -> tuple[Any, Earlier]:
         """Remove the kept draft of this name and return it, or begin one. Raises `ConfigError` if it is gone."""
         if len(name) == NEW_DRAFT_BYTES:
-            self._past.make_room_for_draft()
-            return Draft(moment.target).at(self._next_entry(moment.target), moment).begin(), Earlier()
-        if name not in moment.drafts:
+            self._undo_log.evict_draft_if_full()
+            return Draft(past_state.target).at(self._next_entry(past_state.target), past_state).begin(), Earlier()
+        if name not in past_state.drafts:
             raise _no_draft_error()
-        found: tuple[Any, Earlier] = moment.drafts.pop(name)
+        found: tuple[Any, Earlier] = past_state.drafts.pop(name)
         return found
 
     def _next_entry(self, target: Replicated) -> Entry:
         """Return a stand-in for the entry in which a transaction's steps will run on this object."""
         entry = self._progress.entry
         # In a quiet log the last entry may be old. `Dict.ttl` counts the time since, so a draft has to as well.
-        idle_ns = round(self._upkeep.idle_s() * 1e9) if ready_made_base(target.__class__) is Dict else 0
+        idle_ns = round(self._eviction.idle_s() * 1e9) if ready_made_base(target.__class__) is Dict else 0
         return Entry(entry.index + 1, entry.term, b"", timestamp_ns=entry.timestamp_ns + idle_ns)
 
 
@@ -252,5 +258,5 @@ def _while_they_fit(answers: Iterable[Answer]) -> list[Answer]:
 
 
 def _no_draft_error() -> ConfigError:
-    """Return the refusal of a draft that is not kept here. Former releases refuse any draft with this class too."""
+    """Return the refusal of a draft that is not kept here. Earlier releases refuse any draft with this class too."""
     return ConfigError("this node does not have the transaction's draft: send all its steps")
