@@ -62,7 +62,7 @@ def begin_transaction(
     fingerprint: str | bytes | None,
     name: str | None,
 ) -> Awaitable[Any]:
-    """Implement `Calls.transact`: check the options, and return the transaction's run, which must be awaited at once."""
+    """Implement `Calls.transact`: check the options, and return the transaction's run. Await the result at once."""
     check_options(function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name)
     keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
     return transact(new_run(log, function, keyed, holding, timeout), function, args)

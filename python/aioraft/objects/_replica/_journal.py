@@ -39,9 +39,12 @@ _FREED_BYTES: Final = 32 << 10
 """How much is freed at a time, so that few changes have to search the groups for the largest."""
 
 _CHANGE_BYTES: Final = 300
+"""The estimated memory of one `Change`, without its key and value."""
 
 Change: TypeAlias = tuple[int, Replicated, str, str, Any, Any, int]
-"""The index of its entry; the object; its table or field; how it was changed; the key; what was there; its bytes."""
+"""One change: its entry's index, the object, its table or field, the kind of change, the key, the previous value, and
+its size in bytes.
+"""
 
 
 def recorded_attributes(target: Replicated) -> Attributes:

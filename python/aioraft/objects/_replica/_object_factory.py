@@ -54,6 +54,10 @@ class ObjectFactory:
         return self._initialise(self._prototypes)
 
     def _initialise(self, targets: dict[str, Replicated]) -> dict[str, Replicated]:
+        """Run the `__init__` of each target with its prototype's arguments, and give it the initial fields.
+
+        An argument that was another of the objects is replaced by that object's target.
+        """
         siblings = {id(prototype): targets[name] for name, prototype in self._prototypes.items()}
         for name, target in targets.items():
             class_schema = self._prototypes[name]._schema()

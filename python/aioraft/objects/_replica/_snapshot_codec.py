@@ -167,6 +167,7 @@ def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
 
 
 def _full_row_chunks(name: str, table: str, unknown_fields: UnknownFields) -> Iterator[bytes]:
+    """Return chunks with the present full rows of a table's `UnknownFields`."""
     return (full_rows_chunk(name, table, *part) for part in iter(unknown_fields.rows.snapshot().read, None))
 
 

@@ -96,6 +96,7 @@ class StagedSnapshot:
             table._staged = None
 
     def _read(self, data: Any) -> Iterator[None]:
+        """Read the head and all objects, and yield wherever the work may pause."""
         if _is(data, *_CHUNK):
             self.machine, self.is_single_value = iter([bytes(data)]), True
         elif (beginning := next(data, b"")).startswith(OBJECTS_MAGIC):
@@ -190,6 +191,7 @@ class _ObjectReader:
         """The fields and tables as builtin types, if the object's class has a migration to run."""
 
     def read_fields(self, name: str, changed: Fields) -> None:
+        """Stage the fields that a snapshot has for the object, in this build's types. Raises `TypeChanged`."""
         self._writer.check_version()
         class_schema = self._target._schema()
         for field, data in changed.items():
@@ -204,6 +206,7 @@ class _ObjectReader:
                 self._fields[field] = self._writer.field(field, data)
 
     def read_rows(self, name: str, table: str, keys: list[Any], values: list[bytes]) -> None:
+        """Stage some rows of a table, in this build's types. Raises `TypeChanged`."""
         self._writer.check_version()
         if self._writer.migrates_object:
             rows = {key: self._writer.for_object_migration(table, data) for key, data in zip(keys, values, strict=True)}
@@ -225,6 +228,7 @@ class _ObjectReader:
             staged._restore_originals(keys, [prefix + row for row in values], renews_rows=False)
 
     def read_full_rows(self, table: str, keys: list[Any], values: list[bytes]) -> None:
+        """Stage some rows of a table's `UnknownFields`. A migration of the class discards them."""
         if table in self._tables and not self._writer.migrates_object:
             self._tables[table]._with_originals(self.revisions[table])
             keys, _ = self._writer.rows(table, keys, [])

@@ -38,9 +38,11 @@ class Range(NamedTuple):
         return chr(len(self.low)) + self.low + ("" if self.high == _END else self.high or "\0")
 
     def from_on(self, key: str) -> Range:
+        """Return the part of this range that begins at `key`."""
         return Range(max(self.low, key[:KEY_CHARS_MAX]), self.high)
 
     def before(self, key: str) -> Range:
+        """Return the part of this range that may have keys before `key`."""
         return Range(self.low, min(self.high, key if len(key) <= KEY_CHARS_MAX else _beyond(key[:KEY_CHARS_MAX])))
 
 
@@ -61,6 +63,7 @@ class Ranges:
                 self._highs.append((high, read))
 
     def covering(self, key: object) -> Read | None:
+        """Return a read whose range contains `key`, or None."""
         at = bisect.bisect_right(self._lows, text := str(key)) - 1
         return self._highs[at][1] if at >= 0 and text < self._highs[at][0] else None
 

@@ -256,7 +256,7 @@ class Merging:
         """
         kept_key = key if new_key is not None else _key_to_keep_under(key, old, new)
         has_place = new_key is not None or kept_key not in new.parts
-        # Dropping a default changes nothing for today's readers, and is better than refusing the write.
+        # Dropping a default changes nothing for the present readers, and is better than refusing the write.
         if _is_default(item, old, key) and not (self._keeps_defaults and has_place):
             return {}
         self._last_kept_field = f"{old}.{key.removesuffix(KEPT_SUFFIX)}"

@@ -107,7 +107,7 @@ class Migrating(Translation):
                     # `MigrationCall.with_old_meanings` looks for it.
                     old_fields[first_key + KEPT_SUFFIX] = old_fields[key]
             # A renamed field is found under its previous names too. The record remembers which field each of these
-            # stands for, so that an edit under the previous name reaches today's field.
+            # stands for, so that an edit under the previous name reaches this build's field.
             successors = {name: key for name, key in renamed.items() if key in result}
             old_fields |= {name: result[key] for name, key in successors.items()}
             return with_old_fields(result, old_fields, successors)
@@ -115,8 +115,11 @@ class Migrating(Translation):
         return translate_with_old_fields
 
     def _plan_lost_field(self, old: Schema) -> Converter:
-        """Plan for a field that today's record lacks. A migration may move it, so it gets today's form too."""
-        if not any(part.name in self._named for part in old.walk()):  # it contains none of today's classes
+        """Plan for a field that this build's record lacks.
+
+        A migration may move it, so it gets this build's form too.
+        """
+        if not any(part.name in self._named for part in old.walk()):  # it contains none of this build's classes
             return unchanged
         present = self._named.get(old.name) or self._with_present_parts(old, None, {})
         # Planned apart, and only when it is needed, since its problems must not refuse the whole value.
@@ -159,9 +162,9 @@ class Migrating(Translation):
         return migrate
 
     def _with_present_parts(self, old: Schema, new: Schema | None, made: dict[Schema, Schema]) -> Schema:
-        """Return a copy of `old` in which each inner class, at any depth, is replaced by today's form of that class.
+        """Return a copy of `old` in which each inner class, at any depth, has the form that this build gives it.
 
-        `new` is today's type at the place of `old`, if that is known. `made` ends types that contain themselves.
+        `new` is this build's type at the place of `old`, if that is known. `made` ends types that contain themselves.
         """
         if old in made:
             return made[old]
@@ -185,7 +188,7 @@ class DryRunMigrating(Migrating):
 
 
 class _MigrationChain:
-    """Runs the migrations of one type in turn, from the version of the stored schema `old` to that of today's `new`."""
+    """Runs the migrations of one type in turn, from the version of the stored `old` to that of this build's `new`."""
 
     def __init__(
         self,
@@ -223,7 +226,7 @@ class _MigrationChain:
         self._minds_unknown_fields = any(part.is_tagged or "unknown" in part.traits for part in parts)
 
     def run(self, value: Any) -> Any:
-        """Return a value in today's version. Raises `TypeChanged`."""
+        """Return a value in this build's version. Raises `TypeChanged`."""
         earlier_fields, old_field_keys = dict[str, Any](), set[str]()
         for version in self._versions:
             previous = self._last_schemas.get(version, self._old)
@@ -271,14 +274,14 @@ class _MigrationChain:
             result = with_fields_of_subclass(result, argument, schema_of(base), next_schema)
         if version + 1 not in self._last_schemas:  # the cluster has skipped that version, so its fields are not known
             return result
-        if TAG not in result:  # an instance, which has a tag, has only the fields of today's class
+        if TAG not in result:  # an instance, which has a tag, has only the fields of this build's class
             for key in _keys_of_old_fields(result, given_fields, self._expected, next_schema):
                 del result[key]
         return _with_later_fields(result, next_schema)
 
 
 def _last_schema_of_each_version(new: Schema) -> dict[int, Schema]:
-    """Return the last schema that a type has had in each version that the cluster has run, up to today's `new`."""
+    """Return the last schema that a type has had in each version that the cluster has run, up to this build's `new`."""
     last_schemas = {new.version: new}
     later = new
     while later.before_migration is not None and later.before_migration.version < later.version:
@@ -311,7 +314,7 @@ def _with_stray_fields(previous: Schema, stored: Schema, new: Schema) -> Schema:
     """Return the schema of a migration's argument: `previous`, the last before it, with further fields of `stored`.
 
     Those are the fields of a client, or of a release that was rolled back. A field that `previous` has dropped stays
-    out, unless today's schema `new` has it again.
+    out, unless this build's schema `new` has it again.
     """
     if not previous.kind == stored.kind == "record":
         return previous

@@ -71,7 +71,7 @@ class MigrationCall:
                 raise
             self.error_with_removed_fields = error
         try:
-            # It may take only today's fields, as `Address(**old["address"])` does.
+            # It may take only this build's fields, as `Address(**old["address"])` does.
             return function(deep_copy(self._value))
         except Exception:
             self.error_with_removed_fields = None

@@ -2,7 +2,7 @@
 that have since been removed, renamed or replaced.
 
 Inner types are converted before the migration of an outer one runs. But that migration may be the very one that moves a
-field out of an inner record, as `old["address"]["phone"]` does, although today's `Address` has no such field.
+field out of an inner record, as `old["address"]["phone"]` does, although this build's `Address` has no such field.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class _RecordWithFormerFields(dict[Any, Any]):
 
     former_fields: dict[str, Any]
     successors: dict[str, str | None]
-    """For an old field that was renamed, today's key. For one that an inner migration has replaced, None. A field
+    """For an old field that was renamed, this build's key. For one that an inner migration has replaced, None. A field
     that was simply removed is not here."""
 
     def __missing__(self, key: Any) -> Any:

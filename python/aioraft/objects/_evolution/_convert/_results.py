@@ -277,7 +277,7 @@ class _ResultMigrating(Migrating):
     def _plan_untyped(self, new: Schema, place: Place) -> Converter:
         """Treat a part that was written as `Any` like a bare result, and run no migration on it.
 
-        Today's build may have written it: an instance of a generic class does not name its parameters.
+        This very build may have written it: an instance of a generic class does not name its parameters.
         """
         if new not in self._local_parts:  # it is a part of a previous schema, on the way to a migration
             return unchanged

@@ -53,8 +53,8 @@ def why_call_must_wait(
 ) -> str | None:
     """Return why a client's call must wait for some of the members' `builds`, each of which comes with its nodes.
 
-    If none of them can hold the arguments, no deployment is in flight that could end the wait. It then raises TypeError
-    if one would silently drop a field.
+    If none of them can hold the arguments, no deployment is in progress that could end the wait. It then raises
+    TypeError if one would silently drop a field.
     """
     comparable = [(types, nodes) for types, nodes in builds if parse_types(types).type_id == method.type_id]
     failures = list[tuple[list[int], Loss]]()

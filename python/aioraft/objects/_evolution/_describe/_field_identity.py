@@ -64,7 +64,7 @@ def _continued_history(old: Schema, new: Schema, parent_keys: dict[str, str], *,
     # Both keys are kept: a declaration names the field by its last key, and other schemas know it by its first.
     removed = before.removed | removed_keys | removed_first_keys
     if not is_gate_open:
-        # Format 6 gives a field that returns its previous values, whatever an ancestor has declared.
+        # Format 6 gives a field that returns its old values, whatever an ancestor has declared.
         removed = removed.difference(new.parts)
 
     still_added = {key for key, parent_key in parent_keys.items() if parent_key in before.added}

@@ -1,6 +1,6 @@
 """`losses`: which parts of a value a build with other types could not read, or would drop.
 
-It checks by described schemas alone, so a node can ask this about the build of any other member (rule E5). In this
+It needs only described schemas, so a node can check the build of any other member (rule E5). In this
 module, `sent` is the schema with which a value was written, and `receiver` the schema that the other build declares.
 """
 
@@ -105,7 +105,7 @@ def _member_that_wrote(value: Any, union: Schema, place: str) -> Schema:
 
 
 def _candidates(value: Any, union: Schema) -> list[Schema]:
-    """Return the members of a union that may take a value, checked by its outer form alone."""
+    """Return the members of a union that may take a value, going by its outer form alone."""
     if value is None:
         return [member for member in union.members if member.kind not in _CONTAINERS and _fits_scalar(None, member)]
     return [member for member in union.members if member.kind != "None" and _may_take(value, member)]

@@ -58,10 +58,10 @@ def counterpart(old_union: Schema, old: Schema, new_union: Schema) -> Schema | N
 
 
 def present_form(old: Schema, beside: Schema | None, named: Mapping[str, Schema]) -> Schema | None:
-    """Return today's form of a type that occurs in a migration's argument.
+    """Return this build's form of a type that occurs in a migration's argument.
 
-    `beside` is the type that today's record has in the same place. The migration may have moved the type elsewhere, so
-    it is otherwise looked up in `named`, which has all of today's types by their names.
+    `beside` is the type that this build's record has in the same place. The migration may have moved the type
+    elsewhere, so it is otherwise looked up in `named`, which has all of this build's types by their names.
     """
     for member in beside.members if beside is not None else ():
         if member.kind == old.kind and old.name in ("", member.name):
@@ -108,7 +108,7 @@ def moved_members(old: Schema, new: Schema) -> MovedMembers | None:
         new_name = new_names.get(value, name)
         # A value under another name is only a renamed member, unless one of the two names exists in both enums.
         belongs_to_another = new_name != name and (name in new_values or new_name in old_values)
-        # An `IntFlag` also takes bits that it does not know, so it would read the previous value without an error.
+        # An `IntFlag` also takes bits that it does not know, so it would read the stored value without an error.
         has_other_bits = is_flag and new_values.get(name, value) != value
         if belongs_to_another or has_other_bits:
             moved[value] = name

@@ -96,6 +96,7 @@ class Lookup:
         self._local_queries.clear()
 
     def target(self, name: str) -> Replicated:
+        """Return the instance that has the state of the object `name`. Raises `ConfigError` if there is none."""
         targets = self._registry.targets
         if name not in targets:
             raise ConfigError(f"the nodes have no object {name!r}: they have {', '.join(map(repr, targets))}")

@@ -137,6 +137,7 @@ class RegisteredObject:
 
     @property
     def limits(self) -> Limits:
+        """The limits of a cache or topic. Other objects have `NO_LIMITS`."""
         return getattr(self.target, "_cache_limits", NO_LIMITS)
 
     def set_limits(self, limits: Limits) -> None:
@@ -182,6 +183,7 @@ class RegisteredObject:
             self.update(self.history, tuple(sorted({*self.member_revisions, self.history.numbers[fingerprint]})))
 
     def update(self, history: SchemaHistory, member_revisions: tuple[int, ...]) -> None:
+        """Replace the history and the members' revisions, here and in the tables of values."""
         self.history, self.member_revisions = history, member_revisions
         for values in self.value_tables.values():
             values.history, values.member_revisions = history, member_revisions

@@ -36,6 +36,7 @@ class CommandOrder:
             self.is_holding = True
 
     async def wait(self) -> None:
+        """Wait until no request is in flight, and the commands that began to wait earlier have been released."""
         if self.is_holding:
             self._waiting.append(asyncio.get_running_loop().create_future())
             await self._waiting[-1]

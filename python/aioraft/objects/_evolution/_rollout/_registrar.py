@@ -81,9 +81,8 @@ class Registrar:
             for node in self._announcements.commands
             if self._announcements.declares(node, name) and self._registry.fingerprint_on(node, name) is None
         }
-        return not with_custom_class or with_custom_class.isdisjoint(
-            self._context.members()
-        )  # removed members do not count
+        # Removed members do not count.
+        return not with_custom_class or with_custom_class.isdisjoint(self._context.members())
 
     # Proposing what is due
 

@@ -145,6 +145,7 @@ class Rollout:
         self._switch_soon()
 
     def on_registrations(self, registrations: list[Registration]) -> None:
+        """Follow up on the entry `REGISTER`: plan the limits again, and take a snapshot after a switch."""
         if self._registry.local_limits:  # a member may have announced other limits since the entry was proposed
             self._plan_soon()
         if any(registration.takes_rows for registration in registrations):

@@ -19,7 +19,7 @@ from ._undo_log import PastState
 
 
 class NoSuchStateError(BaseException):
-    """A read needs a previous state that this node cannot show.
+    """A read needs a past state that this node cannot show.
 
     It is no Exception, which would be the read's result.
     """

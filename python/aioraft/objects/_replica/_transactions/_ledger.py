@@ -67,7 +67,7 @@ class _Change(NamedTuple):
 
 
 class SavedLedger:
-    """The chunks of a snapshot that `Ledger.save` has written."""
+    """The ledger's state as read from the chunks of a snapshot, until `Ledger.restore` installs it."""
 
     def __init__(self) -> None:
         self.histories: dict[str, list[Any]] = {}
