@@ -71,7 +71,7 @@ def is_typed(kept: bytes) -> bool:
 
 
 def encode_typed(result: object) -> tuple[bytes, set[PackedSchema]]:
-    """Encode each record and enum in a result by its custom class, and return their schemas too.
+    """Encode each record and enum in a result by its own class, and return their schemas too.
 
     Without any it is bare.
     """

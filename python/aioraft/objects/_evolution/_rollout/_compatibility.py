@@ -102,7 +102,7 @@ class CompatibilityCheck:
         if not migrations.is_any_skipped:  # the usual case, which saves a look at all objects for each one's verdict
             return None
         # If the builds before have not announced their migrations, only a new schema shows that this one is new. But a
-        # copy that has not caught up may lack schemas that other nodes have registered long ago.
+        # replica that has not caught up may lack schemas that other nodes have registered long ago.
         has_new_schemas = (is_guess or self.has_caught_up) and bool(self.objects_with_new_schemas())
         skipped = migrations.first_new(has_new_schemas=has_new_schemas)
         if skipped is None:
@@ -196,8 +196,6 @@ class CompatibilityCheck:
         """Return the dry run of this build's new schema, the last of `history`. Begin one if none is still valid.
 
         An earlier one is invalid if the replica has caught up since, or another build has added a revision.
-
-        An earlier one no longer holds if the replica has caught up since, or another build has added a revision.
         """
         dry_run = self._dry_runs.get(name)
         if dry_run is None or dry_run.is_outdated or dry_run.history.revisions != history.revisions:

@@ -49,7 +49,7 @@ class ObjectWaits:
         target, signature = self._client_queries.find_query(*asked)
         if kind == "result" and isinstance(detail, bytes | None):
             if len(result := await self._watched_queries.next(asked, detail)) > SHORT_ANSWER_BYTES:
-                check_read(2 * len(result))  # each watcher gets its own replica
+                check_read(2 * len(result))  # each watcher gets its own copy
             return result
         if kind == "changes" and isinstance(target, Dict):
             cursor = Cursor(*signature.read_arguments(arguments))
