@@ -1,12 +1,18 @@
 """What a replicated class declares, and how its calls reach a `Log`.
 
-| module | what |
+| module | purpose |
 |---|---|
-| `_replicated` | `Replicated`, the `ClassSchema` of its class, and the way of a call to its log |
+| `_replicated` | `Replicated`, the `ClassSchema` that its class declares, and the path of a call to its log |
 | `_commands` | the decorators `command` and `query` |
-| `_signature`, `_methods`, `_memory_estimate` | the types of a method; the versions of a command; the memory that it takes |
-| `_guarded_commands`, `_traced_commands` | add a key or a fence to a call, and a span |
-| `_options`, `_blocking`, `_introspection` | what type checkers, `help` and mocks see of a method |
-| `_round_trip_warnings`, `_key_types` | warn of values that will come back changed, and of keys that cannot be stored |
-| `_stale_read_guard` | objects and state machines without a current copy |
+| `_options` | those decorators for the ready-made objects, with fully typed options |
+| `_signature` | encodes and decodes the arguments and the result of a method |
+| `_methods` | one version of a command, bound to one object |
+| `_memory_estimate` | estimates the memory that a command needs |
+| `_guarded_commands` | sends commands with an idempotency key, a fence or caller-side steps |
+| `_traced_commands` | sends commands inside a tracing span |
+| `_blocking` | the types of blocking commands and queries |
+| `_introspection` | what `inspect`, `help` and mocks see of a method |
+| `_round_trip_warnings` | warns of values that will be read back changed |
+| `_key_types` | warns of key types that cannot be stored |
+| `_stale_read_guard` | makes fields raise in a process that has no replica |
 """

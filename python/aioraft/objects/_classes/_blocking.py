@@ -1,4 +1,4 @@
-"""`Blocking`, and the types of its commands and queries. Replicated classes name them for type checkers."""
+"""`Blocking` marks a class whose commands and queries block, and two protocols give type checkers their types."""
 
 from __future__ import annotations
 

@@ -61,7 +61,9 @@ class Command(Declared, Generic[P, R]):
         """Return the method that proposes the command. It also has the attributes `before` and `encode`."""
         function = self.functions[self.version]
         method = as_coroutine_method(command_caller(function, self.version), function, TIMEOUT, HOLDING)
-        method.made_by, method.before, method.encode = self, self.before, self.encode
+        method.made_by = self
+        method.before = self.before
+        method.encode = self.encode
         return method
 
     def before(self, version: int) -> Callable[[Callable[Concatenate[Any, Q], R]], Callable[Concatenate[Any, Q], R]]:
@@ -193,6 +195,7 @@ def query(function: Callable[..., Any] | None = None, /, *, raises: Raises = ())
 
 
 def _check_plain(function: Callable[..., Any], what: str) -> None:
+    """Raise `ConfigError` if the method is async or a generator. `what` is "command" or "query"."""
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
         raise ConfigError(
             f"{function.__qualname__} is async, or a generator: a {what} must be a plain method, since every node "

@@ -1,4 +1,8 @@
-"""Commands of objects that need more than `Log.send`: an idempotency key, a fence, or steps of their caller."""
+"""Sends the commands that need more than `Log.send`: an idempotency key, a fence, or steps on the caller.
+
+A `Receipt` is an idempotency record: the index and the outcome that the first call with a key stores for its retries.
+*Steps* are the calls that a caller makes around a command: see `_collections._caller_steps`.
+"""
 
 from __future__ import annotations
 
@@ -50,10 +54,11 @@ class Guards(NamedTuple):
     holding: Holding | None
     fingerprint: bytes | None
     call_digest: Callable[[Call, bytes | None], bytes] | None
-    """Returns what tells a repeat from another call with this key."""
+    """Returns the digest that distinguishes a retry from a different call with this key."""
 
 
 async def call_guarded(log: ObjectLog, call: Call, timeout: Timeout, guards: Guards) -> Any:
+    """Send a command with an idempotency key or a fence, and return its result, or that of the key's first call."""
     versions = call[0]._schema().commands[call[1]]
     try:
         deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
@@ -71,14 +76,16 @@ async def call_guarded(log: ObjectLog, call: Call, timeout: Timeout, guards: Gua
 async def call_in_steps(
     log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None, signature: Signature
 ) -> Any:
+    """Run the caller-side steps of a command, which send the command itself, and return its result."""
     deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
-    caller, args = _Caller(log, call, guards, deadline, signature), signature.bind(*call[2:])
+    caller = _Caller(log, call, guards, deadline, signature)
+    args = signature.bind(*call[2:])
     return await (caller.send(args) if signature.steps is None else signature.steps(caller, signature, args))
 
 
 @dataclasses.dataclass
 class _Caller:
-    """See `Caller`. All steps share one deadline."""
+    """Implements `Caller` outside of a transaction. All steps share one deadline."""
 
     log: ObjectLog
     call: Call
@@ -112,8 +119,10 @@ class _Caller:
 
 @dataclasses.dataclass
 class _GuardedCall:
-    """A repeat gets the outcome of its key's first call, whatever would keep it from being applied now. Most calls are
-    no repeats, so the receipt is looked up only when something is in the way.
+    """One call of a command with an idempotency key or a fence.
+
+    A retry gets the outcome of its key's first call, even if it could not be applied now. Most calls are not retries,
+    so the idempotency record is looked up only when the command cannot be sent, or its result is missing.
     """
 
     log: ObjectLog
@@ -122,23 +131,25 @@ class _GuardedCall:
     deadline: Deadline
 
     async def run(self) -> tuple[int | None, Receipt]:
-        """Return the version that was sent, if any, and the receipt."""
+        """Return the version that was sent, if any, and the idempotency record."""
         if self.guards.key is None:
             return await self._send(None)
-        backend, (target, command, _, _) = self.log.current(), self.call
+        backend = self.log.current()
+        target, command, _, _ = self.call
         digest = digest_key(self.guards.key, f"{target._name}/{command}")  # one id can serve several commands
         key = RequestKey(digest, await backend.route.key_lifetime(self.deadline))
-        if backend.agreed(target, command) is None and (first := await self._first_call(key, None)):
+        if backend.agreed(target, command) is None and (first := await self._find_first_call(key, None)):
             return first
-        remembered = Deadline(key.lifetime_s / 2)
+        retry_deadline = Deadline(key.lifetime_s / 2)
         while True:
             try:
                 return await self._send(key)
             except (NotCommittedError, LockLostError, AppliedWithoutResultError) as error:
-                if first := await self._first_call(key, error):
+                if first := await self._find_first_call(key, error):
                     return first
-                # If its entry has left no receipt, the command has raised and changed nothing: it can be sent again.
-                if not isinstance(error, AppliedWithoutResultError) or remembered.seconds() == 0:
+                # If its entry has left no idempotency record, the command has raised and changed nothing: it can be
+                # sent again.
+                if not isinstance(error, AppliedWithoutResultError) or retry_deadline.seconds() == 0:
                     raise
 
     async def _send(self, key: RequestKey | None) -> tuple[int | None, Receipt]:
@@ -156,9 +167,13 @@ class _GuardedCall:
             raise NotCommittedError(receipt)
         return method.declared_version, receipt
 
-    async def _first_call(self, key: RequestKey, error: RaftError | None) -> tuple[int | None, Receipt] | None:
-        """Raises `error` if the receipts cannot be read."""
-        log, (target, command, _, _) = self.log, self.call
+    async def _find_first_call(self, key: RequestKey, error: RaftError | None) -> tuple[int | None, Receipt] | None:
+        """Look up the key's idempotency record, and return it as `run` does; None if there is none.
+
+        `error` is what sending has raised, if it was tried. It is raised again if the records cannot be read.
+        """
+        log = self.log
+        target, command, _, _ = self.call
         signature = max(target._schema().commands[command].items())[1]
         digest_of = self.guards.call_digest
         call_digest = b"" if digest_of is None else digest_of(self.call, self.guards.fingerprint)
@@ -179,18 +194,19 @@ class _GuardedCall:
         return None if receipt is None else (None, receipt)
 
     async def _recall(self, kept: bytes) -> bytes | None:
-        """Another build may have made the first call."""
+        """Convert a stored result to this build's types, because another build may have made the first call."""
         target, command, _, _ = self.call
         try:
             shown: bytes | None = await self.log.query(
                 (target, "_recall", (command, kept), {}), self.deadline.seconds(), False
             )
-        except ConfigError as error:  # the host runs a former release, or has other migrations
+        except ConfigError as error:  # the host runs an earlier release, or has other migrations
             return None if OTHER_TYPES in error.args else kept
         return shown
 
 
 def result_of(receipt: Receipt, what: str, read: Callable[[bytes], Any]) -> Any:
+    """Return the result in an idempotency record, decoded by `read`, or raise the error that it stands for."""
     index, result, error = receipt
     if error is not None:
         if isinstance(cause := error_of(error), KeyReusedError):

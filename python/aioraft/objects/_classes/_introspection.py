@@ -24,9 +24,12 @@ def as_coroutine_method(call: Any, function: Callable[..., Any], *options: inspe
     A real `async def` would add a coroutine to every call, and in a task it would not know its caller's line.
     """
     functools.update_wrapper(call, function)
-    own = signature_of(function)
-    parameters = [*own.parameters.values(), *(it for it in options if it.name not in own.parameters)]
-    call.__signature__ = own.replace(parameters=sorted(parameters, key=lambda it: it.kind))
+    signature = signature_of(function)
+    parameters = [
+        *signature.parameters.values(),
+        *(option for option in options if option.name not in signature.parameters),
+    ]
+    call.__signature__ = signature.replace(parameters=sorted(parameters, key=lambda parameter: parameter.kind))
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(call)
     else:  # `inspect` goes by this flag alone. The interpreter goes by an instruction, so the function runs as before.
@@ -35,7 +38,7 @@ def as_coroutine_method(call: Any, function: Callable[..., Any], *options: inspe
 
 
 def as_plain_method(call: Callable[..., Any], method: Callable[..., Any]) -> Callable[..., Any]:
-    """As `functools.update_wrapper`, but without private attributes, among which is the mark of coroutine functions."""
+    """Let `call` appear as `method`. Private attributes are not copied, because one marks coroutine functions."""
     for name, value in vars(method).items():
         if not name.startswith("_"):
             setattr(call, name, value)

@@ -13,32 +13,32 @@ from ..._binding._errors import ConfigError
 from ..._binding._usage_warnings import warn_of_usage
 
 _REPR_OF_STR_OR_INT: Final = re.compile(r"""['"].*|-?\d+""")
-"""The shape of a `Literal` has only the `repr` of each value."""
+"""The schema of a `Literal` has only the `repr` of each value."""
 
 
 def warn_of_set_elements(name: str, hint: Any) -> None:
     if not _can_be_stored(hint, takes_enums=True):
         warn_of_usage(
-            f"{name} is a Set[{_written(hint)}], but a Set stores only str and int, so adding another element raises: "
-            f"use Map[{_written(hint)}, None]"
+            f"{name} is a Set[{_name_of(hint)}], but a Set stores only str and int, so adding another element raises: "
+            f"use Map[{_name_of(hint)}, None]"
         )
 
 
 def warn_of_table_keys(table: str, hint: Any) -> None:
     if not _can_be_stored(hint, takes_enums=False):
         warn_of_usage(
-            f"{table} is a Table[{_written(hint)}, ...], but a Table takes only str and int as keys. A write with "
+            f"{table} is a Table[{_name_of(hint)}, ...], but a Table takes only str and int as keys. A write with "
             "another key raises, and the command's earlier changes remain: declare and write str or int keys, or use "
-            f"a Map[{_written(hint)}, ...] as a separate object"
+            f"a Map[{_name_of(hint)}, ...] as a separate object"
         )
 
 
-def _written(hint: Any) -> str:
+def _name_of(hint: Any) -> str:
     return hint.__name__ if isinstance(hint, type) else repr(hint)
 
 
 def _can_be_stored(hint: Any, *, takes_enums: bool) -> bool:
-    """Whether all values of a type can be keys, as far as the type tells. A `Set` stores the values of an enum."""
+    """Whether all values of a type can be keys, as far as the type shows. A `Set` stores the values of an enum."""
     try:
         members = schema_of(hint).members
     except ConfigError:

@@ -15,7 +15,7 @@ from .._tables._table import Table
 F = TypeVar("F", bound=Callable[..., object])
 
 SMALL_BYTES: Final = 4096
-"""Arguments up to this size are not weighed: decoded, they take less than `UNCHECKED_BYTES`."""
+"""Arguments up to this size are not measured: decoded, they take less than `UNCHECKED_BYTES`."""
 
 SHORT_BYTES: Final = 512
 """Entries up to this size all count as this long, which saves each call some arithmetic."""
@@ -51,6 +51,7 @@ class Growth:
         return self.rows and self.copies * encoded_bytes + items * self.rows * _NEW_ROW_BYTES
 
     def need(self, target: object, arguments: bytes) -> Need:
+        """Estimate the memory that a call with these encoded arguments adds to the state, and needs temporarily."""
         decoded, _, value_bytes = weigh_msgpack(arguments)
         surplus_bytes = self.surplus(arguments)
         transient_bytes = decoded + surplus_bytes + ENTRY_COPIES * len(arguments)
@@ -79,7 +80,7 @@ def _text_bytes(data: bytes) -> int:
 
 _NOT_MARKED: Final = Growth()
 
-_marks: dict[Callable[..., object], Growth] = {}
+_growth_by_function: dict[Callable[..., object], Growth] = {}
 
 
 def grows(
@@ -95,7 +96,7 @@ def grows(
     """Mark a command, below its `@command`, that adds up to `rows` rows and stores its arguments `copies` times.
 
     With `is_bulk` it adds them for each item of its first argument, or of the second one after a string. With `has_ttl`
-    it adds twice as many unless its last argument is None. If there is no room, `unless(object, *arguments)` says
+    it adds twice as many unless its last argument is None. At the memory limit, `unless(object, *arguments)` says
     whether this call may go on anyway; and `ends(object, first argument)` returns the bytes of the job that it ends.
     `evicts(object, *arguments)` says whether a cache drops as much for this call as that adds.
     """
@@ -109,15 +110,18 @@ def handles(handled_bytes: Callable[[Any], int]) -> Callable[[F], F]:
 
 def _mark(growth: Growth) -> Callable[[F], F]:
     def mark(function: F) -> F:
-        _marks[function] = growth
+        _growth_by_function[function] = growth
         return function
 
     return mark
 
 
 def growth_of(function: Callable[..., object], surplus: Surplus = no_surplus) -> Growth:
-    """Return a command's mark. Without one, as in the application's classes, it counts as adding nothing."""
-    mark = _marks.get(inspect.unwrap(function), _NOT_MARKED)
+    """Return the `Growth` from `grows` or `handles`.
+
+    An unmarked command, such as an application's, counts as adding nothing.
+    """
+    mark = _growth_by_function.get(inspect.unwrap(function), _NOT_MARKED)
     return mark if surplus is no_surplus else dataclasses.replace(mark, surplus=surplus)
 
 

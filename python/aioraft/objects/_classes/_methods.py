@@ -1,4 +1,4 @@
-"""`Method`: a command of one object, in one version."""
+"""`Method` binds one version of a command to one object, with all that is precomputed to send and apply it."""
 
 from __future__ import annotations
 
@@ -47,9 +47,10 @@ class Method:
     ) -> None:
         self.target = target
         self.command = command
-        self.declared_version, self.type_id = version, type_id
+        self.declared_version = version
+        self.type_id = type_id
         self.version = version_on_wire(version, type_id)
-        """The version that entries and notes name."""
+        """The version that entries and announcements name."""
         self.needs_migration = needs_migration
         """Whether the arguments in its entries need migrations."""
         self.is_registered = is_registered
@@ -68,7 +69,7 @@ class Method:
 
     @property
     def key(self) -> str:
-        """Its name in `LocalTypes.arguments`."""
+        """The name of this command and version in `LocalTypes.arguments`."""
         return f"{self.command}/{self.declared_version}"
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:

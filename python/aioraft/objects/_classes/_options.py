@@ -86,9 +86,10 @@ def query(function: Callable[Concatenate[Any, P], R], /) -> ExactQuery[P, R]:
 
 
 def _without_options(function: Any) -> Callable[..., Any]:
+    """Remove the parameter `**_` from the visible signature and the annotations of a method."""
     signature = inspect.signature(function)
     function.__signature__ = signature.replace(
-        parameters=[it for it in signature.parameters.values() if it.name != "_"]
+        parameters=[parameter for parameter in signature.parameters.values() if parameter.name != "_"]
     )
     function.__annotations__.pop("_", None)
     return cast("Callable[..., Any]", function)

@@ -1,4 +1,9 @@
-"""`Replicated`: its owner (`Home`), the way of its calls to a log, and what its class declares (`ClassSchema`)."""
+"""`Replicated`, the base class of replicated objects, and the code that passes their calls to a log.
+
+An object's `Home` is the node or client that owns it. A `ClassSchema` is what its class declares: fields, tables,
+commands and queries. The *registry* is the replicated list of the ready-made objects' types. Replicas store the values
+of a registered object encoded, without using the application's classes.
+"""
 
 from __future__ import annotations
 
@@ -64,17 +69,17 @@ class Home(Protocol):
 
     @property
     def open_log(self) -> ObjectLog | None:
-        """The same; but None before the node or client has started, and while a command runs."""
+        """The same log as `log`, but None before the node or client has started, and while a command runs."""
         ...
 
     @property
     def route(self) -> Route | None:
-        """The copy or session that has the object. Its log may have gone on to another one."""
+        """The replica or session that has the object. Its log may have moved to another route since."""
         ...
 
     @property
     def _backend(self) -> Backend | None:
-        """That of `route`."""
+        """The back end of `route`."""
         ...
 
     @property
@@ -89,11 +94,13 @@ class Home(Protocol):
 
     @property
     def _is_gate_open(self) -> bool:
-        """False while commands must do what they did in format 6 (rule R2)."""
+        """False while commands must behave as in format 6, so that all releases apply them alike (rule R2)."""
         ...
 
     def _draw_salt(self) -> str:
-        """In a command, behind the command gate: return the same text on all replicas, and never again in any log."""
+        """In a command, once the command gate is open: return the same text on all replicas, and never again in any
+        log.
+        """
         ...
 
     def move_alarm(self) -> None:
@@ -101,7 +108,7 @@ class Home(Protocol):
         ...
 
     def remote_wait(self, target: Replicated) -> RemoteWait | None:
-        """Return the means for one reader to wait for news of `target`, if its state is on other nodes."""
+        """Return the means for one reader to wait for changes of `target`, if its state is on other nodes."""
         ...
 
     def refusal(self, what: str) -> RaftError:
@@ -130,7 +137,7 @@ class Unattached:
         """Do nothing: `wake` is timed by the timestamps in a node's log, and this object has no node yet."""
 
     def remote_wait(self, target: Replicated) -> None:
-        """There are no other nodes."""
+        """Return None: the object's state is in this process."""
 
     def refusal(self, what: str) -> RaftError:
         error = NodeClosedError(
@@ -187,7 +194,7 @@ class Replicated:
     _is_replicated_class = True  # for `_state_machine`, which this module imports
 
     _unlisted: ClassVar[tuple[str, ...]] = ()
-    """The commands and tables that only objects of the registry use. They are not announced to former releases."""
+    """The commands and tables that only objects of the registry use. They are not announced to earlier releases."""
     _list_tables: ClassVar[tuple[str, ...]] = ()
     """The tables whose keys are consecutive positions."""
 
@@ -200,13 +207,13 @@ class Replicated:
         _is_left_over: bool
         """Whether its node has it only because a worker of this process did, which is closed by now."""
         _is_remade: bool
-        """Whether a `ObjectFactory` has made it. Only entries of former releases depend on that."""
+        """Whether an `ObjectFactory` has made it. Only entries of earlier releases depend on that."""
         _known_schema: ClassSchema | None
         _made_with: tuple[Any, tuple[Any, ...], dict[str, Any]]
-        """The class, and the arguments of `__init__`, for a `ObjectFactory`."""
+        """The class, and the arguments of `__init__`, for an `ObjectFactory`."""
         _name: str
         _quiet_until: float
-        """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
+        """The node proposes no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
         __orig_class__: Any
     else:  # hidden from type checkers, which would allow any attribute otherwise
         _registry_features = ()
@@ -231,7 +238,7 @@ class Replicated:
 
         def __init_subclass__(cls, **kwargs: Any) -> None:
             super().__init_subclass__(**kwargs)
-            cls._declared_methods = {name: it for name, it in members_of(cls).items() if is_declared(it)}
+            cls._declared_methods = {name: member for name, member in members_of(cls).items() if is_declared(member)}
             owner = next(base for base in cls.__mro__ if "__class_getitem__" in vars(base))
             if owner is Generic:  # it comes first among the bases, and would hide the method above
                 cls.__class_getitem__ = classmethod(
@@ -245,7 +252,9 @@ class Replicated:
         return self
 
     def _begin_unused(self, made_with: tuple[Any, tuple[Any, ...], dict[str, Any]], *, is_remade: bool) -> None:
-        """Every object is constructed by this and `__init__`. A subclass must add nothing in `__new__`: the object that
+        """Give the object the state of a new one that belongs to no node.
+
+        Every object is constructed by this and `__init__`. A subclass must add nothing in `__new__`: the object that
         a program holds is constructed again in place, when its node restarts.
         """
         object.__setattr__(self, "_made_with", made_with)
@@ -328,21 +337,25 @@ class Replicated:
     # Private
 
     def _schema(self) -> ClassSchema:
+        """Return the `ClassSchema` of this object's class, with its type parameters."""
         return self._known_schema or class_schema_of(cast(Any, getattr(self, "__orig_class__", None) or type(self)))
 
     @classmethod
     def _signature_of(
         cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
     ) -> Signature:
+        """Return the `Signature` of a method. Ready-made classes override this to choose a subclass."""
         return Signature(function, known, what, raises)
 
     def _record_feature(self, use: str) -> None:
-        """An entry has needed the registry. See `UsedFeatures`."""
+        """Record that an entry has used a feature that needs the registry. See `UsedFeatures`."""
         if use not in self._registry_features:
             self._registry_features += (use,)
 
     def _adopt_by(self, home: Home, name: str) -> None:
-        self._home, self._name = home, name
+        """Make `home` the owner of this object, under `name`."""
+        self._home = home
+        self._name = name
         self._known_schema = self._schema()  # `__new__` lacked the type parameters
 
     def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
@@ -385,15 +398,18 @@ def _with_bound_methods(kind: Any) -> Any:
 def members_of(cls: type) -> dict[str, Any]:
     """Return the attributes of a class, but no mock in the place of a command or query: our caches outlive a test."""
     return {
-        name: declared[name] if declared.get(name, it) is not it and not is_declared(it) else it
+        name: declared[name] if declared.get(name, member) is not member and not is_declared(member) else member
         for base in reversed(cls.__mro__)
         for declared in [vars(base).get("_declared_methods", {})]
-        for name, it in vars(base).items()
+        for name, member in vars(base).items()
     }
 
 
 class Declared:
-    """What `ClassSchema` needs of a `Command` or `Query`. The method in the class has that as its attribute `made_by`."""
+    """What `ClassSchema` needs of a `Command` or `Query`.
+
+    The method in the class has that as its attribute `made_by`.
+    """
 
     _is_command: ClassVar[bool]
 
@@ -422,7 +438,8 @@ GUARDS: Final = "the guards"
 
 def command_caller(function: Callable[..., object], version: int) -> Callable[..., object]:
     """Return the method that sends a call of this command to its object's log."""
-    name, what = function.__name__, function.__qualname__
+    name = function.__name__
+    what = function.__qualname__
     has_own_timeout = _has_own_timeout(function)
     has_own_holding = "holding" in signature_of(function).parameters
     may_have_steps = hasattr(function, "_choose_steps")
@@ -435,8 +452,8 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
             return raise_after_backoff(target._home.refusal(what))
         if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
             kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
-        if (class_schema := target._known_schema) is not None and name in class_schema.first_puts.arguments:
-            class_schema.first_puts.check(name, args, kwargs)
+        if (class_schema := target._known_schema) is not None and name in class_schema.round_trip_warnings.arguments:
+            class_schema.round_trip_warnings.check(name, args, kwargs)
         if (direct := DIRECT_CALLS.get()) is not None:
             direct.before_command((target, name, args, kwargs))
         guards = None
@@ -524,7 +541,9 @@ _INTERNAL: Final = frozenset(
 
 @functools.cache
 def _warn_of_replaced_table(table: str) -> None:
-    """The history of the keys stays with the former table. Moving it would change the verdicts of released logs (rule
+    """Log, once for each table, that a command has assigned to it.
+
+    The history of the keys stays with the old table. Moving it would change the verdicts of released logs (rule
     R2). So transactions read the whole object from now on. Those that have read a key already miss the assignment.
     """
     logging.getLogger("aioraft.objects").warning(
@@ -541,7 +560,8 @@ class Attributes:
         """`kind` is the class, perhaps with type parameters. Raises `ConfigError` if it cannot be replicated."""
         cls: type[Replicated] = typing.get_origin(kind) or kind
         known = parameters(kind)
-        self.kind, self.cls = kind, cls
+        self.kind = kind
+        self.cls = cls
         variables = [variable for base in cls.__mro__ for variable in getattr(base, "__parameters__", ())]
         self.is_bare = bool(variables) and all(known.get(variable, Any) in (Any, raw()) for variable in variables)
         """Whether the class has type parameters, and all of them are left open, or left encoded."""
@@ -662,11 +682,13 @@ class ClassSchema(Attributes):
 
     def __init__(self, kind: Any) -> None:
         super().__init__(kind)
-        cls, known = self.cls, parameters(kind)
+        cls = self.cls
+        known = parameters(kind)
         self.commands: dict[str, dict[int, Signature]] = {}
         self.queries: dict[str, Signature] = {}
         for name, member in self.members.items():
-            what, value = f"{cls.__name__}.{name}", getattr(member, "made_by", None)
+            what = f"{cls.__name__}.{name}"
+            value = getattr(member, "made_by", None)
             if not isinstance(value, Declared):
                 continue
             if name in _RESERVED_NAMES:
@@ -680,13 +702,18 @@ class ClassSchema(Attributes):
             else:
                 [self.queries[name]] = newest_first.values()
         own = {name for name in self.commands if not self.members[name].__module__.startswith("aioraft.")}
-        self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
+        self.listed = {
+            name: versions for name, versions in self.commands.items() if name not in cls._unlisted or name in own
+        }
         """The commands that an announcement lists."""
-        self.first_puts = RoundTripWarnings(kind, self.commands)
+        self.round_trip_warnings = RoundTripWarnings(kind, self.commands)
 
 
 def _has_default(cls: type, name: str) -> bool:
-    """A later release may add a method with the name of a subclass's field, such as `count`."""
+    """Whether the class has a default value for a field.
+
+    A method does not count: a later release may add one with the name of a subclass's field, such as `count`.
+    """
     return hasattr(cls, name) and not inspect.isfunction(getattr(cls, name))
 
 
@@ -697,7 +724,11 @@ def class_schema_of(kind: Any) -> ClassSchema:
 
 @functools.cache
 def attributes_of(kind: Any) -> Attributes:
-    """`Dict[int]()` begins as a bare `Dict`, whose methods need neither codecs nor a check."""
+    """Return the state that a class declares.
+
+    A ready-made class gets no full `ClassSchema` here: `Dict[int]()` begins as a bare `Dict`, whose methods need
+    neither codecs nor a check.
+    """
     return Attributes(kind) if kind.__module__.startswith("aioraft.objects.") else class_schema_of(kind)
 
 
@@ -708,7 +739,7 @@ def tables_of(target: Replicated) -> dict[str, Table[Any, Any]]:
 def originals_of(target: Replicated) -> dict[str, UnknownFields]:
     """Return the `UnknownFields` of those tables that have any, by the tables' names."""
     found = {name: table._originals for name, table in tables_of(target).items()}
-    return {name: originals for name, originals in found.items() if originals is not None and originals.rows}
+    return {name: unknown for name, unknown in found.items() if unknown is not None and unknown.rows}
 
 
 def check_objects(objects: Mapping[str, Replicated]) -> Mapping[str, Replicated]:

@@ -18,52 +18,65 @@ from ._signature import Signature
 _Check: TypeAlias = Callable[[Any], None]
 
 _ITEMS_MAX: Final = 24
-_LOOKS_MAX: Final = 1000
-"""A look at the items of a container takes microseconds, which a busy program must not pay for ever."""
+_INSPECTIONS_MAX: Final = 1000
+"""Inspecting the items of a container takes microseconds, which a busy program must not pay for ever."""
 
 
 class RoundTripWarnings:
-    """Those of one class of objects, with its type parameters."""
+    """The round-trip checks for the commands of one class of objects, with its type parameters."""
 
     def __init__(self, kind: Any, commands: Mapping[str, Mapping[int, Signature]]) -> None:
-        self._known, self._untyped = parameters(kind), _untyped_class(kind)
+        self._known = parameters(kind)
+        self._untyped = _untyped_class(kind)
         self._tried: dict[tuple[str, bool], set[object]] = {}
         """For each declared type of keys or values, the classes that have been tried as it."""
-        self.arguments = {name: found for name, it in commands.items() if (found := self._arguments_of(it[max(it)]))}
+        self.arguments = {
+            name: found for name, versions in commands.items() if (found := self._arguments_of(versions[max(versions)]))
+        }
         """The arguments that could change, for the commands that have any."""
 
     def check(self, command: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-        """Call this while the caller's line is on the stack. Raises `UsageWarning` if that is an error."""
+        """Check the arguments of a call. Call this while the caller's line is on the stack.
+
+        Raises `UsageWarning` if that warning is configured as an error.
+        """
         for at, name, check in self.arguments.get(command, ()):
             check(args[at] if at < len(args) else kwargs.get(name))
 
     def _arguments_of(self, signature: Signature) -> list[tuple[int, str, _Check]]:
-        hints, looked_up = hints_of(signature.function, signature.what), roles_of(signature.function)
+        """Return the position, name and check of each argument that could be read back changed."""
+        hints = hints_of(signature.function, signature.what)
+        looked_up = roles_of(signature.function)
         return [
-            (at, name, check)
-            for at, name in enumerate(signature.hints)
+            (position, name, check)
+            for position, name in enumerate(signature.hints)
             if name not in looked_up
             and (check := self._check_for(hints.get(name, Any), signature.what, is_key=name == "key")) is not None
         ]
 
     def _check_for(self, written: Any, what: str, *, is_key: bool) -> _Check | None:
-        """`written` is an annotation that still has its type variables."""
+        """Return the check for an argument, or None if it needs none. `written` still has its type variables."""
         if (origin := typing.get_origin(written)) in (list, dict):  # as for `update`: each item counts as a put
             checks = [
                 self._check_for(it, what, is_key=origin is dict and at == 0)
                 for at, it in enumerate(typing.get_args(written))
             ]
             return functools.partial(_check_items, checks) if any(checks) else None
-        hint, untyped = fill_in(written, self._known), self._untyped if _has_variable(written) else None
+        hint = fill_in(written, self._known)
+        untyped = self._untyped if _has_variable(written) else None
         if untyped is None and not any(it.style for it in schema_of(hint).walk()):
             return None
         tried = self._tried.setdefault((repr(hint), is_key), {type(None)})
-        looks = itertools.repeat(1, _LOOKS_MAX)
+        inspections = itertools.repeat(1, _INSPECTIONS_MAX)
 
         def check(value: Any) -> None:
             if (kind := value.__class__) in tried or (kind in CONTAINERS and not value):
                 return
-            sort = _classes_in(value) if untyped is not None and kind in (dict, list) and next(looks, 0) else kind
+            sort = (
+                _class_fingerprint(value)
+                if untyped is not None and kind in (dict, list) and next(inspections, 0)
+                else kind
+            )
             if sort in tried:
                 return
             try:
@@ -74,14 +87,17 @@ class RoundTripWarnings:
                     return
                 change = None  # builtin types that only the call's validators can convert
             if change is not None:
-                warn_of_usage(f"{what}: {change.text}. {_cure(change, untyped)}")
+                warn_of_usage(f"{what}: {change.text}. {_advice(change, untyped)}")
             tried.add(sort)  # only now: as an error, the warning refuses each such call
 
         return check
 
 
-def _classes_in(container: Any) -> object:
-    """Without a declared type, one dict says nothing about the next, which may be for another object."""
+def _class_fingerprint(container: Any) -> object:
+    """Return the class of a container, and those of its first items.
+
+    Without a declared type, one dict says nothing about the next, which may be for another object.
+    """
     items = itertools.chain.from_iterable(container.items()) if container.__class__ is dict else container
     return container.__class__, frozenset(map(type, itertools.islice(items, _ITEMS_MAX)))
 
@@ -91,7 +107,7 @@ def _check_items(checks: list[_Check | None], items: Any) -> None:
         columns = (items, items.values()) if issubclass(items.__class__, dict) else (items,)
         for check, column in zip(checks, columns, strict=False):
             if check is not None:
-                for item in {it.__class__: it for it in column}.values():
+                for item in {value.__class__: value for value in column}.values():
                     check(item)
 
 
@@ -109,9 +125,11 @@ def _untyped_class(kind: Any) -> Any:
     return next((found for base in bases if (found := _untyped_class(base)) is not None), None)
 
 
-def _cure(change: Change, untyped: Any) -> str:
+def _advice(change: Change, untyped: Any) -> str:
+    """Return the sentence of the warning that says how to avoid the change."""
     if untyped is not None:
-        name, anything = untyped.__name__, ", ".join("Any" for _ in untyped.__parameters__)
+        name = untyped.__name__
+        anything = ", ".join("Any" for _ in untyped.__parameters__)
         return (
             f"Specify the type where the object is created, as in {name}[...](): a variable annotation is not visible "
             f"to the object. If you want builtin types back, write {name}[{anything}]()"

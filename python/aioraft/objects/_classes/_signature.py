@@ -1,4 +1,4 @@
-"""`Signature`: the types of a method's arguments and result."""
+"""`Signature` encodes and decodes the arguments and the result of a command or query, by its annotations."""
 
 from __future__ import annotations
 
@@ -133,7 +133,7 @@ class Signature:
         self.has_migrations = any(part.migrations for part in schema_of(arguments).walk())
         self.decode: Callable[[bytes], Sequence[Any]] = decoder(arguments)
         self.check = _checking(self.decode, arguments)
-        """As `decode`, for arguments that are not in the log yet."""
+        """Decodes and validates arguments that are not in the log yet."""
         self._check_written: Callable[[bytes], object] = self.check
         self.write_arguments = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
         self._validate_and_write: Callable[[Any], bytes] = argument_writer(
@@ -153,7 +153,7 @@ class Signature:
         self.reply: Callable[[Any], Any] = (
             self._encode_result if self._needs_its_type or result.has_datetimes else self.copy
         )
-        """As `copy`, for a result that a client may get. It may return an `Encoded`."""
+        """Copies a result that a client may get, as `copy` does. It may return an `Encoded`."""
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode the arguments of a call; raises TypeError if the method does not take them."""
@@ -178,6 +178,7 @@ class Signature:
         return data
 
     def _encode_with_token(self, args: tuple[Any, ...], at: int) -> bytes:
+        """Encode a call, with the token of the `Exactly` at position `at` in place of its expected value."""
         data = self.encode((*args[:at], args[at].expected, *args[at + 1 :]), {})
         parts = decoder_of(types.GenericAlias(list, (raw(),)))(data)
         parts[at] = raw()(args[at].token)
@@ -224,7 +225,7 @@ class Signature:
         return written
 
     def from_receipt(self, kept: bytes) -> bytes | None:
-        """Return such a result as `write` would; None if its type is not known any more."""
+        """Convert a result from `for_receipt` to what `write` would return; None if its type is not known any more."""
         try:
             return self.write(result_decoder(self.hint)(kept)) if is_typed(kept) else kept
         except (TypeError, ValueError):
@@ -239,9 +240,10 @@ class Signature:
         return bool(self.copy(result))
 
     def _encode_result(self, result: Any) -> Any:
+        """Copy a result, and attach its encoding if a client needs the declared type or time zones."""
         value = self.copy(result)
         data = self.write(value)
-        # An `Encoded` counts for nothing in the digest of results, which must be that of former releases.
+        # An `Encoded` counts for nothing in the digest of results, which must be that of earlier releases.
         return Encoded(value, data) if self._needs_its_type or ZONED.search(data) else value
 
     def bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:

@@ -1,6 +1,6 @@
-"""A state of which this process has no current copy raises an error when it is read, and never shows a stale value.
+"""Makes the fields of an object raise in a process without a current replica, so that they never show stale values.
 
-That promise leaves no plainer way than to give the object a subclass. The program holds the object, so no proxy can
+The only simple way to do that is to give the object a subclass. The program holds the object, so no proxy can
 take its place. Deleted attributes would show the defaults of its class, and a check in that class would slow down every
 command on the nodes.
 """

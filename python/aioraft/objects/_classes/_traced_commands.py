@@ -1,4 +1,7 @@
-"""Commands within a trace. The entry of `Queue.put` has no room for a context, so it is sent as a `submit`."""
+"""Sends commands inside a tracing span.
+
+The entry of `Queue.put` has no field for a trace context, so a traced `put` is sent as a `submit`.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ async def send_traced(
     what: str, send: Callable[..., Awaitable[Any]], log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None
 ) -> Any:
     with tracing.tracer.call(what, call[0]._name):
-        has_key = guards is not None and guards.key is not None  # a repeat must name the same command
+        has_key = guards is not None and guards.key is not None  # a retry must name the same command
         if not has_key and (submit := as_submit(call, log)) is not None:
             with contextlib.suppress(ConfigError):  # a client learns only now that the queue is not in the registry
                 await send(log, submit, timeout, guards)

@@ -1,10 +1,12 @@
 """What the objects need to know about values, beyond their encoding, which is in `aioraft._binding._codec`.
 
-| module | what |
+| module | purpose |
 |---|---|
-| `_derived_fields`, `_determinism` | updates the fields that a hook computes; whether it gives the same result everywhere |
-| `_round_trip` | says how a value would come back changed |
-| `_immutable` | whether readers may share a value |
-| `_memory_overhead` | the memory that models take |
-| `_json`, `_masking` | show values to operators, without their secrets |
+| `_derived_fields` | updates the fields that a hook, such as `__post_init__`, computes |
+| `_determinism` | checks whether a hook gives the same result on every replica |
+| `_round_trip` | finds how a value would differ after it is encoded and decoded |
+| `_immutable` | checks whether readers may share a value |
+| `_memory_overhead` | estimates the extra memory that models take |
+| `_json` | converts values to and from JSON |
+| `_masking` | hides secrets in values that are shown to operators |
 """

@@ -1,7 +1,7 @@
 """Derived fields in the tables of the application's classes, such as `self.total = sum(self.prices)` in a hook.
 
-Former releases ran the hook at each read, and commands rely on that. A read no longer changes a field, so the hook runs
-when a command stores the record. It updates only a field that still has the value which it gives to the record's
+Earlier releases ran the hook at each read, and commands rely on that. A read no longer changes a field, so the hook
+runs when a command stores the record. It updates only a field that still has the value which it gives to the record's
 *origin*: the record before the command, or for a new one, with empty lists and dicts. Any other value is the command's
 own, unless the hook is `deterministic`.
 """
@@ -43,14 +43,20 @@ _derivers: Final = weakref.WeakKeyDictionary[object, dict[Schema, "Deriver"]]()
 
 
 def deriver_of(schema: Schema, home: object) -> Deriver | None:
-    """The tables of one replica share it, since a command may move a record. None if the type has no hooks."""
+    """Return the `Deriver` for a type; None if it has no hooks.
+
+    The tables of one replica share it, since a command may move a record between them.
+    """
     return _derivers.setdefault(home, {}).setdefault(schema, Deriver(schema)) if schema.has_hooks else None
 
 
 class Deriver:
+    """Updates the derived fields in the rows of one type, and tracks their origins within an entry."""
+
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
-        self._read, self._write = decoder(schema.hint), writer(schema.hint)
+        self._read = decoder(schema.hint)
+        self._write = writer(schema.hint)
         self._read_with_hooks = native_decoder(schema.hint) if schema.is_native else None
         self._entry: object = None
         self._origins: dict[int, tuple[object, bytes | None]] = {}
@@ -66,10 +72,14 @@ class Deriver:
         return self._origins.setdefault(id(value), (value, row))[1]
 
     def derive(self, data: bytes, origin: bytes | None = None, *, is_former: bool = False) -> bytes:
-        """Update the derived fields of a row. One that `is_former` gets all values that the former release read."""
+        """Update the derived fields of a row.
+
+        With `is_former`, the row is from an earlier release, and gets all values that release read.
+        """
         if attempt(self._is_up_to_date, data):
             return data
-        value, old = attempt(self._read, data), None if origin is None else attempt(self._read, origin)
+        value = attempt(self._read, data)
+        old = None if origin is None else attempt(self._read, origin)
         return (self._update(value, old, is_former) and attempt(self._write, value)) or data
 
     def _is_up_to_date(self, data: bytes) -> bool:
@@ -117,7 +127,8 @@ def _warn_once(cls: Any, name: str, problem: str) -> None:
 
 def _parts(value: Any, old: Any) -> Iterable[tuple[Any, Any]]:
     """Pair the parts of a value with their origins. A new part has None."""
-    cls, encode = value.__class__, revealing_encoder()
+    cls = value.__class__
+    encode = revealing_encoder()
     if cls is dict:
         return [(item, old.get(key) if old else None) for key, item in value.items()]
     if style_of(cls) is not None:
@@ -127,8 +138,8 @@ def _parts(value: Any, old: Any) -> Iterable[tuple[Any, Any]]:
     # Items may have moved. An unchanged one is its own origin, and the others are paired in their order.
     earlier: Any = old or ()
     unchanged = {*map(encode, value)} & {*map(encode, earlier)}
-    origins = chain((it for it in earlier if encode(it) not in unchanged), repeat(None))
-    return [(it, it if encode(it) in unchanged else next(origins)) for it in value]
+    origins = chain((element for element in earlier if encode(element) not in unchanged), repeat(None))
+    return [(element, element if encode(element) in unchanged else next(origins)) for element in value]
 
 
 def _emptied(record: Any) -> Any:
@@ -155,5 +166,8 @@ def _after_hook(record: Any) -> Any:
 
 
 def _agree(record: Any, other: Any, name: str) -> bool:
-    one, two, encode = getattr(record, name, None), getattr(other, name, None), revealing_encoder()
+    """Whether two records have equal values, or equal encodings, in the field `name`."""
+    one = getattr(record, name, None)
+    two = getattr(other, name, None)
+    encode = revealing_encoder()
     return other is not None and bool(one == two or attempt(encode, one) == attempt(encode, two))

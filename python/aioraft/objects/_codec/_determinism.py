@@ -1,4 +1,7 @@
-"""Whether a hook gives the same result on every replica: the program vouches for it, or its code shows that."""
+"""Checks whether a hook gives the same result on every replica, by its decorator or else by its bytecode.
+
+A *hook* is a `__post_init__` or `__attrs_post_init__`. It is *vouched for* if it is declared `deterministic`.
+"""
 
 from __future__ import annotations
 
@@ -51,22 +54,24 @@ def is_vouched_for(cls: Any) -> bool:
 
 def vouched_in(schema: Schema) -> list[str]:
     """Return the names of the records in a type whose hooks are `deterministic`."""
-    return sorted(it.name for it in schema.walk() if it.style is not None and is_vouched_for(it.cls))
+    return sorted(part.name for part in schema.walk() if part.style is not None and is_vouched_for(part.cls))
 
 
 def have_deterministic_hooks(classes: list[Any]) -> bool:
     """Whether the hooks use only their records, builtin functions, constants, enums, and functions that do the same."""
-    return _Judge(classes).accepts_hooks()
+    return _BytecodeCheck(classes).accepts_hooks()
 
 
-class _Judge:
+class _BytecodeCheck:
+    """Inspects the bytecode of hooks, and of all that they refer to, for anything that may vary between nodes."""
+
     def __init__(self, classes: list[Any]) -> None:
         self._classes = {*classes}
         self._names = set[str](_HOOKS)
         self._seen = set[object]()
 
     def accepts_hooks(self) -> bool:
-        while methods := [it for it in self._named_methods() if it not in self._seen]:
+        while methods := [method for method in self._named_methods() if method not in self._seen]:
             if not all(map(self._accepts_function, methods)):
                 return False
         return True
@@ -102,7 +107,10 @@ class _Judge:
         return not (is_closure or names & _VARYING_METHODS) and all(self._accepts(it, names) for it in used)
 
     def _accepts(self, value: Any, names: set[str]) -> bool:
-        """`names` has the attributes that the code may take from a module."""
+        """Whether a global or default value is safe to use.
+
+        `names` has the attributes that the code may take from a module.
+        """
         kind = value.__class__
         if kind in _CONSTANTS or any(value is it for it in _PURE):
             return True

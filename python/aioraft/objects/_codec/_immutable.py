@@ -1,4 +1,4 @@
-"""Tells values that nobody can change, and that several readers may therefore share."""
+"""Recognizes immutable values, which several readers may therefore share."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values of builtin types as JSON.
+"""Converts values of builtin types to and from JSON.
 
 A value that JSON cannot express becomes an object with one key that begins with `$`: `{"$bytes": "aGk="}`,
 `{"$float": "nan"}`, `{"$time": "2026-01-31T12:00:00+00:00"}`. A dict becomes `{"$dict": [[key, value], ...]}` if one of

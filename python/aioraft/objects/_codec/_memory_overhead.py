@@ -1,4 +1,4 @@
-"""How much more memory a value takes as models than as builtin types, estimated without decoding it."""
+"""Estimates a value's *surplus* without decoding it: how much more memory it takes as models than as builtin types."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Surplus: TypeAlias = Callable[[bytes], int]
 """Returns the bytes to add to `weigh_msgpack` of an encoded value."""
 
 _INSTANCE_BYTES: Final = 128
-"""A model without its dicts and its set, and its mirror while it is decoded."""
+"""A model without its dicts and its set, and its intermediate form while it is decoded."""
 
 _DICT_BYTES: Final = 192
 _PAIR_BYTES: Final = 64
@@ -33,7 +33,10 @@ def no_surplus(data: bytes) -> int:
 
 
 def surplus_of(hint: Any) -> Surplus:
-    """Models are counted by their keys in the data. Text that looks like a key can only raise the estimate."""
+    """Return the function that estimates the surplus of encoded values of the type `hint`.
+
+    Models are counted by their keys in the data. Text that looks like a key can only raise the estimate.
+    """
     models = [_Model(schema) for schema in schema_of(hint).walk() if schema.style == "model"]
 
     def surplus(data: bytes) -> int:
@@ -49,6 +52,8 @@ def surplus_of(hint: Any) -> Surplus:
 
 
 class _Model:
+    """The memory costs of one model class, and the key by which its instances are counted in encoded data."""
+
     def __init__(self, schema: Schema) -> None:
         encode = revealing_encoder()
         self._required = max((encode(it.key) for it in schema.fields if it.default is None), key=len, default=None)

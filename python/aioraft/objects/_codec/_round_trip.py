@@ -1,4 +1,4 @@
-"""Writes and reads one value, and says how it would come back changed."""
+"""Encodes and decodes one value, and reports how the result differs from it."""
 
 from __future__ import annotations
 
@@ -22,18 +22,20 @@ _MISSING: Final = object()
 
 class Change(NamedTuple):
     text: str
-    """It names classes and attributes, but no values or keys."""
+    """Describes the change. It names classes and attributes, but no values or keys."""
     is_stored: bool
     """False for an attribute that is no field."""
 
 
 class _Part(NamedTuple):
+    """A part of the original value (`put`), paired with the same part of the decoded one (`back`)."""
+
     put: Any
     back: Any
     schema: Schema | None
     """None where no type is declared."""
     attribute: str = ""
-    """The innermost one that has this part, such as "Order.price"."""
+    """The innermost attribute that has this part, such as "Order.price"."""
     is_stored: bool = True
 
 
@@ -61,9 +63,10 @@ def change_of(value: object, hint: Any, *, is_declared: bool) -> Change | None:
 
 
 def _inner_parts(part: _Part) -> Iterable[_Part] | None:
-    """Return None unless both values are records, or containers, that can be compared piece by piece."""
+    """Pair the parts of both values. None unless they are records or containers that can be compared that way."""
     put, back, declared = part[:3]
-    kind, other = put.__class__, back.__class__
+    kind = put.__class__
+    other = back.__class__
     members = declared.members if declared is not None else ()
     schema = next((it for it in members if it.parts and (it.cls is other or other in classes_of(it))), None)
     if style_of(kind) and style_of(other):
@@ -91,9 +94,10 @@ def _attributes(part: _Part, schema: Schema | None) -> Iterator[_Part]:
     kind = part.put.__class__
     schemas = {it.name: schema.parts[it.key] for it in schema.fields} if schema is not None else {}
     for name in (fields := field_names(kind)):
-        put, back = getattr(part.put, name, _MISSING), getattr(part.back, name, _MISSING)
+        put = getattr(part.put, name, _MISSING)
+        back = getattr(part.back, name, _MISSING)
         if back is _MISSING and part.back.__class__ in kind.__mro__[1:]:
-            continue  # the call refuses the further fields of a subclass, and names their cure
+            continue  # the call refuses the further fields of a subclass, and names the fix
         yield _Part(put, back, schemas.get(name), f"{kind.__name__}.{name}", part.is_stored)
     others = _state_of(part.back)
     for name, put in _state_of(part.put).items():
@@ -111,7 +115,10 @@ def _private_of(record: object) -> dict[str, Any]:
 
 
 def _is_converted(part: _Part) -> bool:
-    """Builtin types may stand for the declared type of an argument, and for a record anywhere."""
+    """Whether a difference is an intended conversion.
+
+    Builtin types may stand for the declared type of an argument, and for a record anywhere.
+    """
     return part.schema is not None and (not part.attribute or style_of(part.back.__class__) is not None)
 
 

@@ -1,9 +1,13 @@
 """`Dict`, `Map`, `Set`, `List` and `Counter`, and what they share with queues and topics.
 
-| module | what |
+| module | purpose |
 |---|---|
-| `_collection`, `_dict`, `_ready_made` | the base class; `Dict`; the others |
-| `_deadlines`, `_increment` | on the replica: expiry; the arithmetic of `increment` |
-| `_value_signature`, `_unknown_keys` | on the caller: read results; report the keys that an enum lacks |
-| `_caller_steps` | on the caller: what needs the application's code |
+| `_collection` | the base class of objects that store the application's values |
+| `_dict` | `Dict` |
+| `_ready_made` | `Counter`, `Set`, `List` and `Map` |
+| `_deadlines` | on the replica: schedules the expiry of keys |
+| `_increment` | on the replica: the arithmetic of `Dict.increment` |
+| `_value_signature` | on the caller: encodes values, and decodes results |
+| `_unknown_keys` | on the caller: reports the keys that its enum or literal lacks |
+| `_caller_steps` | on the caller: the parts of a command that need the application's code |
 """

@@ -1,4 +1,8 @@
-"""What a caller does around a command whose result depends on code that replicas lack: a migration, or `__eq__`."""
+"""The *steps* that a caller runs around a command whose result needs code that replicas lack: a migration, or `__eq__`.
+
+A *token* identifies a stored value. The caller reads a value with its token, and sends the token back, so that the
+replica can check that the value has not changed since.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +48,8 @@ def removes(query: str) -> Callable[[F], F]:
 
 
 def _mark(function: F, steps: Steps, is_needed: Callable[[Schema], bool]) -> F:
+    """Attach `steps` to a command. They run only for the value types for which `is_needed` is true."""
+
     def choose(schema: Schema) -> Steps | None:
         return steps if is_needed(schema) else None
 
@@ -52,25 +58,25 @@ def _mark(function: F, steps: Steps, is_needed: Callable[[Schema], bool]) -> F:
 
 
 def _has_migrations(schema: Schema) -> bool:
-    return any(it.version > 1 for it in schema.walk())
+    return any(part.version > 1 for part in schema.walk())
 
 
 def _needs_code_to_read(root: Schema) -> bool:
-    return _has_migrations(root) or any(it.kind == "text" for it in root.walk())
+    return _has_migrations(root) or any(part.kind == "text" for part in root.walk())
 
 
 def _needs_code_to_compare(root: Schema) -> bool:
     """False if two values are equal exactly if their stored fields are."""
-    keys = [part for it in root.walk() if it.kind == "dict" for part in it.parts["0"].walk()]
+    keys = [part for nested in root.walk() if nested.kind == "dict" for part in nested.parts["0"].walk()]
     return (
         root.has_hooks
         or _has_migrations(root)
-        or any(it.style or it.labels for it in keys)
-        or any(it.is_set or it.kind == "text" or _has_own_equality(it) for it in root.walk())
+        or any(nested.style or nested.labels for nested in keys)
+        or any(nested.is_set or nested.kind == "text" or _has_custom_equality(nested) for nested in root.walk())
     )
 
 
-def _has_own_equality(schema: Schema) -> bool:
+def _has_custom_equality(schema: Schema) -> bool:
     if schema.style is None:
         return False
     equal = schema.cls.__eq__
@@ -93,13 +99,15 @@ async def _stored(caller: Caller, key: tuple[Any, ...]) -> list[tuple[bytes, Any
     except ConfigError:
         if caller.is_registered():
             raise
-        return None  # the host runs a former release
+        return None  # the host runs an earlier release
     return stored if caller.is_registered() and all(token for token, _ in stored) else None
 
 
 async def _compare(caller: Caller, signature: ValueSignature, args: tuple[Any, ...]) -> Any:
+    """Compare the expected value with the stored ones on the caller, and send the token of the equal one."""
     at = signature.expected_at or 0
-    expected, tried = signature.decode(signature.encode(args, {}))[at], None
+    expected = signature.decode(signature.encode(args, {}))[at]
+    tried = None
     while expected is not None and (stored := await _stored(caller, args[:at])):
         token = next((token for token, value in stored if value == expected), _NO_VALUE)
         if token == tried:  # the call has an idempotency key, whose first result stays
@@ -112,6 +120,7 @@ async def _compare(caller: Caller, signature: ValueSignature, args: tuple[Any, .
 
 
 async def _migrate_if_needed(caller: Caller, signature: ValueSignature, args: tuple[Any, ...]) -> Any:
+    """Send the command. If the replica cannot read the key's value, store it migrated, and send again."""
     with contextlib.suppress(UnreadableValueError):
         return await caller.send(args)
     for token, value in await _stored(caller, args[:1]) or ():

@@ -1,4 +1,4 @@
-"""`Collection`: what the ready-made objects with values of the application's types have in common."""
+"""`Collection` is the base class of the ready-made objects that store values of the application's types."""
 
 from __future__ import annotations
 
@@ -64,6 +64,7 @@ class Collection(Replicated, Generic[V]):
         )
 
     async def _rewrite_table(self, table: str) -> int:
+        """Make one pass of `rewrite` over a table, and return how many values of another type it has found."""
         count = 0
         cursor: int | None = 0
         await self._outdated(table, 0, 0, 0)  # a client learns from its first call how the nodes hold the object
@@ -89,8 +90,9 @@ class Collection(Replicated, Generic[V]):
     def _outdated(
         self, table: str, fingerprint: int, cursor: int, most_bytes: int
     ) -> tuple[dict[str | int, tuple[bytes, V]], int | None]:
-        """Return the next values that do not have this shape, with their tokens; and the next cursor."""
-        rows, found = self._value_table(table), dict[str | int, tuple[bytes, V]]()
+        """Return the next values that do not have this schema, with their tokens; and the next cursor."""
+        rows = self._value_table(table)
+        found = dict[str | int, tuple[bytes, V]]()
         if rows._encoded is None:
             if rows:
                 raise ConfigError(
@@ -122,7 +124,10 @@ class Collection(Replicated, Generic[V]):
 
     @query
     def _recall(self, command: str, kept: bytes) -> bytes | None:
-        """Return the result in a receipt for this caller. In the registry, the caller's adapter answers instead."""
+        """Return the result in an idempotency record for this caller.
+
+        In the registry, the caller's adapter answers instead.
+        """
         return kept
 
     def _value_table(self, name: str) -> Table[Any, Any]:
@@ -132,5 +137,5 @@ class Collection(Replicated, Generic[V]):
         return table
 
     def _with_tokens(self, values: Iterable[V]) -> list[tuple[bytes, V]]:
-        """For `_stored`: what a caller needs to compare or convert values itself."""
-        return [(b"" if self._value_table("_items")._encoded is None else token_of(it), it) for it in values]
+        """Pair each value with its token, for a caller that compares or converts values itself."""
+        return [(b"" if self._value_table("_items")._encoded is None else token_of(value), value) for value in values]

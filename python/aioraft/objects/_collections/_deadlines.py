@@ -1,4 +1,4 @@
-"""`Deadlines`: keys of an object that are due at some time."""
+"""`Deadlines` tracks when the keys of an object are due, and sets the object's timer for the earliest."""
 
 from __future__ import annotations
 

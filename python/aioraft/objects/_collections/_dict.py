@@ -1,4 +1,4 @@
-"""The ready-made object `Dict`."""
+"""The ready-made object `Dict`, and the checks that decide which of its writes are allowed at the memory limit."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ else:  # what a command gets: see `ttl_from_wire`
 
 
 class Caretaker:
-    """What a `Dict` needs of its replica. This one does nothing, as a draft needs."""
+    """How a `Dict` requests expiry and eviction from its replica. This base class does nothing, which suits a draft."""
 
     def request(self, target: Dict[Any]) -> None:
         """Have due and excess keys removed after this entry. Within it, the steps of a transaction must find theirs."""
@@ -55,6 +55,7 @@ def _adds_no_expiry(target: Dict[Any], key: str, ttl: float | None) -> bool:
 
 
 def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
+    """Whether a write needs no more memory: it replaces a value that is at least as long, and adds no expiry."""
     return is_no_longer(target._items, key, value) and _adds_no_expiry(target, key, ttl)
 
 
@@ -124,10 +125,10 @@ class Dict(Collection[V]):
     _ends: Table[str, float]
     """When each key with a `ttl` expires, in replicated time (as in `Entry.timestamp`)."""
     _end_dates: Table[str, float]
-    """The same for keys with a date, as in `Entry.wall_time`."""
+    """When each key with a date as its `ttl` expires, as in `Entry.wall_time`."""
     _declared_limits: Local[Limits] = NO_LIMITS
     _cache_limits: Local[Limits] = NO_LIMITS
-    """Those that hold, from the registry."""
+    """The limits in effect, from the registry."""
     _caretaker: Local[Caretaker] = _NO_CARETAKER
     _deadlines: Local[Deadlines[str]]
     _changes: Local[Changes[V]]
@@ -388,12 +389,12 @@ class Dict(Collection[V]):
     def _watch_step(
         self, prefix: str, position: int | None, last_key: str | None, page_scale: int
     ) -> tuple[list[Update[V]], str | None]:
-        """What a client's `watch` waits for."""
+        """Return the next updates for a client's `watch`, and its next `Cursor.last_key`."""
         return self._changes.step(Cursor(prefix, position, last_key, page_scale))
 
     @query
     def _changed(self, prefix: str, after: int | None) -> list[Update[V]]:
-        """What clients of former releases poll."""
+        """Return the updates after the entry `after`. Clients of earlier releases poll this."""
         self._changes.watch()
         return self._changes.after(after, prefix)
 
@@ -428,7 +429,8 @@ class Dict(Collection[V]):
             del self._end_dates[key]
 
     def _use_registry(self, use: str) -> None:
-        if self._items._encoded is None:  # a member may run a former release
+        """Record the use of a feature that needs the registry. Raises ValueError if this object is not in it."""
+        if self._items._encoded is None:  # a member may run an earlier release
             raise ValueError(f'a date or "keep" as ttl {NEEDS_REGISTRY}')
         self._record_feature(use)
 

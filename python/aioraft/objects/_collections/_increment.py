@@ -10,9 +10,12 @@ from ..._binding._codec._values import encoder, plain_types
 
 
 class Numbers:
+    """Adds to a stored value and keeps its form: `int`, `str` or `bytes`. A subclass handles encoded values."""
+
     def __init__(self, hint: Any, read: Callable[[bytes], Any]) -> None:
         """`hint` is the declared type of the values, and `read` decodes one."""
-        self._hint, self._read = hint, read
+        self._hint = hint
+        self._read = read
 
     def zero(self) -> object:
         """Return 0 in the first form that the declared type allows."""
@@ -22,17 +25,17 @@ class Numbers:
     def load(self, key: str, stored: Any) -> object:
         return stored
 
-    def add(self, key: str, former: object, n: int) -> tuple[int, Any]:
+    def add(self, key: str, current: object, n: int) -> tuple[int, Any]:
         """Return the sum, and what to store for it."""
         # A `Dict[int]` may have become a `Dict[float]`, whose log still has increments.
-        if type(former) is float and former.is_integer() and type(self._read(encoder()(int(former)))) is float:
-            former = int(former)
-        total = _whole_number(key, former) + n
+        if type(current) is float and current.is_integer() and type(self._read(encoder()(int(current)))) is float:
+            current = int(current)
+        total = _whole_number(key, current) + n
         if not -(2**63) <= total < 2**63:
             raise OverflowError(f"{total} needs over 64 bits")
-        return total, self._to_store(
-            total if type(former) is int else str(total) if type(former) is str else b"%d" % total
-        )
+        if type(current) is int:
+            return total, self._to_store(total)
+        return total, self._to_store(str(total) if type(current) is str else b"%d" % total)
 
     def _to_store(self, value: object) -> object:
         self._read(encoder()(value))  # raises if the declared type is narrower, as a `Literal` is

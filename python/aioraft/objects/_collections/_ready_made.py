@@ -69,11 +69,15 @@ class Counter(Replicated):
 
 E = TypeVar("E", bound=str | int)
 _ELEMENT: Any = E
-"""The same as a value, which it cannot be inside of `Set`."""
+"""The type variable `E` as a value, which type checkers do not allow inside of `Set`."""
 
 
 def _as_key(element: object, *, is_gate_open: bool = True) -> Any:
-    """Outside of the registry, a command gets the member of an enum. Format 6 could not store that (rule R2)."""
+    """Return the table key for an element: an enum member's value, or else the element itself.
+
+    Outside of the registry, a command gets the member. Format 6 could not store that, so it is converted only once the
+    command gate is open (rule R2).
+    """
     return element.value if is_gate_open and isinstance(element, enum.Enum) else element
 
 
@@ -163,7 +167,9 @@ def _replaces_item(target: List[Any], index: int, item: object) -> bool:
 
 
 def _fail_as_format_6(target: List[Any]) -> None:
-    """In formats 5 and 6, a list from a `ObjectFactory` could not move or search its items. Logs hold commands that have
+    """Raise TypeError where formats 5 and 6 did, until the command gate is open.
+
+    In those formats, a list from an `ObjectFactory` could not move or search its items. Logs hold commands that have
     failed so, and members of those releases still fail at them. The check of a replay compares the exception's class.
     """
     if target._is_remade and not target._home._is_gate_open:
@@ -269,11 +275,14 @@ class List(Collection[V]):
         return Selection.under(self._items).values(self._with_tokens)
 
     def _place(self, index: int) -> int | None:
+        """Return the table key of the item at `index`; None if there is no such item."""
         size = len(self._items)
         return self._first + index % size if -size <= index < size else None
 
     def _place_of(self, item: V) -> int | None:
-        items, hint = self._items, self._schema().tables["_items"]
+        """Return the table key of the first item that equals `item`; None if there is none."""
+        items = self._items
+        hint = self._schema().tables["_items"]
         # Only such values are equal exactly if their encodings are: 1 equals 1.0, and dicts ignore their order.
         if items._encoded is not None:
             is_exact = items._encoded.has_one_encoding(item)
@@ -428,15 +437,16 @@ class Map(Collection[V], Generic[K, V]):
 
     def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
         """Encode the keys again: a key whose class has gained a field would not be found otherwise."""
-        items, has_new_keys = tables["_items"], False
+        items = tables["_items"]
+        has_new_keys = False
         for encoded, (key, _) in items._under("") if has_new_types else ():
             if has_new_keys := self._encode_key(key) != encoded:
                 break
             yield
         if has_new_keys:
-            former = items._under("")
+            old_rows = items._under("")
             items.clear()
-            for _, (key, value) in former:
+            for _, (key, value) in old_rows:
                 items[self._encode_key(key)] = (key, value)
                 yield
 

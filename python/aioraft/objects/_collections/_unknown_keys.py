@@ -1,4 +1,4 @@
-"""A result of a `Map` or `Set` may have a key that the enum or literal of its caller's build lacks."""
+"""Reports the keys in a result of a `Map` or `Set` that the enum or literal of the caller's build lacks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .._evolution._convert._translation import Misfit
 
 
 class MembersSignature(Signature):
-    """A method that returns elements of a `Set`, which are of an enum or literal."""
+    """The signature of a method that returns elements of a `Set`, which are of an enum or literal."""
 
     def __init__(self, function: Callable[..., Any], known: Mapping[Any, Any], what: str, element: Any) -> None:
         """`element` is the type parameter."""

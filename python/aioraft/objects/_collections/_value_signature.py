@@ -1,7 +1,8 @@
 """`ValueSignature`: a caller's side of the methods that take or return the values of a ready-made object.
 
-A replica shows a result in its caller's shape. If that needs a function, or is not possible, it sends an *envelope*
-instead, in which those values have their prefixes, together with the history of their shapes.
+A replica shows a result in its caller's schema. If that needs a function, or is not possible, it sends an *envelope*
+instead, in which those values have their prefixes, together with the history of their schemas. A *prefix* names the
+schemas with which a value was written.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ def has_values(hint: Any) -> bool:
 def fills(name: str, make: Callable[[], object], *, is_result: bool = False) -> Callable[[F], F]:
     """Mark a command whose caller replaces the default of an argument by `make()`, which replicas could not call.
 
-    With `is_result`, the command returns that argument. So a transaction need not ask for its result.
+    With `is_result`, the command returns that argument. So a transaction need not request its result.
     """
 
     def mark(function: F) -> F:
@@ -77,6 +78,8 @@ def fills(name: str, make: Callable[[], object], *, is_result: bool = False) -> 
 
 
 class ValueSignature(Signature):
+    """The `Signature` of a ready-made object's method. It also opens envelopes, and runs the migrations they need."""
+
     def __init__(self, function: Callable[..., Any], known: Mapping[Any, Any], what: str, *, is_command: bool) -> None:
         # Where replicas decode values, this ValueError refuses one. Clients must not get it as a `RemoteError`.
         super().__init__(function, known, what, check_raises(msgspec().ValidationError))
@@ -109,12 +112,15 @@ class ValueSignature(Signature):
                 self._check_written = mirrored_check(schema_of(self.arguments), self.check)
             elif self.value is float or not any(self.value is it for it in (Any, raw(), *PLAIN)):
                 write = self._validate_and_write  # no replica turns 1 into 1.0, or a text into a time
-                self._validate_and_write = lambda args: self._written_again(write(args))
+                self._validate_and_write = lambda args: self._reencode_arguments(write(args))
         for filled in getattr(function, "_fills", ()):
             self._fill(*filled)
 
     def _fill(self, name: str, make: Callable[[], object], is_result: bool) -> None:
-        write, at, default = self._validate_and_write, [*self.hints].index(name), self.defaults[name]
+        """Replace the default of the argument `name` by `make()` in each call: see `fills`."""
+        write = self._validate_and_write
+        at = [*self.hints].index(name)
+        default = self.defaults[name]
         self._validate_and_write = lambda args: write(
             (*args[:at], make(), *args[at + 1 :]) if args[at] == default else args
         )
@@ -123,20 +129,20 @@ class ValueSignature(Signature):
 
     @functools.cached_property
     def decode_for_replica(self) -> Callable[[bytes], Sequence[Any]]:
-        """As `decode`, and leaves the values encoded."""
+        """Decodes the arguments, but leaves the values encoded."""
         return decoder(types.GenericAlias(tuple, tuple(self._encoded_hints[name] for name in self.hints)))
 
     @functools.cached_property
     def split_result(self) -> Callable[[bytes], Any]:
-        """As `read`, and leaves the values encoded."""
+        """Decodes a result, but leaves the values encoded."""
         return decoder(self._encoded_hints["return"])
 
-    def _written_again(self, data: bytes) -> bytes:
+    def _reencode_arguments(self, data: bytes) -> bytes:
         check_decodable(data, self.what)
         return self.write_arguments(self.decode(data))
 
     def _read(self, data: bytes) -> Any:
-        return self._open(data) if data[:1] == ENVELOPE else self._read_plain(data)
+        return self._open_envelope(data) if data[:1] == ENVELOPE else self._read_plain(data)
 
     def _read_with_members(self, key: Any, split_keys: Callable[[bytes], Any], data: bytes) -> Any:
         try:
@@ -150,11 +156,16 @@ class ValueSignature(Signature):
             )
             raise
 
-    def _open(self, data: bytes) -> Any:
-        """Raises `UnreadableValueError`."""
+    def _open_envelope(self, data: bytes) -> Any:
+        """Decode the result in an envelope, and convert each value to this build's type.
+
+        Raises `UnreadableValueError`.
+        """
         envelope: Envelope = decoder_of(Envelope)(data[1:])
-        history, read = unpack_history(envelope.history), decoder(self.value)
-        errors, unread = list[UnreadableValueError](), dict[Any, Any]()
+        history = unpack_history(envelope.history)
+        read = decoder(self.value)
+        errors = list[UnreadableValueError]()
+        unread = dict[Any, Any]()
 
         def convert(value: Any, key: Any) -> Any:
             writers, stored = split_prefix(bytes(value))

@@ -1,11 +1,11 @@
 """How the calls of objects reach a log of the binding.
 
-| module | what |
+| module | purpose |
 |---|---|
 | `_object_log` | `ObjectLog`: a log as objects use it |
-| `_backend` | what they need of a copy or a session, and their requests |
-| `_remote_wait` | a wait at a host |
-| `_shared_polling` | which of many waiting calls check again |
+| `_backend` | the interface to a replica or a session, and the requests that it takes |
+| `_remote_wait` | a client's wait for changes at its host |
+| `_shared_polling` | limits how many waiting calls poll at once |
 | `_wait_queues` | orders the transactions of this process on a hot key |
 | `_transaction_context` | whether a call comes from the function of a transaction |
 """

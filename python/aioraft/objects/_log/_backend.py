@@ -1,4 +1,6 @@
-"""`Backend`: how objects use one route of a log. `LocalBackend` uses this node's copy, `RemoteBackend` a session.
+"""`Backend` is the interface through which objects use one *route* of a log: a local replica, or a session.
+
+`LocalBackend` implements it for this node's replica, and `RemoteBackend` for a session with a host.
 
 A back end encodes, checks and answers. Only the binding's `Log` sends.
 """
@@ -33,7 +35,7 @@ CHECK_AGAIN_S: Final = 0.5
 """How often a command that waits for announcements checks which members are connected."""
 
 
-_FIRST_PAUSE_S: Final = 0.005
+_FIRST_BACKOFF_S: Final = 0.005
 
 _NO_LOCK: Final = (0, 0, 0)
 """The fence of a `Compound` whose caller holds no lock. It always holds, and needs the same format as any other fence
@@ -67,15 +69,18 @@ ObjectRequest: TypeAlias = Call | Compound
 """What the objects pass to `Log.send`."""
 
 
-class Answering(Protocol):
-    """What a copy does for the reads of clients."""
+class ReplicaReader(Protocol):
+    """The methods with which a replica answers the reads of clients."""
 
     def run_query(self, name: str, query: str, arguments: bytes, type_number: int) -> Any: ...
     def read_for_client(self, request: ReadRequest) -> Reading | None: ...
 
 
 class Backend(abc.ABC):
-    """The binding knows only the steps of `Log.send`, and the three members before them."""
+    """One route's implementation of commands, queries and transactions.
+
+    The binding uses only the steps of `Log.send`, and the three members before them.
+    """
 
     def __init__(self, route: Route) -> None:
         self.route = route
@@ -133,14 +138,14 @@ class Backend(abc.ABC):
 
     @abc.abstractmethod
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
-        """As `Results.next`."""
+        """Wait for the next encoded result of a watched query, and return it. `Results.next` explains `seen`."""
 
     def declares(self, name: str) -> bool:
         """Whether this process has made that object. A client that has only found it does not know its limits."""
         return True
 
-    def answers_at(self, index: int) -> Answering | None:
-        """For a client in this process. None unless this is a sound copy that has applied the entry `index`."""
+    def answers_at(self, index: int) -> ReplicaReader | None:
+        """Return this replica for a client in this process; None unless it is healthy and has applied entry `index`."""
         return None
 
     def signature_for_replica(self, target: Replicated, query: str) -> Signature:
@@ -149,19 +154,22 @@ class Backend(abc.ABC):
 
     @abc.abstractmethod
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
-        """See `OperatorChanges.run`."""
+        """Carry out an operator's `drop` or `switch` of an object: see `OperatorChanges.run`."""
 
     @abc.abstractmethod
     async def browse(self, asked: Browse) -> Page:
         """Return rows of an object for an operator, as a stale query would."""
 
     def announce_watch(self, target: Replicated) -> asyncio.Future[Any] | None:
-        """See `WatchAnnouncer.announce`. For a client, its node does that."""
+        """Announce to the other replicas that `target` is watched: see `WatchAnnouncer.announce`.
+
+        For a client, its node does that.
+        """
         return None
 
     @abc.abstractmethod
     def future(self) -> asyncio.Future[None]:
-        """Return a future for `Waiters`, which fails when the core ends."""
+        """Return a future for `Waiters`, which fails when the driver stops."""
 
     # Transactions, and commands with a key or a fence
 
@@ -175,7 +183,7 @@ class Backend(abc.ABC):
 
     @abc.abstractmethod
     async def follow_type_id(self, target: Replicated, sent: TypeId, error: ConfigError, deadline: Deadline) -> None:
-        """Raise `error`, unless a call of `target` can be repeated with another `type_id`."""
+        """Raise `error`, unless a call of `target` can be retried with another `type_id`."""
 
     @abc.abstractmethod
     def agreed(self, target: Replicated, command: str) -> Method | None:
@@ -200,7 +208,7 @@ class Backend(abc.ABC):
 
 
 def backend_of(route: Route) -> Backend:
-    """Raises `ConfigError` if the route has no objects."""
+    """Return the back end of a route. Raises `ConfigError` if the route has no objects."""
     if route.backend is None:
         raise route.no_backend_error()
     return cast("Backend", route.backend)
@@ -208,7 +216,7 @@ def backend_of(route: Route) -> Backend:
 
 async def pause_for_admission(what: str, reason: str, last_s: float, deadline: Deadline) -> float:
     """Wait before an entry is checked again, and return for how long. Memory becomes free without any event."""
-    seconds = min(2 * last_s, CHECK_AGAIN_S) or _FIRST_PAUSE_S
+    seconds = min(2 * last_s, CHECK_AGAIN_S) or _FIRST_BACKOFF_S
     if (left_s := deadline.seconds()) is not None and left_s <= seconds:
         raise not_sent_error(what, reason)
     await asyncio.sleep(seconds)

@@ -1,4 +1,4 @@
-"""`ObjectLog`: a log of the binding, as objects and transactions use it."""
+"""`ObjectLog` wraps a log of the binding for objects and transactions, and finds the back end for each call."""
 
 from __future__ import annotations
 
@@ -27,18 +27,19 @@ class _LogOfObjects(Protocol):
 
 
 class ObjectLog:
-    """Each `Log` has one: see `of`. It outlives the back ends, which end with their routes."""
+    """The objects' state for one `Log`: see `of`. It outlives the back ends, which end with their routes."""
 
     def __init__(self, log: Log) -> None:
         self.base = log
-        """Its `send` takes a `Call` or a `Compound`."""
+        """The wrapped log. Its `send` takes a `Call` or a `Compound`."""
         self._routes = cast("_LogOfObjects", log)
-        self.id, self.config = log.id, log.config
+        self.id = log.id
+        self.config = log.config
         self.wait_queues = WaitQueues()
         self.repeated_writes: set[tuple[str, str]] = set()
         """The objects and commands of which the rerun of a transaction has warned."""
         self.numbers = itertools.count(runtime.random.getrandbits(63))
-        """For the entries of transactions."""
+        """Numbers for the commits and the ages of transactions."""
 
     @staticmethod
     def of(log: Log) -> ObjectLog:
@@ -55,7 +56,7 @@ class ObjectLog:
         return action(self._routes.route.backend)
 
     async def query(self, call: Call, timeout: Timeout, stale: bool) -> Any:
-        """Queries take the route of commands, so that a stale one sees those of this process."""
+        """Run a query. It takes the route of commands, so that a stale one sees the commands of this process."""
         try:
             seconds = self.config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
             return await self._routes.route.backend.query(call, stale, seconds)
@@ -65,7 +66,7 @@ class ObjectLog:
 
 
 class MovingObjectLog(ObjectLog):
-    """The `ObjectLog` of a group on a node. A query or a step is repeated if the node's copy moves."""
+    """The `ObjectLog` of a group on a node. A query or a step is retried if the node's replica moves."""
 
     def current(self) -> Backend:
         return backend_of(self.base.current())
@@ -76,8 +77,8 @@ class MovingObjectLog(ObjectLog):
     def query(self, call: Call, timeout: Timeout, stale: bool) -> Coroutine[Any, Any, Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
         log = self.base
 
-        def ask(seconds: float | None) -> Awaitable[Any]:
+        def run_query(seconds: float | None) -> Awaitable[Any]:
             route = log.current() if log.is_diverted else log.route
             return backend_of(route).query(call, stale, seconds)
 
-        return log.read(ask, timeout)
+        return log.read(run_query, timeout)

@@ -1,4 +1,4 @@
-"""`RemoteWait`: how an object on a client waits for news of its state.
+"""`RemoteWait`: how an object on a client waits for a change of its state.
 
 `_replica._serving._client_waits` is the node's side.
 """
@@ -29,10 +29,10 @@ class RemoteWait:
         find_driver: Callable[[], DriverHandle],
         run_query: Callable[[str, bytes, Send], Awaitable[tuple[int, Any]]],
     ) -> None:
-        """`run_query` is that of the route, for the reader's object."""
+        """`run_query` is the route's `RemoteBackend.run_query`, bound to the reader's object."""
         self._find_driver = find_driver
         self._run_query = run_query
-        self._sent: _Sent | None = None
+        self._sent: _PendingWait | None = None
         self.answer = b""
         """The last result, encoded."""
 
@@ -40,15 +40,15 @@ class RemoteWait:
     async def ask(
         self, kind: str, detail: bytes | float | None, query: str, arguments: bytes, *, resumes: bool = False
     ) -> Any:
-        """Return the result of a query once the node has news of this `kind`.
+        """Return the result of a query once the node has an event of this `kind`.
 
         With `resumes`, the node goes on waiting if the call is cancelled, and the next equal call gets that answer.
         """
 
-        async def send(asked: bytes) -> tuple[int, bytes]:
-            question = encoder()(Wait(kind, detail, asked))
-            if self._sent is None or self._sent.question != question:
-                self._sent = _Sent(self._find_driver(), question)
+        async def send(encoded_query: bytes) -> tuple[int, bytes]:
+            request = encoder()(Wait(kind, detail, encoded_query))
+            if self._sent is None or self._sent.request != request:
+                self._sent = _PendingWait(self._find_driver(), request)
             sent, self._sent = self._sent, None
             try:
                 index, self.answer = await await_query(shielded(sent.answer))
@@ -64,18 +64,18 @@ class RemoteWait:
         return result
 
 
-class _Sent:
+class _PendingWait:
     """A wait at the node. It ends there when this object is dropped."""
 
-    def __init__(self, driver: DriverHandle, question: bytes) -> None:
-        self.question = question
-        number, self.answer = driver.wait(question)
+    def __init__(self, driver: DriverHandle, request: bytes) -> None:
+        self.request = request
+        number, self.answer = driver.wait(request)
         self.cancel = cancel = weakref.finalize(self, _cancel_soon, weakref.ref(driver), self.answer.get_loop(), number)
         cancel.atexit = False
         self.answer.add_done_callback(lambda answer: (cancel.detach(), answer.exception()))
 
 
 def _cancel_soon(find_driver: Callable[[], DriverHandle | None], loop: asyncio.AbstractEventLoop, number: int) -> None:
-    """Any thread may call this, as the garbage collector does."""
+    """Cancel a wait from its event loop. Any thread may call this, as the garbage collector does."""
     if (driver := find_driver()) is not None:
         post_soon(loop, driver.cancel_wait, number)

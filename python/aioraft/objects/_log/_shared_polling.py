@@ -1,11 +1,11 @@
-"""`SharedPolling`: of the calls that wait for the same thing to change, only a few check again and again whether it has.
+"""`SharedPolling` lets only a few of the calls that wait for the same change poll for it.
 
 A waiting call checks again after each entry, and a check looks at its arguments, so calls cannot share one. Thousands
-of them would leave no time for other calls, nor for the entries that end the wait. So a call needs a turn to check
-again.
+of them would leave no time for other calls, nor for the entries that end the wait. So a call needs a *turn*, one of a
+few permits, to check again.
 
 Calls share turns if their last checks have *seen* the same, such as the same builds on the same members. While the
-calls with a turn see no change, the others would get their former answers too. After a change, each call passes its
+calls with a turn see no change, the others would get their previous answers too. After a change, each call passes its
 turn on, even if it must go on waiting. So every call checks once more: it may now be sent, or wait for other members.
 """
 
@@ -73,15 +73,15 @@ class Turn:
     def __exit__(self, error_class: type[BaseException] | None, *_: object) -> None:
         self.give_back(goes_on=error_class is None)
 
-    async def take(self, turns: SharedPolling, seen: Hashable = None) -> None:
+    async def take(self, polling: SharedPolling, seen: Hashable = None) -> None:
         """Wait for a turn among the calls that have seen the same. A call keeps it until it sees something else."""
-        if self._taken != (turns, seen):
+        if self._taken != (polling, seen):
             self.give_back()
-            await turns.take(seen)
-            self._taken = turns, seen
+            await polling.take(seen)
+            self._taken = polling, seen
 
     def give_back(self, *, goes_on: bool = False) -> None:
         """Pass the turn on, if this call has one. `goes_on`: its wait has ended."""
         if self._taken is not None:
-            (turns, seen), self._taken = self._taken, None
-            turns.give_back(seen, goes_on=goes_on)
+            (polling, seen), self._taken = self._taken, None
+            polling.give_back(seen, goes_on=goes_on)

@@ -1,4 +1,7 @@
-"""Tells a call of an object that the function of a transaction makes it. Tasks inherit that with their context."""
+"""The context variable from which a call of an object learns that a transaction's function makes it.
+
+Tasks inherit it with their context. A *direct* call is one that such a function makes without `t.on`.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ OF_ONE_CALL.append(DIRECT_CALLS)
 
 @contextlib.contextmanager
 def outside_of_transactions() -> Generator[None]:
-    """For the calls of plug-ins, to which the application cannot add `t.on`."""
+    """Treat the calls in this block as outside of any transaction. For plug-ins, where users cannot add `t.on`."""
     token = DIRECT_CALLS.set(None)
     try:
         yield

@@ -20,6 +20,8 @@ Turn = asyncio.Future[None]
 
 
 class WaitQueue:
+    """The transactions that contend for one read. One of them runs, and the others wait for their turns."""
+
     def __init__(self, read: Read) -> None:
         self.read = read
         """The read over which its first transaction has conflicted."""
@@ -38,6 +40,8 @@ class Place(NamedTuple):
 
 
 class WaitQueues:
+    """The wait queues of one log in this process, by their reads."""
+
     def __init__(self) -> None:
         self.by_read: dict[Read, WaitQueue] = {}
         self._ranges: dict[WaitQueue, Range] = {}
@@ -49,8 +53,8 @@ class WaitQueues:
         if read in self.by_read or read.scope not in RANGE_SCOPES:
             return self.by_read.get(read)
         wanted = Range.of(read)
-        for queue, queued in self._ranges.items():
-            if queue.read.name == read.name and wanted.low < queued.high and queued.low < wanted.high:
+        for queue, queue_range in self._ranges.items():
+            if queue.read.name == read.name and wanted.low < queue_range.high and queue_range.low < wanted.high:
                 return queue
         return None
 

@@ -1,10 +1,14 @@
 """`Queue` and its jobs. CONTRIBUTING.md lists what a new command needs.
 
-| module | what |
+| module | purpose |
 |---|---|
-| `_queue`, `_jobs` | its methods; the types of their results |
-| `_state`, `_wakeups` | on the replica: its tables; which waiters are woken |
-| `_calls` | between both sides: what a consumer uses of it |
-| `_consumer`, `_job_fetcher`, `_running_job` | on the caller: the loop of `consume`; leasing jobs; ending one |
-| `_job_results` | on the caller: the wait for a job |
+| `_queue` | the commands and queries of `Queue` |
+| `_jobs` | the types of their results |
+| `_state` | on the replica: the queue's tables, and the life cycle of a job |
+| `_wakeups` | on the replica: chooses the waiters to wake |
+| `_calls` | the methods of a queue that a consumer uses |
+| `_consumer` | on the caller: the loop of `consume` |
+| `_job_fetcher` | on the caller: leases jobs for that loop |
+| `_running_job` | on the caller: finishes, fails or postpones a leased job |
+| `_job_results` | on the caller: waits for a job's result |
 """

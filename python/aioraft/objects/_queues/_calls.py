@@ -19,7 +19,10 @@ Leased = TypeVar("Leased", bound=_HasLease)
 
 
 class QueueCalls(Protocol):
-    """A consumer passes `timeout=None`: a call that was given up in an outage could be applied later."""
+    """The methods of `Queue` that a consumer calls.
+
+    A consumer passes `timeout=None`: a call that timed out in an outage could be applied later.
+    """
 
     _home: Home
     _name: str
@@ -47,7 +50,7 @@ class QueueCalls(Protocol):
     @property
     def _finish_lease(self) -> CommandCall[[int, bytes | None, bool], None]: ...
 
-    # Otherwise
+    # After a failure or a cancellation
     def _return_later(self, taking: Awaitable[Sequence[Leased]]) -> None: ...
     async def give_back(self, lease: int, delay: float, *, counts: bool = ..., timeout: None) -> bool: ...
     async def attempts(self, lease: int, *, timeout: None) -> int: ...

@@ -1,4 +1,8 @@
-"""`Consumer`: the loop of `Queue.consume`."""
+"""`Consumer` is the loop of `Queue.consume`: it handles each job, renews its lease, and reports the outcome.
+
+Two kinds of delay follow a failure. The *retry delay* postpones that job. A *cooldown* makes the consumer's task sleep
+before it takes the next job.
+"""
 
 from __future__ import annotations
 
@@ -28,18 +32,24 @@ _RETRY_MAX_S: Final = 600.0
 _POSTPONE_MAX_S: Final = 30.0
 _LEASES_UNTIL_HANG: Final = 10
 
-_REST_FOR_ROOM_S: Final = 0.05
-"""Without it, a consumer would postpone its whole backlog at once, and the next queue would then run empty."""
+_CAPACITY_COOLDOWN_S: Final = 0.05
+"""The cooldown after a handler has lacked capacity.
 
-_RUN_JOBS: Final = 5
+Without it, a consumer would postpone its whole backlog at once, and the next queue would then run empty.
+"""
+
+_FAILURE_STREAK_JOBS: Final = 5
 _STANDSTILL_S: Final = 2.0
-"""Rests begin when this many different jobs have failed in a row, and end if the queue finishes none for this long."""
+"""Cooldowns begin when this many different jobs have failed in a row, and end if the queue finishes none for this long.
+"""
 
-_REST_S: Final = 0.25
-_LEAST_REST_S: Final = 0.01
+_COOLDOWN_S: Final = 0.25
+_COOLDOWN_MIN_S: Final = 0.01
 
 _JITTER: Final = 0.25
-"""A pause is shorter by up to this share, so that jobs which have failed together do not keep coming back together."""
+"""A retry delay is shorter by up to this share, so that jobs which have failed together do not keep coming back
+together.
+"""
 
 _SHORT_S: Final = 0.25
 """A job that ends within this time costs no task for its lease, and no wait for its cancellation."""
@@ -82,8 +92,8 @@ class Consumer:
         self._failed: set[object] = set()
         self._done: int | None = None
         """Since the last success: the jobs that have failed, and the queue's count of finished ones."""
-        self._rests_until = 0.0
-        self._following: asyncio.Task[None] | None = None
+        self._cooldowns_until = 0.0
+        self._cancellation_watch: asyncio.Task[None] | None = None
         self._cancelled: set[int] = set()
 
     async def run(self) -> None:
@@ -95,8 +105,8 @@ class Consumer:
         finally:
             del followers[self]
             self.intake.close()
-            if self._following is not None and self._following.cancel():
-                await asyncio.wait([self._following])
+            if self._cancellation_watch is not None and self._cancellation_watch.cancel():
+                await asyncio.wait([self._cancellation_watch])
 
     async def _step(self, worker: LoopTask) -> None:
         try:
@@ -105,19 +115,19 @@ class Consumer:
             self.taken += 1
             worker.work = job
             try:
-                rest_s = await self._conclude(worker, job, await self._handle(worker, job))
+                cooldown_s = await self._conclude(worker, job, await self._handle(worker, job))
             finally:
                 worker.work = None
                 self.intake.release(job)
-            if rest_s and not worker.is_stopping:
-                await asyncio.sleep(rest_s)
+            if cooldown_s and not worker.is_stopping:
+                await asyncio.sleep(cooldown_s)
         except (asyncio.CancelledError, HandlerError):
             if returning := self.queue._home.unfinished:  # the client may be closed at once after this loop
                 await asyncio.wait(returning, timeout=self.log.home.close_timeout / 10)
             raise
 
     async def _conclude(self, worker: LoopTask, job: HeldJob, call: HandlerCall | None) -> float:
-        """Return for how many seconds this task should rest."""
+        """Finish or fail a job whose handler has ended, and return this task's cooldown in seconds."""
         if call is None:
             return 0.0
         if call.error is not None and not job.is_finished:
@@ -135,46 +145,53 @@ class Consumer:
         return 0.0
 
     async def _fail(self, job: HeldJob, error: BaseException) -> float:
-        if await job.lacked_room(error) or not await job.fail(error, self._delay_s):
+        """Fail a job, or postpone it if capacity was lacking. Return this task's cooldown in seconds."""
+        if await job.lacked_capacity(error) or not await job.fail(error, self._delay_s):
             await job.postpone(error, functools.partial(self._delay_s, max_s=_POSTPONE_MAX_S))
-            return _REST_FOR_ROOM_S
-        return 0.0 if job.is_lost or job.is_cancelled else await self._rest_s(job)
+            return _CAPACITY_COOLDOWN_S
+        return 0.0 if job.is_lost or job.is_cancelled else await self._cooldown_s(job)
 
-    async def _rest_s(self, failed: HeldJob) -> float:
-        """A broken handler fails at once, so without rests it would get nearly all jobs, and use up their attempts. A
-        run of bad jobs looks the same, and good ones wait behind it. So a rest is brief, and is left out once it helps
-        no one (rule J3).
+    async def _cooldown_s(self, failed: HeldJob) -> float:
+        """Return how long this task sleeps after a job has failed.
+
+        A broken handler fails at once, so without cooldowns it would get nearly all jobs, and use up their attempts. A
+        streak of bad jobs looks the same, and good ones wait behind it. So a cooldown is brief, and is minimal while
+        the queue finishes no jobs, because it then helps no other consumer (rule J3).
         """
-        if len(self._failed) < _RUN_JOBS:
+        if len(self._failed) < _FAILURE_STREAK_JOBS:
             self._failed.add(failed.lease if failed.terms is None else failed.terms.id)
             return 0.0
-        with contextlib.suppress(ConfigError):  # the host runs a former release
+        with contextlib.suppress(ConfigError):  # the host runs an earlier release
             if (done := await self.queue._count_done(stale=True, timeout=None)) != self._done:
-                self._done, self._rests_until = done, runtime.monotonic() + _STANDSTILL_S
-            if runtime.monotonic() > self._rests_until:
-                return _LEAST_REST_S
-        return _REST_S
+                self._done, self._cooldowns_until = done, runtime.monotonic() + _STANDSTILL_S
+            if runtime.monotonic() > self._cooldowns_until:
+                return _COOLDOWN_MIN_S
+        return _COOLDOWN_S
 
     def _delay_s(self, failures: int, max_s: float = _RETRY_MAX_S) -> float:
-        """Never below `retry_after`, which may be a service's rate limit; nor above what a test has advanced."""
+        """Return a job's retry delay: an exponential backoff with jitter.
+
+        It is never below `retry_after`, which may be a service's rate limit. Jitter only shortens it, so that a test
+        can advance the time past it.
+        """
         doubled_s = retry_delay_s(failures, self._retry_s, max_s)
         return max(self._retry_s, doubled_s * runtime.random.uniform(1 - _JITTER, 1))
 
     async def _handle(self, worker: LoopTask, job: HeldJob) -> HandlerCall | None:
         """Run the handler while the lease lasts. Return None if that has ended before."""
         call = worker.prepare(self._handler, lambda: job.is_lost)
-        keeping: asyncio.Task[None] | None = None
+        renewal: asyncio.Task[None] | None = None
 
-        def keep() -> None:
-            nonlocal keeping
-            keeping = start_task(self._renew(job), loop=self.loop)
+        def start_renewal() -> None:
+            nonlocal renewal
+            renewal = start_task(self._renew(job), loop=self.loop)
 
         try:
             while (now := runtime.steady()) > job.asked_at + 2 * self._renewal_s:  # the lease may be that old
                 job.asked_at = now
                 if not await self.queue.renew(job.lease, self.intake.lease_s, timeout=None):
                     return None
-            worker.timeouts.start(min(_SHORT_S, job.asked_at + self._renewal_s - now), keep)
+            worker.timeouts.start(min(_SHORT_S, job.asked_at + self._renewal_s - now), start_renewal)
             job.call = call
             HELD_JOB.set(job)
             if tracing.is_on and job.terms is not None:
@@ -185,14 +202,16 @@ class Consumer:
             raise
         finally:
             job.call = None
-            worker.timeouts.cancel(keep)
-            if keeping is not None:
-                keeping.cancel()
+            worker.timeouts.cancel(start_renewal)
+            if renewal is not None:
+                renewal.cancel()
         return call
 
     async def _renew(self, job: HeldJob) -> None:
-        """Cancel the handler before another process can get its job, by this process's own clock (rule L1). Renewals
-        go on after that: the lease may have outlasted an outage, and a thread cannot be cancelled.
+        """Keep renewing a job's lease.
+
+        Cancel the handler before another process can get its job, by this process's own clock (rule L1). Renewals go on
+        after that: the lease may have outlasted an outage, and a thread cannot be cancelled.
         """
 
         def lose() -> None:
@@ -201,16 +220,21 @@ class Consumer:
                 _log.warning("the lease of a job of %s has ended: its handler is cancelled", self._what, extra=fields)
                 job.interrupt("the lease of this job has ended")
 
-        is_valid, asked_at, renewed_at = True, job.asked_at, job.asked_at
+        is_valid = True
+        requested_at = job.asked_at
+        renewed_at = job.asked_at
         while is_valid:
-            if job.is_registered and (self._following is None or self._following.done()):
-                self._following = start_task(self._follow_cancellations(), loop=self.loop)
+            if job.is_registered and (self._cancellation_watch is None or self._cancellation_watch.done()):
+                self._cancellation_watch = start_task(self._follow_cancellations(), loop=self.loop)
             self._stop_cancelled()
             ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.intake.lease_s - runtime.steady(), lose)
             try:
-                await asyncio.sleep(asked_at + self._renewal_s - runtime.steady())
-                asked_at = runtime.steady()
-                is_valid, renewed_at = await self.queue.renew(job.lease, self.intake.lease_s, timeout=None), asked_at
+                await asyncio.sleep(requested_at + self._renewal_s - runtime.steady())
+                requested_at = runtime.steady()
+                is_valid, renewed_at = (
+                    await self.queue.renew(job.lease, self.intake.lease_s, timeout=None),
+                    requested_at,
+                )
             except RaftError as error:
                 is_valid = is_passing(error)
             finally:
@@ -224,6 +248,7 @@ class Consumer:
                 self._stop_cancelled()
 
     def _stop_cancelled(self) -> None:
+        """Interrupt the handlers of this consumer's jobs that `Queue.cancel` has cancelled."""
         for lease in sorted(self._cancelled):
             if (job := self.intake.jobs.get(lease)) is not None:
                 job.is_cancelled = True

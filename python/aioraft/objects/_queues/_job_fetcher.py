@@ -1,6 +1,7 @@
 """`JobFetcher`: leases the jobs that a consumer should run (rule J3).
 
-One of its idle tasks waits for a turn, and takes jobs for all of them in one entry.
+One of its idle tasks waits for a turn, and takes jobs for all of them in one entry. A *mark* records what went wrong in
+an earlier attempt at a job. A *suspect* is a job that may kill its process.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from .._watching._waiting import Limit
 from .._wire._type_ids import ByFingerprint
 from ._calls import QueueCalls
 from ._jobs import Job
-from ._running_job import Finishing, HeldJob, log_of
+from ._running_job import CompletionBatcher, HeldJob, log_of
 from ._state import SUSPECT, new_lease
 
 _PROBATION_S: Final = 5.0
@@ -34,19 +35,22 @@ _log: Final = logging.getLogger("aioraft.tasks")
 
 
 class JobFetcher:
-    """Its calls have no deadline. A `take` that was given up in an outage could be applied later, and use up an attempt
+    """Leases jobs for the tasks of one consumer.
+
+    Its calls have no deadline. A `take` that timed out in an outage could be applied later, and use up an attempt
     at an item that no handler has seen.
     """
 
     def __init__(self, queue: QueueCalls, lease_s: float) -> None:
-        self._queue, self._loop = queue, asyncio.get_running_loop()
-        self._finishing = Finishing(queue)
+        self._queue = queue
+        self._loop = asyncio.get_running_loop()
+        self._completions = CompletionBatcher(queue)
         self.lease_s = lease_s
         self.jobs: dict[int, HeldJob] = {}
-        """By their leases, from `next` until `release`."""
+        """The leased jobs by their leases, from `next` until `release`."""
         self._suspect: HeldJob | None = None
-        self._pauses: dict[str, asyncio.TimerHandle] = {}
-        """The marks that are avoided for some time."""
+        self._avoided_marks: dict[str, asyncio.TimerHandle] = {}
+        """The marks that are avoided for some time, each with the timer that ends that."""
         self._is_taking = False
         self._idle: dict[asyncio.Future[HeldJob | None], None] = {}
         """The other idle tasks, while one `_is_taking`."""
@@ -59,17 +63,17 @@ class JobFetcher:
         self._avoid(SUSPECT, min(lease_s, _PROBATION_S))
 
     def close(self) -> None:
-        for timer in self._pauses.values():
+        for timer in self._avoided_marks.values():
             timer.cancel()
 
     @property
     def avoided(self) -> tuple[str, ...]:
-        return tuple(sorted(self._pauses if self._suspect is None else {*self._pauses, SUSPECT}))
+        return tuple(sorted(self._avoided_marks if self._suspect is None else {*self._avoided_marks, SUSPECT}))
 
     async def next(self) -> HeldJob | None:
-        """Return None if this try has brought no job. If the call is cancelled, it takes none."""
+        """Lease the next job; None if this try has brought none. If the call is cancelled, it takes none."""
         if self._is_taking:
-            return await self._be_served()
+            return await self._wait_for_handoff()
         self._is_taking = True
         try:
             if not await self._wait():
@@ -80,14 +84,14 @@ class JobFetcher:
                 if job.terms is not None and job.terms.is_suspect:
                     self._suspect = job
             for job in jobs[1:]:
-                if not self._serve(job):
+                if not self._hand_off(job):
                     self._give_back(job)
             return jobs[0] if jobs else None
         finally:
             self._is_taking = False
-            self._serve(None)
+            self._hand_off(None)
 
-    async def _be_served(self) -> HeldJob | None:
+    async def _wait_for_handoff(self) -> HeldJob | None:
         served: asyncio.Future[HeldJob | None] = self._loop.create_future()
         self._idle[served] = None
         try:
@@ -97,8 +101,8 @@ class JobFetcher:
                 self._give_back(job)
             raise
 
-    def _serve(self, job: HeldJob | None) -> bool:
-        """Return whether a task was idle. Without a job, that one takes the next jobs."""
+    def _hand_off(self, job: HeldJob | None) -> bool:
+        """Pass a job to an idle task, and return whether there was one. With None, that task takes the next jobs."""
         while self._idle:
             if not (served := self._idle.popitem()[0]).done():
                 served.set_result(job)
@@ -116,12 +120,12 @@ class JobFetcher:
             self._waiting.end()
 
     async def _wait(self) -> bool:
-        """Return False if what to wait for has changed."""
+        """Wait until a job may be ready. Return False if the avoided marks have changed meanwhile."""
         if self._backlog > _BATCH_MAX:  # a turn would cost a client a round trip
             return True
         async with self._waiting:
             if avoided := self.avoided:
-                with contextlib.suppress(ConfigError):  # the host runs a former release
+                with contextlib.suppress(ConfigError):  # the host runs an earlier release
                     await self._queue._wait_for_turn("_has_ready_without", None, avoided)
                     return True
             await self._queue._wait_for_turn("_has_ready", None)
@@ -130,11 +134,11 @@ class JobFetcher:
 
     def _avoid(self, mark: str, seconds: float) -> None:
         def end() -> None:
-            del self._pauses[mark]
+            del self._avoided_marks[mark]
             self._waiting.end()
 
-        if mark not in self._pauses:
-            self._pauses[mark] = self._loop.call_later(seconds, end)
+        if mark not in self._avoided_marks:
+            self._avoided_marks[mark] = self._loop.call_later(seconds, end)
 
     async def _take(self) -> list[HeldJob]:
         count = min(1 + len(self._idle), _BATCH_MAX)
@@ -145,27 +149,31 @@ class JobFetcher:
                 return await self._take_registered(self.avoided, count, type_id.number)
             except ConfigError:  # the queue has got a class of the application
                 self._is_registered = False
-        takes = [self._take_as_get_does() for _ in range(min(count, backlog or 1))]
+        takes = [self._take_unregistered() for _ in range(min(count, backlog or 1))]
         outcomes = await asyncio.gather(*takes, return_exceptions=True)
-        if not (jobs := [it for it in outcomes if isinstance(it, HeldJob)]) and isinstance(outcomes[0], BaseException):
+        if not (jobs := [outcome for outcome in outcomes if isinstance(outcome, HeldJob)]) and isinstance(
+            outcomes[0], BaseException
+        ):
             raise outcomes[0]
         return jobs
 
     async def _take_registered(self, avoided: tuple[str, ...], count: int, type_number: int) -> list[HeldJob]:
-        queue, first, asked_at = self._queue, new_lease(), runtime.steady()
+        queue = self._queue
+        first = new_lease()
+        asked_at = runtime.steady()
         try:
             items, terms, self._backlog = await queue._take_without(avoided, first, count, self.lease_s, timeout=None)
         except UnreadableValueError as error:
             items, terms, self._backlog = error.rest
-            self._note_unreadable(error)
+            self._log_unreadable(error)
             self._avoid(str(type_number), _REREAD_S)
             await self._refuse([*error.values], type_number)
         except AppliedWithoutResultError:
             await self._refuse([*range(first, first + count)], None)
             return []
         return [
-            HeldJob(queue, Job(it, at), terms[at], asked_at, self._finishing, is_registered=True)
-            for at, it in items.items()
+            HeldJob(queue, Job(item, lease), terms[lease], asked_at, self._completions, is_registered=True)
+            for lease, item in items.items()
         ]
 
     async def _refuse(self, leases: list[int], type_number: int | None) -> None:
@@ -173,12 +181,14 @@ class JobFetcher:
             with contextlib.suppress(AppliedWithoutResultError):
                 await self._queue._refuse_leases(leases[at : at + _REFUSED_MAX], type_number, timeout=None)
 
-    async def _take_as_get_does(self) -> HeldJob | None:
-        queue, asked_at = self._queue, runtime.steady()
+    async def _take_unregistered(self) -> HeldJob | None:
+        """Lease one job with `take`, as `Queue.get` does, from a queue that is not known to be in the registry."""
+        queue = self._queue
+        asked_at = runtime.steady()
         try:
             taken = await queue._take(self.lease_s, None)
         except UnreadableValueError as error:
-            self._note_unreadable(error)
+            self._log_unreadable(error)
             return None
         if not taken:
             return None
@@ -186,16 +196,16 @@ class JobFetcher:
             terms, self._backlog, self._is_registered = await queue._describe_lease(
                 taken[0].lease, stale=True, timeout=None
             )
-        except ConfigError:  # the host runs a former release: guess that more jobs follow
+        except ConfigError:  # the host runs an earlier release: guess that more jobs follow
             self._backlog = min(self._backlog + 2, _BATCH_MAX)
-            return HeldJob(queue, taken[0], None, asked_at, self._finishing, is_registered=False)
+            return HeldJob(queue, taken[0], None, asked_at, self._completions, is_registered=False)
         return (
             None
             if terms is None
-            else HeldJob(queue, taken[0], terms, asked_at, self._finishing, is_registered=self._is_registered)
+            else HeldJob(queue, taken[0], terms, asked_at, self._completions, is_registered=self._is_registered)
         )
 
-    def _note_unreadable(self, error: UnreadableValueError) -> None:
+    def _log_unreadable(self, error: UnreadableValueError) -> None:
         if error.field not in self._unreadable:
             self._unreadable.add(error.field)
             what = f"the queue {self._queue._name!r}"

@@ -1,4 +1,4 @@
-"""What `Queue.result` does."""
+"""Implements `Queue.result`: waits for a job to end, and decodes its result or explains why it has none."""
 
 from __future__ import annotations
 
@@ -17,15 +17,16 @@ _Query: TypeAlias = QueryCall[[str], _Ending]
 
 
 async def wait_for_result(
-    queue: str, query: _Query, former_query: _Query, id: str, kind: Any, seconds: float | None
+    queue: str, query: _Query, legacy_query: _Query, id: str, kind: Any, seconds: float | None
 ) -> Any:
-    read, what = result_decoder(kind), f"the job {safe_repr(id)} of {queue!r}"
+    read = result_decoder(kind)
+    what = f"the job {safe_repr(id)} of {queue!r}"
     ending = None
     async with Limit(seconds or None):
         try:
             ending = await _ending(query, id, waits=seconds != 0)
-        except ConfigError:  # the host runs a former release
-            ending = await _ending(former_query, id, waits=seconds != 0)
+        except ConfigError:  # the host runs an earlier release
+            ending = await _ending(legacy_query, id, waits=seconds != 0)
     if ending is None:
         raise ReadTimeoutError(
             f"{what} did not finish within {seconds:.3g} s, as far as is known here; the job is not cancelled"
@@ -40,7 +41,11 @@ async def wait_for_result(
 
 
 async def _ending(query: _Query, id: str, *, waits: bool) -> _Ending:
-    """A wait reads a copy that may lag, and lack the job or its retry. So the leader confirms that it has no result."""
+    """Return a job's status and result once it has ended; without `waits`, None if it has not.
+
+    A wait reads a replica that may lag, and lack the job or its retry. So a linearizable read confirms that there is no
+    result.
+    """
     if not waits:
         return await query(id)
     while (ending := await query(id, timeout=None)) is None:

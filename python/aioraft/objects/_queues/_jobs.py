@@ -1,4 +1,4 @@
-"""What a `Queue` tells about its jobs."""
+"""The types in which a `Queue` reports its jobs."""
 
 from __future__ import annotations
 

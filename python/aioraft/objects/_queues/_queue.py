@@ -63,14 +63,17 @@ def _may_record_error(queue: Queue[Any], lease: int, *_: object) -> bool:
 
 
 def _bytes_of_job(queue: Queue[Any], lease: int) -> int:
-    """Without the rows of its lease, which may have been granted beyond the limit."""
+    """Return the memory that the end of a leased job frees.
+
+    The rows of its lease do not count, because that may have been granted beyond the memory limit.
+    """
     if (number := queue._leases.get(lease)) is None:
         return 0
     has_ready_row = queue._items._encoded is not None and not queue._record_of_job(number).keep_s
     return len(queue._items._find(number) or b"") + (1 + has_ready_row) * ROW_BYTES
 
 
-def _is_repeat(queue: Queue[Any], _item: object, id: str | None, *_: object) -> bool:
+def _is_duplicate(queue: Queue[Any], _item: object, id: str | None, *_: object) -> bool:
     return id in queue._job_numbers
 
 
@@ -131,7 +134,7 @@ class Queue(QueueState[V]):
 
     @command
     @gated
-    @grows(8, unless=_is_repeat)
+    @grows(8, unless=_is_duplicate)
     @fills("id", _new_id, is_result=True)
     @fills("context", trace_context)
     def submit(
@@ -173,7 +176,7 @@ class Queue(QueueState[V]):
     def _put_exported(
         self, item: V, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
     ) -> None:
-        """Add an item that has had `attempts` already, or was set aside: for `aioraft import`."""
+        """Add an item that has had `attempts` already, or was dead-lettered: for `aioraft import`."""
         self._import_job(item, priority, delay, attempts, NO_RECORD, has_failed=failed)
 
     @command
@@ -182,7 +185,7 @@ class Queue(QueueState[V]):
     def _submit_exported(
         self, item: V, job: ExportedJob, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
     ) -> None:
-        """The same for a job with a record."""
+        """Add a job that has a `JobRecord`: for `aioraft import`."""
         record = JobRecord(job.id, job.keep, "", job.ordering_key, error=job.error)
         if job.id or job.keep or job.ordering_key is not None:
             _check_job(record, delay)
@@ -277,7 +280,7 @@ class Queue(QueueState[V]):
     @since_level(5)
     @grows(3, unless=_has_few_leases)
     def _take_as(self, number: int, lease: float = 30.0) -> Job[V] | None:
-        """As `take`, for a transaction, which chooses the number of the lease."""
+        """Lease the next item under `number`, for a transaction, which cannot know the index of its entry."""
         if number in self._ends:
             raise ValueError("the number that was drawn for the lease is in use: repeat the transaction")
         self._is_counting = True
@@ -425,11 +428,14 @@ class Queue(QueueState[V]):
         A page has up to `limit` jobs, and about 1 MiB. For the next page, pass the `position` of the last job as
         `after`.
         """
-        page, room_bytes = list[FailedJob[V]](), _PAGE_BYTES
+        page = list[FailedJob[V]]()
+        budget_bytes = _PAGE_BYTES
         for number in self._failed._sorted_keys("", after, min(limit, _PAGE_BYTES // ROW_BYTES + 1)):
             id, _state, attempts, error, failed_at = self._status_of_job(number)
             page.append(FailedJob(id, self._failed[number][1], attempts, error, failed_at, number))
-            if (room_bytes := room_bytes - len(self._failed._find(number) or b"") - len(error or "") - ROW_BYTES) <= 0:
+            if (
+                budget_bytes := budget_bytes - len(self._failed._find(number) or b"") - len(error or "") - ROW_BYTES
+            ) <= 0:
                 break
         return page
 
@@ -457,11 +463,12 @@ class Queue(QueueState[V]):
 
     @query
     def _ending_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
-        """As `_outcome_of_job`, for callers of former releases."""
+        """Return a job's status and its result without schemas, for callers of earlier releases."""
         return self._show_ending(id, bare)
 
     @query
     def _outcome_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
+        """Return a job's status, and its result with the schemas that it needs. None until the job has ended."""
         return self._show_ending(
             id, lambda kept: parcel_of(kept, lambda schema_id: self._result_shapes.get(schema_id.hex()))
         )
@@ -474,13 +481,16 @@ class Queue(QueueState[V]):
 
     @query
     def _has_result_shape(self, shape_id: bytes, **_: Unpack[Reads]) -> bool | None:
-        """Return None while results must be bare: a former release may have to serve them."""
+        """Whether the queue stores this result schema. "Shape" is the stored name for a schema.
+
+        Returns None while results must have no schemas: an earlier release may have to serve them.
+        """
         return shape_id.hex() in self._result_shapes if self._home._is_gate_open else None
 
     @command
     @since_level(GATE_LEVEL)
     def _add_result_shape(self, shape: bytes) -> None:
-        """It is taken at the memory limit too: there is one for each class that handlers return."""
+        """Store a result schema. This is accepted at the memory limit too: there is only one for each result class."""
         self._result_shapes.setdefault(shape[:SCHEMA_ID_BYTES].hex(), shape)
 
     # For consumers: see `QueueCalls`
@@ -493,13 +503,15 @@ class Queue(QueueState[V]):
         """Lease up to `count` jobs, under the numbers from `first` on. Also return how many more are ready."""
         if not self._is_counting:
             self._is_counting = True
-        items, terms, room_bytes = dict[int, V](), dict[int, Terms](), _BATCH_BYTES
+        items = dict[int, V]()
+        terms = dict[int, Terms]()
+        budget_bytes = _BATCH_BYTES
         for lease in range(first, first + count):
-            if room_bytes < 0 or self._ends._rows.has(lease) or not self._count_ready(avoided):
+            if budget_bytes < 0 or self._ends._rows.has(lease) or not self._count_ready(avoided):
                 break
             number = self._lease_first_ready(lease, seconds, avoided)
             items[lease], terms[lease] = self._items[number][1], self._terms_of_job(number)
-            room_bytes -= len(self._items._find(number) or b"")
+            budget_bytes -= len(self._items._find(number) or b"")
             if terms[lease].is_suspect:
                 avoided = *avoided, SUSPECT
         self._note_taken(len(items), avoided)
@@ -507,13 +519,14 @@ class Queue(QueueState[V]):
 
     @command
     def _finish_leases(self, results: dict[int, bytes | None], **_: Unpack[Writes]) -> None:
-        """The results are shorter than the rows that go."""
+        """Complete several jobs. This needs no memory: the results are shorter than the rows that it removes."""
         for lease, result in results.items():
             self._complete_lease(lease, result)
 
     @command
     @grows(unless=_has_short_result, ends=_bytes_of_job)
     def _finish_lease(self, lease: int, result: bytes | None, must_hold: bool = False) -> None:
+        """Complete one job with its result. With `must_hold`, raise if it was cancelled or its lease has ended."""
         if must_hold and (lease not in self._leases or lease in self._jobs_cancelled):
             raise LookupError("the job was cancelled, or its lease has ended")
         self._complete_lease(lease, result)
@@ -522,7 +535,7 @@ class Queue(QueueState[V]):
     @gated
     @grows(4, unless=_may_record_error)
     def _fail_lease(self, lease: int, error: str, delay: float, **_: Unpack[Writes]) -> bool:
-        """Return whether the job was set aside."""
+        """End a lease as a failed attempt, and retry after `delay`. Return whether the job was dead-lettered."""
         check_positive(delay)
         return (job := self._close_lease(lease)) is not None and self._came_back(*job, delay, error, RETRIED)
 
@@ -530,7 +543,7 @@ class Queue(QueueState[V]):
     @since_level(GATE_LEVEL)
     @grows(4, unless=_may_record_error)
     def _postpone_lease(self, lease: int, error: str, delay: float, **_: Unpack[Writes]) -> None:
-        """As `_fail_lease`, but it uses no attempt. Call it only if `_count_refusals` has a number."""
+        """Retry a job after `delay`, without using an attempt. Call it only if `_count_refusals` has a number."""
         check_positive(delay)
         if (job := self._close_lease(lease)) is not None:
             number, record = job
@@ -538,6 +551,7 @@ class Queue(QueueState[V]):
 
     @query
     def _count_refusals(self, lease: int, **_: Unpack[Reads]) -> int | None:
+        """Return the `JobRecord.refusals` of a leased job; None if this queue cannot count them."""
         can_count = self._home._is_gate_open and self._items._encoded is not None
         return self._record_of_job(self._leases.get(lease, 0)).refusals if can_count else None
 
@@ -554,7 +568,7 @@ class Queue(QueueState[V]):
 
     @query
     def _describe_lease(self, lease: int, **_: Unpack[Reads]) -> tuple[Terms | None, int, bool]:
-        """Also return how many jobs are ready, and whether the queue is in the registry."""
+        """Return the terms of a lease, how many jobs are ready, and whether the queue is in the registry."""
         terms = self._terms_of_job(self._leases[lease]) if lease in self._leases else None
         return terms, len(self._ready), self._items._encoded is not None
 
@@ -564,7 +578,7 @@ class Queue(QueueState[V]):
 
     @query
     def _count_leases(self) -> tuple[int, int]:
-        """Consumers of format 6 ask this. The answer keeps them from waiting for others."""
+        """Return zeros to the consumers of format 6 that call this. The answer keeps them from waiting for others."""
         return 0, 0
 
     # Waiting
@@ -584,7 +598,10 @@ class Queue(QueueState[V]):
     # These run on the caller, as do `get`, `consume`, `result` and `wait_for_room`
 
     def _wait_for_turn(self, condition: str, seconds: float | None, *args: tuple[str, ...]) -> Awaitable[None]:
-        """Wait until the query `condition` returns true, and it is this caller's turn. `seconds`: see `Wakeups.wait`."""
+        """Wait until the query `condition` returns true, and it is this caller's turn.
+
+        `seconds`: see `Wakeups.wait`.
+        """
 
         async def wait(queue: Queue[V]) -> None:
             query = queue._schema().queries[condition]
@@ -625,8 +642,8 @@ class Queue(QueueState[V]):
             self._return_later(taking)
             raise
         except Exception as error:
-            for turns in () if isinstance(error, UnreadableValueError) else current(self)._consumers.values():
-                turns.pass_on()  # the item is still there: wake another consumer for it
+            for wakeups in () if isinstance(error, UnreadableValueError) else current(self)._consumers.values():
+                wakeups.pass_on()  # the item is still there: wake another consumer for it
             raise
 
     def _return_later(self, taking: Awaitable[Sequence[Leased]]) -> None:

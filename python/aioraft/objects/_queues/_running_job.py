@@ -23,13 +23,13 @@ from .._log._object_log import ObjectLog
 from .._wire._transactions import RESULT_BYTES_MAX
 from ._calls import QueueCalls
 from ._jobs import Job, Terms
-from ._state import log_set_aside
+from ._state import log_dead_letter
 
 _ERROR_BYTES_MAX: Final = 500
-"""It fits into an entry, whatever `Config.max_entry_bytes` is."""
+"""An error text of this size fits into an entry, whatever `Config.max_entry_bytes` is."""
 
 _UNCOUNTED_DELAY_S: Final = 2.0
-"""Where a queue cannot count refusals, their pauses do not grow."""
+"""Where a queue cannot count refusals, their backoff does not grow."""
 
 SHORT_RESULT_BYTES: Final = 72
 """Such a result takes less memory than the end of its job frees."""
@@ -44,7 +44,7 @@ def log_of(queue: QueueCalls) -> ObjectLog:
     return log
 
 
-class Finishing:
+class CompletionBatcher:
     """Sends the results of one consumer. The jobs that succeed in one turn of the event loop end by one entry, which
     the first of their tasks sends.
     """
@@ -57,19 +57,20 @@ class Finishing:
         self._open: tuple[dict[int, bytes | None], asyncio.Event] | None = None
 
     async def encode(self, result: object, send: Send) -> bytes | None:
-        """Return None if it cannot be kept. Sends the shapes that the queue lacks."""
+        """Encode a job's result, and send the schemas that the queue lacks. Return None if it cannot be kept."""
         try:
             data, schemas = encode_typed(result)
         except Exception:  # a result may be any object
             return None
-        room_bytes = self._entry_bytes // 2
-        if len(data) > (most := min(RESULT_BYTES_MAX, room_bytes)) and len(bare(data)) > most:  # shape ids do not count
+        budget_bytes = self._entry_bytes // 2
+        if len(data) > (most := min(RESULT_BYTES_MAX, budget_bytes)) and len(bare(data)) > most:  # without schema IDs
             return None
         unseen = sorted(schemas - self._stored)
-        fits = len(data) + sum(map(len, unseen)) <= 3 * room_bytes // 2
+        fits = len(data) + sum(map(len, unseen)) <= 3 * budget_bytes // 2
         return data if fits and await self._store(unseen, send) else bare(data)
 
     async def _store(self, schemas: list[PackedSchema], send: Send) -> bool:
+        """Have the queue store these result schemas. Return False if it cannot store any yet."""
         try:
             for schema in schemas:
                 is_stored = await self._queue._has_result_shape(schema[:SCHEMA_ID_BYTES], stale=True, timeout=None)
@@ -79,12 +80,12 @@ class Finishing:
                     self._stored.add(schema)
                 else:
                     await send(self._queue._add_result_shape, schema)
-        except ConfigError:  # the host runs a former release
+        except ConfigError:  # the host runs an earlier release
             return False
         return True
 
     async def add(self, lease: int, result: bytes | None) -> bool:
-        """Return False if the job may not have ended."""
+        """Complete a job as part of a batch. Return False if the job may not have ended."""
         if self._open is not None and len(self._open[0]) < self._count_max:
             unconfirmed, is_over = self._open
             unconfirmed[lease] = result
@@ -103,7 +104,10 @@ class Finishing:
 
 
 class HeldJob:
-    """Its calls have no deadline. Those of the registry raise `ConfigError` if the queue has just left it."""
+    """A job that this process has leased.
+
+    Its calls have no deadline. Those that need the registry raise `ConfigError` if the queue has just left it.
+    """
 
     def __init__(
         self,
@@ -111,23 +115,23 @@ class HeldJob:
         job: Job[Any],
         terms: Terms | None,
         asked_at: float,
-        finishing: Finishing,
+        completions: CompletionBatcher,
         *,
         is_registered: bool,
     ) -> None:
         self.queue = queue
         self.item, self.lease = job
-        self._finishing = finishing
+        self._completions = completions
         self.terms = terms
-        """None at a host of a former release."""
+        """None at a host of an earlier release."""
         self.asked_at = asked_at
-        """By `steady`. The lease has not begun before."""
+        """When the lease was requested, by `runtime.steady`. It cannot have begun earlier."""
         self.is_registered = is_registered
         self.is_cancelled = self.is_lost = self.is_finished = False
         self.call: HandlerCall | None = None
         """Set while its handler runs."""
         self.is_wanted_back = self.has_asked_to_end = False
-        """For a handler on a thread, as those of a `Claim`."""
+        """Whether a handler on a thread should stop, and whether it has seen that. A `Claim` has the same flags."""
 
     def __str__(self) -> str:
         return "a job" if self.terms is None else f"the job {self.terms.id!r}"
@@ -137,25 +141,25 @@ class HeldJob:
             self.call.interrupt(reason)
 
     async def encode_result(self, result: object, send: Send) -> bytes | None:
-        """Return None for a result that is not kept. The job is done all the same."""
+        """Encode the handler's result; None if it is not kept. The job is done all the same."""
         if self.terms is None or not self.terms.keeps_result:
             return None
-        return NIL if result is None else await self._finishing.encode(result, send)
+        return NIL if result is None else await self._completions.encode(result, send)
 
     def give_back_later(self) -> None:
-        """It uses no attempt. The caller may be cancelled meanwhile."""
+        """Requeue the job in the background, without using an attempt. The caller may be cancelled meanwhile."""
         taken: asyncio.Future[list[HeldJob]] = asyncio.get_running_loop().create_future()
         taken.set_result([self])
         self.queue._return_later(taken)
 
     async def finish(self, result: object) -> None:
-        """Repeat the call until it has an answer, so that the job does not run again."""
-        has_room = True
+        """Complete the job. Retry until the queue answers, so that the job does not run again."""
+        has_capacity = True
         for failures in itertools.count(1):
             try:
-                data = await self.encode_result(result, _send_alone) if has_room else None
+                data = await self.encode_result(result, _send_alone) if has_capacity else None
                 if self.is_registered:
-                    if len(data or b"") <= SHORT_RESULT_BYTES and await self._finishing.add(self.lease, data):
+                    if len(data or b"") <= SHORT_RESULT_BYTES and await self._completions.add(self.lease, data):
                         return
                     with contextlib.suppress(ConfigError):
                         await self.queue._finish_lease(self.lease, data, timeout=None)
@@ -164,18 +168,22 @@ class HeldJob:
             except RaftError as error:
                 if not is_passing(error):
                     raise
-                has_room &= not isinstance(error, MemoryLimitError | ProposalTooLargeError)
+                has_capacity &= not isinstance(error, MemoryLimitError | ProposalTooLargeError)
                 await asyncio.sleep(retry_delay_s(failures))
             else:
                 return
 
     async def fail(self, error: BaseException, delay_s: Callable[[int], float]) -> bool:
-        """`delay_s` gets the number of this attempt. Return False if there is no memory for the error."""
-        queue, terms = self.queue, self.terms
+        """End the lease as a failed attempt.
+
+        `delay_s` gets the number of this attempt. Return False if there is no memory for the error.
+        """
+        queue = self.queue
+        terms = self.terms
         if self.is_registered and terms is not None:
             try:
                 if await queue._fail_lease(self.lease, text := _describe(error), delay_s(terms.attempt), timeout=None):
-                    log_set_aside(queue._name, terms.id, terms.attempt, text)
+                    log_dead_letter(queue._name, terms.id, terms.attempt, text)
             except MemoryLimitError:
                 return False
             except ConfigError:
@@ -187,7 +195,7 @@ class HeldJob:
         return True
 
     async def postpone(self, error: BaseException, delay_s: Callable[[int], float]) -> None:
-        """As `fail`, but it uses no attempt. `delay_s` gets the number of this refusal."""
+        """Retry the job later, without using an attempt. `delay_s` gets the number of this refusal."""
         queue = self.queue
         with contextlib.suppress(ConfigError, MemoryLimitError):
             if (earlier := await queue._count_refusals(self.lease, stale=True, timeout=None)) is not None:
@@ -195,10 +203,10 @@ class HeldJob:
                 return
         await queue.give_back(self.lease, max(delay_s(1), _UNCOUNTED_DELAY_S), counts=False, timeout=None)
 
-    async def lacked_room(self, error: BaseException) -> bool:
-        """Whether its handler was refused room that others can make (rule J4).
+    async def lacked_capacity(self, error: BaseException) -> bool:
+        """Whether its handler has failed for lack of memory or queue capacity that others can free (rule J4).
 
-        Its own queue may be full of such jobs. If that has room, the error may be from another cluster.
+        Its own queue may be full of such jobs. If that has capacity, the error may be from another cluster.
         """
         group = log_of(self.queue).id.group
         if _is_lack_of_room(error, group, self.queue._name):
@@ -207,6 +215,7 @@ class HeldJob:
 
 
 def _is_lack_of_room(error: BaseException, group: int, queue_name: str | None) -> bool:
+    """Whether the causes of an error show a memory limit that can pass, or a full queue other than `queue_name`."""
     seen: set[int] = set()
     cause: BaseException | None = error
     while cause is not None and id(cause) not in seen:
@@ -219,7 +228,7 @@ def _is_lack_of_room(error: BaseException, group: int, queue_name: str | None) -
             return True
         if isinstance(cause, BaseExceptionGroup):
             parts = cast("BaseExceptionGroup[BaseException]", cause).exceptions
-            return all(id(it) not in seen and _is_lack_of_room(it, group, queue_name) for it in parts)
+            return all(id(part) not in seen and _is_lack_of_room(part, group, queue_name) for part in parts)
         cause = cause.__cause__
     return False
 
@@ -248,7 +257,8 @@ class RunningJob:
     """The job that a handler is running: see `current_job`."""
 
     def __init__(self, job: HeldJob, terms: Terms) -> None:
-        self._job, self._terms = job, terms
+        self._job = job
+        self._terms = terms
 
     @property
     def id(self) -> str:

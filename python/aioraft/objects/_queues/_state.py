@@ -7,7 +7,7 @@
 A job has a *number*, which is usually the index of its entry. It is *in line* behind earlier jobs with its ordering key
 (rule J2). An attempt that goes wrong leaves a *mark* on it, and each consumer names the marks that it avoids (rule J3).
 
-Outside of the registry, a member may run a former release. The tables whose names begin with `_job` stay empty there,
+Outside of the registry, a member may run an earlier release. The tables whose names begin with `_job` stay empty there,
 except for `_job_salts`. That one, `_job_turns` and `_jobs_held_at` are used from the command gate on (rule R2).
 """
 
@@ -46,24 +46,27 @@ _log: Final = logging.getLogger("aioraft.tasks")
 
 
 class JobRecord(NamedTuple):
-    """A job from `put` gets one only when something goes wrong."""
+    """What a queue stores about a job besides its item.
+
+    A job from `put` gets a record only when something goes wrong.
+    """
 
     id: str = ""
     keep_s: float = 0.0
     context: str = ""
     ordering_key: str | None = None
     place: int = 0
-    """In the line of that key."""
+    """Its position among the jobs with that ordering key."""
     marks: tuple[str, ...] = ()
     losses: int = 0
     """How many of its leases have run out."""
     refusals: int = 0
-    """How often a consumer could not read it, or its handler has lacked room."""
+    """How often a consumer could not read it, or its handler has lacked capacity."""
     error: str | None = None
     ending: Literal["done", "failed", "cancelled"] | None = None
     ended_at: float | None = None
     attempts: int = 0
-    """Set at its end."""
+    """The number of attempts, set when the job ends."""
     result: bytes | None = None
 
 
@@ -92,7 +95,7 @@ def key_of_job(id: str) -> str:
     return f"{UNNAMED}{number}" if number else id
 
 
-def log_set_aside(queue: str, job: str, attempts: int, error: str | None) -> None:
+def log_dead_letter(queue: str, job: str, attempts: int, error: str | None) -> None:
     fields = {"aioraft": {"task": f"the queue {queue!r}"}}
     _log.error(
         "the job %r in the queue %r was dead-lettered after %d attempts: %r", job, queue, attempts, error, extra=fields
@@ -100,14 +103,18 @@ def log_set_aside(queue: str, job: str, attempts: int, error: str | None) -> Non
 
 
 def _line_of(record: JobRecord) -> str:
+    """Return the prefix in `_job_lines` of all jobs with this record's ordering key."""
     return f"{len(record.ordering_key or '')}:{record.ordering_key}"
 
 
 def _place_in_line(record: JobRecord) -> str:
+    """Return a job's key in `_job_lines`."""
     return f"{_line_of(record)}{record.place:016x}"
 
 
 class QueueState(Collection[V]):
+    """The replicated state of a `Queue`, and the state transitions that its commands are made of."""
+
     _value_tables: ClassVar[tuple[str, ...]] = ("_items", "_failed")
     _job_tables: ClassVar[tuple[str, ...]] = (
         "_job_records",
@@ -132,7 +139,7 @@ class QueueState(Collection[V]):
     _returns: Table[int, int]
     """How many attempts at an item have failed, if any have."""
     _failed: Table[int, tuple[int, V]]
-    """Items set aside after too many attempts."""
+    """Items dead-lettered after too many attempts."""
     _maxsize: int
     _attempts_max: int
     _is_counting: bool = False
@@ -142,11 +149,14 @@ class QueueState(Collection[V]):
     """The highest number of an item that is not the index of its entry: a transaction can put several items. From then
     on, a delayed item has its negated number in `_ends`, because a lease may have the same number."""
     _job_records: Table[int, JobRecord]
-    """That of a job which is done or cancelled stays until the time under its negated number in `_ends`."""
+    """The records by job number.
+
+    That of a job which is done or cancelled stays until the time under its negated number in `_ends`.
+    """
     _result_shapes: Table[str, bytes]
-    """By their ids. `clear` leaves them, because consumers remember which are here."""
+    """The schemas of results, by their IDs. `clear` leaves them, because consumers remember which are here."""
     _job_numbers: Table[str, int]
-    """By id. A job's end writes its row again, which wakes the waits for that key."""
+    """The job numbers by ID. A job's end writes its row again, which wakes the waits for that key."""
     _job_lines: Table[str, int]
     """The jobs with an ordering key, sorted by that and their place. Only the first of each line is ready or leased."""
     _jobs_marked: Table[str, int]
@@ -156,23 +166,24 @@ class QueueState(Collection[V]):
     _jobs_cancelled: Table[int, None]
     """The leases of cancelled jobs. They last until their handlers have ended."""
     _jobs_held_at: Table[int, float]
-    """The same as `_jobs_ready_at` for the jobs that had to wait in line, until they are leased."""
+    """The wall time at which each job began to wait in line, until it is leased."""
     _job_turns: Table[int, int]
     """The highest number that a job could have when this one's retry became due. It comes after these."""
     _job_salts: Table[int, str]
     """The end of the ids from this number on. Numbers alone recur in other queues, and after `clear` or a restore."""
     _jobs_done: Local[int] = 0
-    """At this replica. Only its changes mean anything."""
+    """How many jobs this replica has seen completed. Only its changes mean anything."""
     _ready: Local[ReadyItems]
     _restored_ready: Local[ReadyItems | None] = None
-    """Those of a snapshot, from `_prepare_load` until `load`."""
+    """The ready items of a snapshot, from `_prepare_load` until `load`."""
     _deadlines: Local[Deadlines[int]]
     _consumers: Local[dict[tuple[str, ...], Wakeups]]
-    """By the marks that they avoid."""
+    """The waiting consumers, by the marks that they avoid."""
     _producers: Local[Wakeups]
 
     def __init__(self, *, maxsize: int = 0, attempts: int = 0) -> None:
-        self._maxsize, self._attempts_max = maxsize, attempts
+        self._maxsize = maxsize
+        self._attempts_max = attempts
         self._ready = ReadyItems()
         self._deadlines = Deadlines(self, self._ends)
         self._producers = Wakeups(self, self._count_room)
@@ -183,6 +194,7 @@ class QueueState(Collection[V]):
         return self._job_records[number] if self._job_records._rows.has(number) else NO_RECORD
 
     def _is_job_recorded(self, record: JobRecord) -> bool:
+        """Whether the `_job` tables may be written for a job: it has a record, or the queue is in the registry."""
         return record is not NO_RECORD or self._items._encoded is not None
 
     def _number_of_job(self, id: str) -> int | None:
@@ -237,11 +249,14 @@ class QueueState(Collection[V]):
         return self._job_lines._sorted_keys(_line_of(record), limit=1) != [_place_in_line(record)]
 
     def _turn_of_job(self, number: int) -> tuple[int, ...]:
-        """Ready jobs of one priority are leased in this order."""
+        """Return the sort key by which ready jobs of one priority are leased."""
         return (self._job_turns[number], number) if self._job_turns._rows.has(number) else (number,)
 
     def _place_among_marked(self, record: JobRecord, priority: int, number: int) -> str:
-        """A job that no build can read falls behind, so that consumers try the others again."""
+        """Return a job's key in `_jobs_marked`.
+
+        A job that no build can read falls behind, so that consumers try the others again.
+        """
         unread = 0 if {*record.marks} <= {RETRIED, SUSPECT} else record.refusals
         turn = "".join(f"{it:016x}" for it in self._turn_of_job(number))
         return f"{','.join(record.marks)} {unread:08x}{2**64 - priority:017x}{turn}"
@@ -261,9 +276,11 @@ class QueueState(Collection[V]):
         return len(self._ready) + sum(marked.count(prefix) for prefix, _ in self._first_marked(avoided))
 
     def _count_room(self) -> float:
+        """Return how many more items fit into the queue."""
         return self._maxsize - len(self._items) if self._maxsize > 0 else math.inf
 
     def _turns_for(self, condition: str, avoided: tuple[str, ...] = ()) -> Wakeups:
+        """Return the `Wakeups` of the callers that wait for the query `condition`."""
         if condition == "_has_room":
             return self._producers
         if avoided not in self._consumers:
@@ -271,13 +288,14 @@ class QueueState(Collection[V]):
         return self._consumers[avoided]
 
     def _note_job_change(self, number: int, record: JobRecord | None = None) -> None:
-        """Whatever changes the status of a job calls this, for the transactions that have read it (rule X1)."""
-        if (tell := self._leases._record) is not None and self._home._is_gate_open:
-            tell("conflict", (record or self._record_of_job(number)).id or f"{UNNAMED}{number}", None)
+        """Record that a job's status has changed, so that transactions that have read it conflict (rule X1)."""
+        if (record_change := self._leases._record) is not None and self._home._is_gate_open:
+            record_change("conflict", (record or self._record_of_job(number)).id or f"{UNNAMED}{number}", None)
 
     # Until a job is leased
 
     def _use_room(self) -> None:
+        """Claim capacity for one more item. Raises OverflowError if the queue is full."""
         if 0 < self._maxsize <= len(self._items):
             self._producers.note_missed()
             which = f" of {self._name!r}" if self._home._is_gate_open else ""
@@ -290,6 +308,7 @@ class QueueState(Collection[V]):
             raise OverflowError(f"the queue is full at {self._maxsize} items, so {count} never fit: add fewer at once")
 
     def _new_number(self) -> int:
+        """Return the number for a new job: the index of its entry, unless that may be in use."""
         number = index = self.entry.index
         is_used = self._items._rows.has(index) or self._failed._rows.has(index) or self._job_records._rows.has(index)
         if index <= self._last_number or is_used:
@@ -301,6 +320,7 @@ class QueueState(Collection[V]):
         return number
 
     def _admit_job(self, number: int, item: V, priority: int, delay: float, record: JobRecord) -> None:
+        """Add a job to the queue, and delay it or offer it to consumers."""
         if delay:
             self._delay(number, delay)
         self._items[number] = (priority, item)
@@ -338,8 +358,8 @@ class QueueState(Collection[V]):
             self._ready.add(number, priority)
         if self._is_job_recorded(record):
             self._jobs_ready_at[number] = self.entry.wall_time or 0.0
-        for turns in self._consumers.values():
-            turns.wake()
+        for wakeups in self._consumers.values():
+            wakeups.wake()
 
     def _withdraw_job(self, number: int, record: JobRecord) -> None:
         """Undo `_offer` or `_delay`."""
@@ -377,11 +397,12 @@ class QueueState(Collection[V]):
         return number
 
     def _note_taken(self, count: int, avoided: tuple[str, ...]) -> None:
-        for others, turns in self._consumers.items():
+        """Report to the waiting consumers that a take has leased `count` jobs, which may be none."""
+        for others, wakeups in self._consumers.items():
             if count:
-                turns.note_used(count)
+                wakeups.note_used(count)
             elif others == avoided:
-                turns.note_missed()
+                wakeups.note_missed()
 
     def _pop_first_ready(self, avoided: Sequence[str]) -> int:
         places = {self._jobs_marked[place]: place for _, place in self._first_marked(avoided)}
@@ -393,7 +414,7 @@ class QueueState(Collection[V]):
                 self._ready.add(number, self._items[number][0])
         return first
 
-    # From then on
+    # After a job is leased
 
     def _close_lease(self, lease: int) -> tuple[int, JobRecord] | None:
         """Return the job of a lease, which the caller must move on. None if the lease or the job is over."""
@@ -417,7 +438,10 @@ class QueueState(Collection[V]):
         return True
 
     def _came_back(self, number: int, record: JobRecord, delay: float, error: str | None, mark: str = "") -> bool:
-        """Offer a job again after `delay` seconds, or set it aside and return True. An `error` counts as an attempt."""
+        """Offer a job again after `delay` seconds, or dead-letter it and return True.
+
+        An `error` counts as an attempt.
+        """
         returns = self._count_returns(number) + 1 if error is not None and self._is_counting else 0
         if (error or mark) and self._is_job_recorded(record):
             marks = tuple(sorted({*record.marks, mark} - {""}))
@@ -428,7 +452,7 @@ class QueueState(Collection[V]):
                 self._keep_job_record(number, self._as_ended(number, record, "failed", 1))
             self._remove(number, record)
             if mark != RETRIED and self._is_on_leader():  # otherwise `consume` logs it, beside the traceback
-                log_set_aside(self._name, self._id_of_job(number, record), returns, error)
+                log_dead_letter(self._name, self._id_of_job(number, record), returns, error)
             return True
         if delay:
             self._delay(number, delay)
@@ -439,7 +463,9 @@ class QueueState(Collection[V]):
         return False
 
     def _lose_job(self, number: int, record: JobRecord) -> None:
-        """Most leases that run out are those of a machine that has failed. So the first one does not make a job a
+        """Handle a job whose lease has expired.
+
+        Most leases that run out are those of a host that has failed. So the first one does not make a job a
         suspect, which runs slowly, unless the job has only one attempt left.
         """
         is_suspect = record.losses > 0 or self._count_returns(number) + 2 == self._attempts_max
@@ -473,6 +499,7 @@ class QueueState(Collection[V]):
         return record._replace(ending=ending, ended_at=self.entry.wall_time, attempts=attempts, result=result)
 
     def _retire_job(self, number: int, record: JobRecord) -> None:
+        """Remove a job that is done or cancelled, and keep its record for its `keep` period."""
         self._remove(number, record)
         if record.keep_s:
             self._keep_job_record(number, record)
@@ -495,8 +522,9 @@ class QueueState(Collection[V]):
                 self._offer(successor)
 
     def _readmit_job(self, number: int) -> None:
-        """A job that was set aside goes to the end of its line: a later one may be running."""
-        (priority, item), old = self._failed.pop(number), self._job_records.pop(number, NO_RECORD)
+        """Requeue a dead-lettered job. It goes to the end of its line: a later one may be running."""
+        priority, item = self._failed.pop(number)
+        old = self._job_records.pop(number, NO_RECORD)
         record = JobRecord(old.id, old.keep_s, old.context, old.ordering_key) if old.id else NO_RECORD
         self._admit_job(number, item, priority, 0.0, record)
 
@@ -545,5 +573,5 @@ class QueueState(Collection[V]):
         if self._restored_ready is not None:
             self._ready, self._restored_ready = self._restored_ready, None
         self._deadlines.restart()
-        for turns in (*self._consumers.values(), self._producers):
-            turns.wake()
+        for wakeups in (*self._consumers.values(), self._producers):
+            wakeups.wake()

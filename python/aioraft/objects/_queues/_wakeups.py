@@ -1,4 +1,4 @@
-"""`Wakeups`: wakes one waiter for each item or free place of a queue, and another if that one does not come."""
+"""`Wakeups`: wakes one waiter for each item or free slot of a queue, and another if that one does not use it."""
 
 from __future__ import annotations
 
@@ -66,14 +66,17 @@ class Wakeups:
                 return
 
     def wake(self) -> None:
-        """There may be more units. The turns are given after the current entries, which may use them."""
+        """Report that there may be more units. The turns are given after the current entries, which may use them."""
         if self._waiters.waiting and self._left_to_others is None:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer = asyncio.get_running_loop().call_soon(self._give_turns)
 
     def note_used(self, count: int = 1) -> None:
-        """A command has used units. If it has used the turns of others too, their misses are no collisions."""
+        """Record that a command has used units.
+
+        If it has used the turns of others too, their misses are no collisions.
+        """
         self._lapsed = 0
         for _ in range(min(count, len(self._ends))):
             self._ends.popleft()
@@ -83,12 +86,12 @@ class Wakeups:
             self._left_to_others -= count
 
     def note_missed(self) -> None:
-        """A command has found no unit."""
+        """Record that a command has found no unit."""
         self._ends.clear()
         self._hesitates |= runtime.monotonic() < self._last_end
 
     def pass_on(self) -> None:
-        """A waiter does not use its turn."""
+        """Give a turn that its waiter does not use to the next waiter."""
         if self._ends:
             self._ends.popleft()
         self.wake()

@@ -1,7 +1,8 @@
-"""How objects use a log of which this process has no copy.
+"""How objects use a log of which this process has no replica.
 
-| module | what |
+| module | purpose |
 |---|---|
 | `_remote_backend` | owns the objects of a session, encodes their calls for the host, and decodes its answers |
-| `_negotiation`, `_polling` | what follows if the host declines a command |
+| `_negotiation` | after the host has declined a command: waits until it admits some version of it |
+| `_polling` | polls the host, and batches admission checks |
 """

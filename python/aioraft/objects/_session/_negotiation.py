@@ -1,4 +1,4 @@
-"""`Negotiation`: asks a host until it *admits* a command: its arguments are valid, every serving member knows its
+"""`Negotiation` polls a host until it *admits* a command: its arguments are valid, every serving member knows its
 version, and the voters have memory for it.
 """
 
@@ -39,11 +39,15 @@ _Builds: TypeAlias = dict[Method, list[tuple[EncodedTypes, list[int]]]]
 
 
 class Negotiation:
+    """The admission checks of one session, and the polling of its commands that have to wait."""
+
     def __init__(self, driver: DriverHandle) -> None:
-        self._core = driver
-        self._admission, self._trial = AdmissionBatcher(driver, AdmitEntries), AdmissionBatcher(driver, TryEntries)
-        self._turns_for_memory = SharedPolling(ends_for_all=False)
-        self._turns_for_values, self._turns_for_versions = SharedPolling(), SharedPolling()
+        self._driver = driver
+        self._admission = AdmissionBatcher(driver, AdmitEntries)
+        self._trial = AdmissionBatcher(driver, TryEntries)
+        self._memory_polling = SharedPolling(ends_for_all=False)
+        self._value_polling = SharedPolling()
+        self._version_polling = SharedPolling()
         self._time = asyncio.get_running_loop().time
         self._next_reports: dict[Method, float] = {}
 
@@ -60,14 +64,15 @@ class Negotiation:
 
     async def wait_until_held(self, calls: Iterable[tuple[Method, bytes]], deadline: Deadline) -> None:
         """Wait until every serving member can hold the arguments of these calls (rule E5). Raises TypeError if all of
-        them would drop a field. The node cannot judge that: it does not know the defaults of this client's types.
+        them would drop a field. The node cannot check that: it does not know the defaults of this client's types.
         """
         known: _Builds = {}
         for method, arguments in calls:
             await self._wait_until_held(method, arguments, known, deadline)
 
     async def _wait_until_held(self, method: Method, arguments: bytes, known: _Builds, deadline: Deadline) -> None:
-        poll, reason = Poll(self._core, CHECK_AGAIN_S), None
+        poll = Poll(self._driver, CHECK_AGAIN_S)
+        reason = None
         with before_sending(method.signature.what, lambda: reason), Turn() as turn:
             while method not in known or (reason := why_call_must_wait(method, arguments, known[method])) is not None:
                 try:
@@ -75,9 +80,9 @@ class Negotiation:
                         self._report_wait(method, reason)
                         builds = [(types, *nodes) for types, nodes in known[method]]
                         async with asyncio.timeout(deadline.seconds()):
-                            await turn.take(self._turns_for_values, seen=(method, *builds))
+                            await turn.take(self._value_polling, seen=(method, *builds))
                     _, answer = await poll.next(encode_object_query(ListBuilds(method.head)), deadline)
-                except ConfigError:  # the host lacks this object or command, which it will say at the admission
+                except ConfigError:  # the host lacks this object or command, which it will report at the admission
                     known[method] = []
                     break
                 known[method] = builtin(answer)
@@ -86,8 +91,10 @@ class Negotiation:
         """Let the host show the wait to operators. Its answer does not matter."""
         if self._time() >= self._next_reports.get(method, 0.0):
             self._next_reports[method] = self._time() + CHECK_AGAIN_S
-            asked = self._core.query(encode_object_query(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S)
-            ignore_failure(asked)
+            report = self._driver.query(
+                encode_object_query(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S
+            )
+            ignore_failure(report)
 
     async def _wait_for_admission(
         self, kind: type[AdmitCall | TryCall], calls: dict[Method, bytes], deadline: Deadline, turn: Turn
@@ -95,35 +102,36 @@ class Negotiation:
         """Wait until every voter knows one of these versions of a command, and return that version. `calls` maps each
         version to its encoded arguments, newest first.
         """
-        newest, by_version = next(iter(calls)), {method.version: method for method in calls}
+        newest = next(iter(calls))
+        by_version = {method.version: method for method in calls}
         candidates = [(method.version, arguments) for method, arguments in calls.items()]
         parts = [candidates] if sum(map(len, calls.values())) <= QUERY_BYTES_MAX else [[call] for call in candidates]
         # Poll on a timer, too, because the answer can change without a new log entry. In a group of `Node.groups`, a
         # voter that has never reported which commands it knows stops counting once it is disconnected.
         polls = [
-            (Poll(self._core, CHECK_AGAIN_S), encode_object_query(kind(newest.target._name, newest.command, part)))
+            (Poll(self._driver, CHECK_AGAIN_S), encode_object_query(kind(newest.target._name, newest.command, part)))
             for part in parts
         ]
         lacking: list[int] | None = None  # until the first answer
         while True:
             refused: list[ConfigError] = []
             missing: list[list[int]] = []
-            for poll, question in polls:
+            for poll, request in polls:
                 try:
                     if lacking is not None:
                         async with asyncio.timeout(deadline.seconds()):
                             if lacking:
-                                await turn.take(self._turns_for_versions, seen=(tuple(calls), tuple(lacking)))
+                                await turn.take(self._version_polling, seen=(tuple(calls), tuple(lacking)))
                             else:
-                                await turn.take(self._turns_for_memory)
-                    _, encoded = await poll.next(question, deadline)
+                                await turn.take(self._memory_polling)
+                    _, encoded = await poll.next(request, deadline)
                 except ConfigError as error:  # the nodes may know an earlier version
                     refused.append(error)
                     continue
                 except NotCommittedError as error:
                     raise from_node(error) from None
                 except TimeoutError as error:
-                    # In a busy cluster the question is repeated all the time, so one is often open at the deadline.
+                    # In a busy cluster the request is repeated all the time, so one is often in flight at the deadline.
                     if isinstance(error, ReadTimeoutError) and not lacking:
                         raise
                     raise not_sent_error(newest.signature.what, self._explain_wait(newest.version, lacking)) from error
@@ -136,7 +144,8 @@ class Negotiation:
             lacking = missing[0]
 
     def _explain_wait(self, version: int, lacking: list[int] | None) -> str:
-        if self._core.leadership[2] is None:
+        """Return why the host has not admitted a command, for the error at its timeout."""
+        if self._driver.leadership[2] is None:
             return NO_LEADER
         return (
             describe_unknown_version(version, lacking)

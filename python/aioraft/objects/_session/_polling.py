@@ -1,4 +1,4 @@
-"""`Poll` repeats a question, and `AdmissionBatcher` joins those of many commands."""
+"""`Poll` repeats a request to the host, and `AdmissionBatcher` combines the admission checks of many commands."""
 
 from __future__ import annotations
 
@@ -22,38 +22,38 @@ _POLL_INTERVAL_MIN_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
 
 QUERY_BYTES_MAX: Final = 64 * 1024
-"""The most bytes of arguments that are combined into one question, because the size of a question is limited."""
+"""The most bytes of arguments that are combined into one request, because the size of a request is limited."""
 
 
 class Poll:
-    """Repeats a question each time the node has applied an entry, which may have changed the answer."""
+    """Repeats a request each time the node has applied an entry, which may have changed the answer."""
 
-    def __init__(self, driver: DriverHandle, pause_max_s: float | None = None) -> None:
-        """After `pause_max_s`, repeat the question even without a new entry. With None, always wait for one."""
-        self._core = driver
-        self._pause_max_s = pause_max_s
+    def __init__(self, driver: DriverHandle, interval_max_s: float | None = None) -> None:
+        """After `interval_max_s`, repeat the request even without a new entry. With None, always wait for one."""
+        self._driver = driver
+        self._interval_max_s = interval_max_s
         self._seen_index: int | None = None
-        self._asked_at = 0.0
+        self._sent_at = 0.0
 
     @with_failure_backoff
-    async def next(self, question: bytes, deadline: Deadline | None = None) -> tuple[int, bytes]:
-        """Ask an encoded question. Return the index of the last entry that the node had applied, and the encoded
+    async def next(self, request: bytes, deadline: Deadline | None = None) -> tuple[int, bytes]:
+        """Send an encoded request. Return the index of the last entry that the node had applied, and the encoded
         answer.
 
         Raises TimeoutError if the node applied no new entry in time, and `ReadTimeoutError` if no node has answered.
         """
-        driver, deadline, loop = self._core, deadline or Deadline(None), asyncio.get_running_loop()
+        driver, deadline, loop = self._driver, deadline or Deadline(None), asyncio.get_running_loop()
         if self._seen_index is not None:
             async with asyncio.timeout(deadline.seconds()):
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._pause_max_s):
+                    async with asyncio.timeout(self._interval_max_s):
                         await driver.wait_applied(self._seen_index)
-                await asyncio.sleep(self._asked_at + _POLL_INTERVAL_MIN_S - loop.time())
-        self._asked_at = loop.time()
+                await asyncio.sleep(self._sent_at + _POLL_INTERVAL_MIN_S - loop.time())
+        self._sent_at = loop.time()
         try:
-            index, encoded = await await_query(driver.query(question, OBJECT, True, deadline.seconds()))
+            index, encoded = await await_query(driver.query(request, OBJECT, True, deadline.seconds()))
         except ConfigError:
-            self._seen_index = None  # the next question is another one, and need not wait for an entry
+            self._seen_index = None  # the next request is a different one, and need not wait for an entry
             raise
         self._seen_index = index
         return index, encoded
@@ -76,14 +76,15 @@ class _Batch:
 
 
 class AdmissionBatcher:
-    """Batches the commands of one iteration of the event loop, and asks the client's node whether it admits them.
+    """Batches the commands of one iteration of the event loop, and checks whether the client's node admits them.
 
-    The node (`Answers`) only says whether it admits all of them. If not, each caller asks again by
-    itself, to learn the reason or to choose an earlier version.
+    The node (`Answers`) only reports whether it admits all of them. If not, each caller sends its own request, to learn
+    the reason or to choose an earlier version.
     """
 
     def __init__(self, driver: DriverHandle, kind: type[AdmitEntries | TryEntries]) -> None:
-        self._core, self._kind = driver, kind
+        self._driver = driver
+        self._kind = kind
         self._loop = asyncio.get_running_loop()
         self._open_batch: _Batch | None = None
         """The newest batch, until it is sent. Commands are added only to this one, so that they keep their order."""
@@ -94,7 +95,7 @@ class AdmissionBatcher:
         """
         loop = asyncio.get_running_loop()
         caller: asyncio.Future[bool] = loop.create_future()
-        if loop is not self._loop:  # the caller then sends its own question, which raises `WrongLoopError`
+        if loop is not self._loop:  # the caller then sends its own request, which raises `WrongLoopError`
             caller.set_result(False)
             return caller
         batch = self._open_batch
@@ -110,7 +111,7 @@ class AdmissionBatcher:
         if self._open_batch is batch:
             self._open_batch = None
         try:
-            answer = self._core.query(encode_object_query(self._kind(batch.entries)), OBJECT, True, batch.seconds)
+            answer = self._driver.query(encode_object_query(self._kind(batch.entries)), OBJECT, True, batch.seconds)
         except RaftError as error:
             answer = self._loop.create_future()
             answer.set_exception(error)

@@ -1,9 +1,9 @@
-"""`RemoteBackend`: how objects use the copy of another node, the *host*, through a session.
+"""`RemoteBackend` lets objects use the replica of another node, the *host*, through a session.
 
 A command takes one request: the host checks its arguments and version, and proposes it. If the host declines it, this
-back end asks until the host admits it in some version, or says why not.
+back end polls until the host admits it in some version, or says why not.
 
-If the host runs in this process, a read sends only its barrier, and takes the answer from the host's copy directly.
+If the host runs in this process, a read sends only its barrier, and takes the answer from the host's replica directly.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ from .._log._backend import (
     CHECKED_COMPOUND,
     UNCHECKED_COMMAND,
     UNCHECKED_COMPOUND,
-    Answering,
     Backend,
     Call,
     Compound,
     ObjectRequest,
+    ReplicaReader,
     pause_for_admission,
 )
 from .._log._object_log import ObjectLog
@@ -98,7 +98,8 @@ class _SessionHome:
     _is_gate_open = True
 
     def __init__(self, backend: RemoteBackend, session: Session) -> None:
-        self._backend, self.route = backend, session
+        self._backend = backend
+        self.route = session
         self.log = ObjectLog.of(session.log)
         self.open_log: ObjectLog | None = None
         self.unfinished = backend.unfinished
@@ -119,10 +120,13 @@ class _SessionHome:
 
 
 class RemoteBackend(Backend):
+    """The `Backend` of a session. It owns the client's objects, whose state is on the nodes."""
+
     def __init__(self, session: Session, objects: Mapping[str, Replicated]) -> None:
         """Raises `ConfigError` for objects that cannot be replicated, or that belong to a node."""
         super().__init__(session)
-        self._session, self.config = session, session.config
+        self._session = session
+        self.config = session.config
         self.unfinished: set[asyncio.Task[None]] = set()
         self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
         """The results of `_look_up`, by `id(object)` and the name of the command."""
@@ -146,7 +150,7 @@ class RemoteBackend(Backend):
         self._home_of_given.open_log = self._home_of_found.open_log = ObjectLog.of(self._session.log)
 
     def serve(self, log: Log) -> None:
-        """Let the given objects call `log`. The others stay with this session: a copy would not have their types."""
+        """Let the given objects call `log`. The others stay with this session: a replica would not have their types."""
         self._home_of_given.log = self._home_of_given.open_log = ObjectLog.of(log)
 
     # Its objects
@@ -166,7 +170,7 @@ class RemoteBackend(Backend):
                 cls not in type(first).__mro__
                 or kind is cls
                 or is_vague
-                or all(declared.get(it) == to for it, to in asked)
+                or all(declared.get(parameter) == hint_asked for parameter, hint_asked in asked)
             ):
                 return first
         if (name, kind) not in self._found:
@@ -183,15 +187,15 @@ class RemoteBackend(Backend):
             self._found[name, kind] = target
         return self._found[name, kind]
 
-    def inherit(self, former: RemoteBackend) -> None:
+    def inherit(self, previous: RemoteBackend) -> None:
         """Take over all objects of a client that has ended, or has never started."""
-        self.objects, self._given, self._found = former.objects, former._given, former._found
+        self.objects, self._given, self._found = previous.objects, previous._given, previous._found
         for target in (*self.objects.values(), *self._found.values()):
             target._adopt_by(self._home_of_given, target._name)
 
     def _adopt(self, name: str, target: Replicated, home: _SessionHome) -> None:
-        former = getattr(target, "_home", None)
-        if isinstance(former, _SessionHome) and former.route.has_ended:
+        previous = getattr(target, "_home", None)
+        if isinstance(previous, _SessionHome) and previous.route.has_ended:
             check_object_name(name)
         else:
             check_target(name, target)
@@ -229,6 +233,7 @@ class RemoteBackend(Backend):
         return Proposal(request, method.head + arguments, CHECKED_COMMAND, method)
 
     async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
+        """Wait until the host has answered the `Introduce` requests that hold commands back."""
         with before_sending(what, lambda: "no node responded in time"):
             async with asyncio.timeout(deadline.seconds()):
                 await self._type_ids.queued.wait()
@@ -236,10 +241,12 @@ class RemoteBackend(Backend):
     async def _choose(
         self, call: Call, arguments: bytes | None, deadline: Deadline, *, is_trial: bool
     ) -> tuple[Method, bytes]:
+        """Return the version of a command that the host admits, and the arguments encoded for it."""
         while True:
             calls = self._in_all_versions(call, arguments)
-            self._check_size({it: it.head + data for it, data in calls.items()})
-            newest, arguments = next(iter(calls)), None
+            self._check_size({version: version.head + data for version, data in calls.items()})
+            newest = next(iter(calls))
+            arguments = None
             with before_sending(newest.signature.what):
                 try:
                     method = await self._negotiation.choose(calls, deadline, is_trial=is_trial)
@@ -276,15 +283,16 @@ class RemoteBackend(Backend):
             )
 
     async def _admit_record(self, record: Compound, deadline: Deadline) -> bytes:
-        """The host has declined a transaction or a guarded command. Ask until it admits it, and return its entry."""
+        """The host has declined a transaction or a guarded command. Poll until it admits it, and return its entry."""
         self._agreed.clear()  # a member may have gone back to a build that lacks one of these versions
         arguments = [split_header(step)[1] for step in steps_of(record.content)]
         await self._negotiation.wait_until_held(zip(record.methods, arguments, strict=True), deadline)
-        question, pause_s = AdmitRecord(entry_of(record.content)), 0.0
+        request = AdmitRecord(entry_of(record.content))
+        backoff_s = 0.0
         with before_sending(record.what):
-            while (reason := await self._ask(question, str | None, deadline.seconds(), stale=False)) is not None:
-                pause_s = await pause_for_admission(record.what, reason, pause_s, deadline)
-        return question.entry
+            while (reason := await self._ask(request, str | None, deadline.seconds(), stale=False)) is not None:
+                backoff_s = await pause_for_admission(record.what, reason, backoff_s, deadline)
+        return request.entry
 
     def decode(self, proposal: Proposal, result: HostResult) -> Any:
         index, encoded = result
@@ -303,8 +311,8 @@ class RemoteBackend(Backend):
 
     # Queries
 
-    def _ask(self, question: ObjectQuery, hint: Any, seconds: float | None, *, stale: bool) -> Coroutine[Any, Any, Any]:
-        return self._session.ask_encoded(encode_object_query(question), hint, seconds, stale=stale)
+    def _ask(self, request: ObjectQuery, hint: Any, seconds: float | None, *, stale: bool) -> Coroutine[Any, Any, Any]:
+        return self._session.ask_encoded(encode_object_query(request), hint, seconds, stale=stale)
 
     def own(self, target: Replicated) -> Replicated:
         return target if target._home._backend is self else self.objects[target._name]
@@ -312,31 +320,30 @@ class RemoteBackend(Backend):
     async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
         target, name, args, kwargs = call
         signature = target._schema().queries[name]
-        driver, arguments, began, left = (
-            self.route.started_driver(),
-            signature.encode(args, kwargs),
-            self._time(),
-            seconds,
-        )
+        driver = self.route.started_driver()
+        arguments = signature.encode(args, kwargs)
+        began = self._time()
+        left = seconds
         if self._session.log_here is not None and not stale:
-            answers = self._answers_here(driver, await driver.read_barrier_in_task(seconds))
+            replica = self._local_host_replica(driver, await driver.read_barrier_in_task(seconds))
             try:
-                if answers is not None:
-                    result = answers.run_query(target._name, name, arguments, self._type_ids.of(target).number)
+                if replica is not None:
+                    result = replica.run_query(target._name, name, arguments, self._type_ids.of(target).number)
                     if type(result) is Listing:
                         return result.decoded(signature.read_answer)
                     return signature.read(encode_result(result))
-            except Exception:  # noqa: S110 - asked again below, so that all workers get the same error
+            except Exception:  # noqa: S110 - sent to the host below, so all workers get the same error
                 pass
             left = Deadline(seconds, began).seconds()
         while True:
             type_id = self._type_ids.of(target)
             if self._type_ids.with_unjudged_defaults:
                 await self._type_ids.introduce_defaults(target, left)
-                type_id, left = self._type_ids.of(target), Deadline(seconds, began).seconds()
-            question = encode_query(target._name, name, arguments, type_id.number)
+                type_id = self._type_ids.of(target)
+                left = Deadline(seconds, began).seconds()
+            request = encode_query(target._name, name, arguments, type_id.number)
             try:
-                _, encoded = await driver.query_in_task(question, OBJECT, stale, left)
+                _, encoded = await driver.query_in_task(request, OBJECT, stale, left)
             except ApplyError as error:
                 if not isinstance(cause := error.__cause__ or error, ConfigError):
                     raise revive(cause, signature.raises) from None
@@ -350,21 +357,27 @@ class RemoteBackend(Backend):
             del encoded  # the caller may keep the error, and with it these frames
             raise error.with_traceback(None) from None
 
-    def _answers_here(self, driver: DriverHandle, index: int) -> Answering | None:
-        """Only the host's copy will do: after a read of another one, a stale read at the host could go back."""
+    def _local_host_replica(self, driver: DriverHandle, index: int) -> ReplicaReader | None:
+        """Return the host's replica, if it is in this process and has applied the entry `index`.
+
+        No other replica will do: after a read of another one, a stale read at the host could go back in time.
+        """
         log = self._session.log_here
         if log is None or log.route.backend is None or not driver.has_local_host:
             return None
         here: Any = log.route.backend
-        answers: Answering | None = here.answers_at(index)
-        if answers is not None:
+        replica: ReplicaReader | None = here.answers_at(index)
+        if replica is not None:
             self._session.seen_here = log.route.started_driver().applied
-        return answers
+        return replica
 
     async def run_query(
         self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
     ) -> tuple[int, Any]:
-        """As `query`, for a wait, which has no deadline. Also return the index that the node had applied."""
+        """Run a query through `send`, without a deadline.
+
+        Return the index that the node had applied, and the result.
+        """
         signature = target._schema().queries[name]
         while True:
             type_id = self.type_id(target)
@@ -417,8 +430,8 @@ class RemoteBackend(Backend):
     async def follow_type_id(self, target: Replicated, sent: TypeId, error: ConfigError, deadline: Deadline) -> None:
         await self._type_ids.follow(target, sent, error, deadline)
 
-    def _introduce(self, question: Introduce, seconds: float | None) -> Coroutine[Any, Any, int]:
-        return self._ask(question, int, seconds, stale=True)
+    def _introduce(self, request: Introduce, seconds: float | None) -> Coroutine[Any, Any, int]:
+        return self._ask(request, int, seconds, stale=True)
 
     def _forget_methods(self) -> None:
         self._methods.clear()
@@ -428,8 +441,12 @@ class RemoteBackend(Backend):
         return self._agreed.get((id(self.own(target)), command))
 
     async def agree(self, call: Call, deadline: Deadline) -> Method:
-        """The host only tries the command, which becomes a step. Later calls reuse its answer if that is the newest."""
-        target, command = self.own(call[0]), call[1]
+        """Return the version of a command to use as a step of a `Compound`.
+
+        The host only checks the command. Later calls reuse its answer if that is the newest version.
+        """
+        target = self.own(call[0])
+        command = call[1]
         newest, _ = self._look_up(target, command)
         if self._type_ids.must_wait(target):
             await self._wait_for_introductions(newest.signature.what, deadline)
@@ -442,13 +459,13 @@ class RemoteBackend(Backend):
         self, request: ReadRequest, deadline: Deadline, targets: Sequence[Replicated] = ()
     ) -> Reading | None:
         driver = self.route.started_driver()
-        if self._session.log_here is not None:  # the host runs in this process, so its copy can be read directly
+        if self._session.log_here is not None:  # the host runs in this process, so its replica can be read directly
             self.route.running_driver()
             least_index = request.read_index
             if least_index is None:
                 least_index = await driver.read_barrier_in_task(deadline.seconds())
-            if (answers := self._answers_here(driver, least_index)) is not None:
-                return answers.read_for_client(request)
+            if (replica := self._local_host_replica(driver, least_index)) is not None:
+                return replica.read_for_client(request)
         if self._type_ids.with_unjudged_defaults:
             for target in targets:
                 await self._type_ids.introduce_defaults(target, deadline.seconds())

@@ -1,8 +1,9 @@
 """`Table`: the rows of an object on a replica.
 
-| module | what |
+| module | purpose |
 |---|---|
-| `_table`, `_scan` | the rows; their pages |
-| `_listing` | results that grow with the rows |
-| `_history` | what entries have changed |
+| `_table` | `Table`, which stores the rows |
+| `_scan` | iterates over rows a page at a time |
+| `_listing` | builds long query results in parts, within the memory limit |
+| `_history` | the last entry that has changed each key, for transactions |
 """

@@ -1,4 +1,7 @@
-"""`History`: at which entries the keys of an object have changed lately. It is a part of the `Journal`."""
+"""`History` records at which entries an object's keys have recently changed, so that transactions detect conflicts.
+
+It is a part of the `Journal`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ def shortened(key: Any) -> Any:
 
 
 class Recent:
-    """The last entry that has noted each key, for the entries after `horizon`.
+    """The last entry that has changed each key, for the entries after `horizon`.
 
     The keys are in two halves. The older one is dropped when the newer one is full, or a minute old.
     """
@@ -46,11 +49,11 @@ class Recent:
         self._began, self._began_ns = entry.index, entry.timestamp_ns
 
     def index_of(self, key: object) -> int:
-        """Return 0 for a key that was not noted, or is forgotten."""
+        """Return the index of the key's last change; 0 if none was recorded, or if it is forgotten."""
         return self._newer.get(key) or self._older.get(key, 0)
 
     def after(self, index: int) -> Iterator[Any]:
-        """Iterate over the keys that were noted after this entry."""
+        """Iterate over the keys that have changed after this entry."""
         notes = chain(reversed(self._newer.items()), reversed(self._older.items()))
         return (key for key, _ in takewhile(lambda note: note[1] > index, notes))
 
@@ -61,7 +64,9 @@ class Recent:
         self.horizon, self._began, self._began_ns, self._older, self._newer = saved
 
     def convert(self, convert: Callable[[Any], Any]) -> None:
-        self._older, self._newer = ({convert(key): at for key, at in it.items()} for it in (self._older, self._newer))
+        self._older, self._newer = (
+            {convert(key): index for key, index in half.items()} for half in (self._older, self._newer)
+        )
 
 
 class History:
@@ -74,7 +79,7 @@ class History:
     __slots__ = ("_convert", "keys", "replicated_at", "resized", "resized_at")
 
     def __init__(self, entry: Entry, convert: Callable[[Any], Any] | None) -> None:
-        """`convert`: see `converter_of`."""
+        """`convert` maps another build's plain key to this build's key: see `converter_of`."""
         self._convert = convert
         self.restore(None, entry)
 
@@ -94,22 +99,28 @@ class History:
         return changed_at
 
     def save(self, changed_at: int, *, is_former: bool) -> tuple[Any, ...]:
+        """Return the history for a snapshot.
+
+        With `is_former` it has the layout of earlier releases, without `resized`.
+        """
         saved = self.replicated_at, changed_at, self.resized_at, self.keys.save(), self._convert is None
         return saved if is_former else (*saved, self.resized.save())
 
     def replicate(self, entry: Entry) -> None:
+        """Make the history replicated state, from `entry` on."""
         self.replicated_at = entry.index
         self.keys.rotate(entry)
         self.resized.rotate(entry)
 
     def note_all(self, entry: Entry) -> None:
+        """Record that `entry` may have changed every key."""
         self.keys = Recent(entry.index, entry.timestamp_ns)
         self.resized_at = entry.index
         self.forget_resized(entry)
 
     def forget_resized(self, entry: Entry) -> None:
         self.resized = Recent(entry.index, entry.timestamp_ns)
-        """The keys that came or went. Snapshots have them once the log has a registry."""
+        """The keys that were added or removed. Snapshots have them once the log has a registry."""
 
     def has_changed(self, key: object, index: int) -> bool:
         """Whether the key may have changed after the entry `index`."""

@@ -33,17 +33,18 @@ class Selection:
 
     def __init__(self, table: Table[Any, Any], parts: Callable[[], Iterator[_Part]]) -> None:
         """`parts` must not use the table: a draft lets go of its rows when the query returns."""
-        self._read, self._parts = table._read, parts
+        self._read = table._read
+        self._parts = parts
 
     @classmethod
     def at(cls, table: Table[Any, Any], keys: Iterable[Any]) -> Self:
-        """`keys` is iterated several times. Those without a row are left out."""
+        """Select rows by key. `keys` is iterated several times. Keys without a row are left out."""
         rows = table._rows
         return cls(table, lambda: in_parts(keys, map(rows.get, keys)))
 
     @classmethod
     def under(cls, table: Table[Any, Any], prefix: str = "") -> Self:
-        """As `Table._under`."""
+        """Select the rows whose keys begin with `prefix`, in the table's order."""
         rows = table._rows
         return cls(table, lambda: iter(rows.under(prefix).read, None))
 
@@ -59,11 +60,12 @@ class Selection:
         reverse: bool,
         has_values: bool,
     ) -> Self:
-        """As `Table._sorted_keys`."""
+        """Select the first `limit` rows between `after` and `end` that begin with `prefix`, sorted by key."""
         rows = table._rows
 
         def parts() -> Iterator[_Part]:
-            cursor, left = after, len(rows) if limit is None else limit
+            cursor = after
+            left = len(rows) if limit is None else limit
             while left > 0 and (keys := rows.sorted_keys(prefix, cursor, min(left, _PART_ROWS), end, reverse)):
                 yield from in_parts(keys, map(rows.get, keys)) if has_values else [(keys, [])]
                 cursor, left = keys[-1], left - len(keys) if len(keys) == _PART_ROWS else 0
@@ -77,26 +79,28 @@ class Selection:
         return _result(self._parts, lambda keys, values: dict(zip(keys, map(self._read, values), strict=True)))
 
     def values(self, build: Callable[[Iterator[Any]], T]) -> T:
-        """`build` returns a list or a dict."""
+        """Return the values as `build` collects them, in a list or a dict."""
         return _result(lambda: (([], it) for _, it in self._parts()), lambda _, values: build(map(self._read, values)))
 
 
 def in_parts(keys: Iterable[Any], values: Iterable[bytes | None]) -> Iterator[_Part]:
+    """Yield the keys that have values, with these, in parts of limited size."""
     part: _Part = [], []
-    room_bytes = _PART_BYTES
+    budget_bytes = _PART_BYTES
     for key, value in zip(keys, values, strict=True):
         if value is not None:
             part[0].append(key)
             part[1].append(value)
-            if (room_bytes := room_bytes - len(value) - _PART_BYTES // _PART_ROWS) <= 0:
+            if (budget_bytes := budget_bytes - len(value) - _PART_BYTES // _PART_ROWS) <= 0:
                 yield part
                 part = [], []
-                room_bytes = _PART_BYTES
+                budget_bytes = _PART_BYTES
     if part[0]:
         yield part
 
 
 def _result(parts: Callable[[], Iterator[_Part]], build: Callable[[list[Any], list[bytes]], T]) -> T:
+    """Build the result at once if it is short. Otherwise return a `Listing`, typed as that result."""
     found = parts()
     first: _Part = next(found, None) or ([], [])
     if (second := next(found, None)) is None:
@@ -116,10 +120,14 @@ def _bytes_of(keys: list[Any], values: list[bytes]) -> int:
 
 
 class Listing:
-    """Use it before the next entry is applied, and call `written_by` first. Its methods raise `MemoryLimitError`."""
+    """A long query result that has not been built yet.
+
+    Use it before the next entry is applied, and call `written_by` first. Its methods raise `MemoryLimitError`.
+    """
 
     def __init__(self, parts: Callable[[], Iterator[_Part]], build: Callable[[list[Any], list[bytes]], Any]) -> None:
-        self._parts, self._build = parts, build
+        self._parts = parts
+        self._build = build
         self._is_map = type(build([], [])) is dict
 
     def written_by(self, write: Callable[[Any], bytes]) -> Self:
@@ -136,22 +144,26 @@ class Listing:
         return read(self.encoded(copies=3))
 
     def encoded(self, *, copies: int) -> bytes:
-        """`copies` is how many times its size must be free."""
+        """Return the encoded result. `copies` is how many times its size must be free in memory."""
         self._measure(copies=copies)
         pieces: list[bytes] = []
         head = self._encode(pieces.append)
         return b"".join([head, *pieces])
 
     def answer(self, *, copies: int) -> LongAnswer:
-        """As `encoded`, for a client. Raises ValueError if it is too long for one."""
+        """Return the encoded result as an answer for a client. Raises ValueError if it is too long for one."""
         size_bytes = self._measure(copies=copies, is_sent=True)
         answer = LongAnswer(size_bytes + size_bytes // 64)
         answer.prepend(self._encode(answer.append))
         return answer
 
     def _measure(self, *, copies: int, is_sent: bool = False) -> int:
-        """A refusal takes time by the room that there is, and not by the size of the table."""
-        size_bytes, next_check_bytes = 0, UNCHECKED_BYTES
+        """Return the size of the result, and raise if it does not fit into memory or into an answer.
+
+        The time until it raises depends on the available memory, not on the size of the table.
+        """
+        size_bytes = 0
+        next_check_bytes = UNCHECKED_BYTES
         for keys, values in self._parts():
             size_bytes += _bytes_of(keys, values)
             if is_sent and size_bytes > ANSWER_BYTES_MAX:
@@ -171,7 +183,7 @@ class Listing:
             if data[:1] == ENVELOPE:
                 envelope = cast("Envelope", decoder_of(Envelope)(data[1:]))
                 data = envelope.result
-            check_read(len(data))  # in the reader's shape, values may be longer than their rows
+            check_read(len(data))  # in the reader's schema, values may be longer than their rows
             append(data := data[len(_head(len(items), is_map=self._is_map)) :])
             count, size_bytes = count + len(items), size_bytes + len(data)
         head = _head(count, is_map=self._is_map)

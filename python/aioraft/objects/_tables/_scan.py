@@ -21,10 +21,10 @@ _SCALED_BYTES_MAX: Final = 64 << 20
 def first_page(rows: Iterable[tuple[T, int]], scale: int = 1) -> tuple[list[T], bool]:
     """Take rows, each given with its bytes, until they fill `scale` pages. Return them, and whether more may follow."""
     page: list[T] = []
-    room_bytes = min(scale * _PAGE_BYTES, _SCALED_BYTES_MAX)
+    budget_bytes = min(scale * _PAGE_BYTES, _SCALED_BYTES_MAX)
     for row, size_bytes in rows:
         page.append(row)
-        if (room_bytes := room_bytes - size_bytes) <= 0 or len(page) == scale * PAGE_ROWS:
+        if (budget_bytes := budget_bytes - size_bytes) <= 0 or len(page) == scale * PAGE_ROWS:
             return page, True
     return page, False
 
@@ -39,7 +39,10 @@ def page_of(
 
 
 class Scan(AsyncIterator[T]):
-    """Unlike a generator, it needs no closing, and can go on after an error. Its cursor is valid on every node."""
+    """The iterator that `scan` returns.
+
+    Unlike a generator, it needs no closing, and can go on after an error. Its cursor is valid on every node.
+    """
 
     def __init__(
         self,
@@ -47,7 +50,9 @@ class Scan(AsyncIterator[T]):
         items_of: Callable[[Any], Iterable[T]],
         after: object = None,
     ) -> None:
-        self._fetch, self._items_of, self._cursor = fetch, items_of, after
+        self._fetch = fetch
+        self._items_of = items_of
+        self._cursor = after
         self._page = deque[T]()
         self._has_more = True
 
@@ -58,7 +63,7 @@ class Scan(AsyncIterator[T]):
         return self._page.popleft()
 
     async def next_page(self) -> deque[T]:
-        """For `aioraft.sync`, where each call changes the thread. The page after the last one is empty."""
+        """Return a whole page, or an empty one at the end. For `aioraft.sync`, where each call switches threads."""
         await self._fill()
         page, self._page = self._page, deque[T]()
         return page

@@ -1,4 +1,8 @@
-"""`Table`: a dictionary for replicated state of any size."""
+"""`Table` is a dictionary for replicated state of any size, whose values are stored encoded.
+
+In private names, *originals* are the `UnknownFields` of the rows, and a *twin* is a second set of a list's rows with
+all datetimes in UTC, from which its digest is computed.
+"""
 
 from __future__ import annotations
 
@@ -87,9 +91,9 @@ class Table(MutableMapping[K, V]):
     def __init__(self) -> None:
         self._rows = Rows()
         self._record: Record | None = None
-        """Tells the `Journal` of a change, with the key and its former value, while that row still has its place."""
+        """Notifies the `Journal` of a change, with the key and its old value, while that row still has its place."""
         self._is_undoable = False
-        """Otherwise a put saves the search for that value."""
+        """Whether a put passes the old value to `_record`. Otherwise it saves the search for that value."""
         self._staged: Table[K, V] | None = None
         """During a restore: the rows of the snapshot that have been read so far."""
         self._home: Any = _UNFROZEN
@@ -182,6 +186,7 @@ class Table(MutableMapping[K, V]):
         return f"Table({{{shown}{', ...' if len(self) > 10 else ''}}})"
 
     def _find(self, key: Any) -> bytes | None:
+        """Return the encoded value of a key, or None."""
         return self._rows.get(key)
 
     def _over(self, key: K, value: Any, shown: object = None) -> Any:

@@ -1,8 +1,10 @@
 """`Topic` and its subscribers.
 
-| module | what |
+| module | purpose |
 |---|---|
-| `_topic`, `_messages` | its methods and tables; what it stores |
-| `_subscribers` | on the replica: the feeds that wait |
-| `_feed`, `_subscription` | on the caller: the one wait of a process; each of its subscribers |
+| `_topic` | the commands, queries and tables of `Topic` |
+| `_messages` | messages, positions, subjects and pages |
+| `_subscribers` | on the replica: the feeds that wait for messages |
+| `_feed` | on the caller: fetches the messages for all subscribers of a process |
+| `_subscription` | on the caller: the iterator of one subscriber |
 """

@@ -40,7 +40,8 @@ class Inbox(Generic[V]):
     def __init__(self, pattern: str, after: str | None) -> None:
         self.pattern = pattern
         self.through = after
-        """It has had all its messages up to this position; while it is live, also up to that of the feed."""
+        """The inbox has received all its messages up to this position; while it is live, also up to that of the feed.
+        """
         self.start: SubscriptionStart[str] | None = None
         """Set while it waits for its first position."""
         self.messages: list[Message[V]] = []
@@ -71,20 +72,24 @@ class _Channel(Generic[V]):
 
 
 class Feed(Generic[V]):
+    """The subscriptions to one topic in this process. It is one listener at the node, and fills their inboxes."""
+
     def __init__(
         self,
         topic: Replicated,
         read_page: Callable[[str, str], Awaitable[Page[V] | None]],
         read_news: Callable[[Listening], Awaitable[Page[V] | None]],
     ) -> None:
-        self._topic, self._read_page, self._read_news = topic, read_page, read_news
+        self._topic = topic
+        self._read_page = read_page
+        self._read_news = read_news
         self._channels: Prefixes[_Channel[V]] = Prefixes(END)
         self._changed: dict[str, None] = {}
         """The patterns that have come or gone since the last request."""
         self._position = ""
         self._listening: asyncio.Task[None] | None = None
         self._quiet_wait = Limit(None)
-        """Ends a request without changes, when there are some."""
+        """Ends a request that changes no patterns, as soon as a pattern changes."""
         self._wanted: dict[tuple[str, str], list[Inbox[V]]] = {}
         """The pages that are about to be read, by their patterns and positions."""
         self._reads = set[asyncio.Task[None]]()
@@ -148,7 +153,7 @@ class Feed(Generic[V]):
         await asyncio.sleep(0)  # also in an eager task, the subscribers that were woken together share this read
         inboxes = self._wanted.pop((pattern, after))
         try:
-            page, found = await _opened(self._read_page(pattern, after))
+            page, found = await _unpack_page(self._read_page(pattern, after))
         except Exception as error:
             for inbox in inboxes:
                 inbox.fail(error)
@@ -157,7 +162,8 @@ class Feed(Generic[V]):
             for inbox in inboxes:
                 inbox.is_reading = False
                 inbox.wake()
-        channel, messages = self._channels.values.get(pattern), [it for it, _ in found]
+        channel = self._channels.values.get(pattern)
+        messages = [it for it, _ in found]
         since = None if channel is None else channel.since
         for inbox in inboxes:
             if page is None:
@@ -187,13 +193,13 @@ class Feed(Generic[V]):
                         self._detach(inbox)
 
     async def _follow(self, listener: int) -> None:
-        """Return when the node does not know this listener, or there is no subscriber."""
+        """Fetch and deliver messages, until the node does not know this listener, or there is no subscriber."""
         version = 0
         while self._channels.values or self._changed:
             added, removed = self._take_changes()
-            asked = Listening(listener, version, self._position, [*added], removed)
+            request = Listening(listener, version, self._position, [*added], removed)
             async with Limit(None) if added or removed else self._quiet_wait:
-                page, found = await _opened(self._read_news(asked))
+                page, found = await _unpack_page(self._read_news(request))
                 if page is None:
                     return
                 version += bool(added or removed)
@@ -205,13 +211,14 @@ class Feed(Generic[V]):
                         inbox.wake()
 
     def _take_changes(self) -> tuple[dict[str, _Channel[V]], list[str]]:
-        """Return as many as fit into a request."""
+        """Return the added and the removed patterns, as many as fit into a request."""
         added: dict[str, _Channel[V]] = {}
-        removed, log = list[str](), self._topic._home.log
-        room_bytes = 1 if log is None else min(log.config.max_entry_bytes // 4, _INBOX_BYTES)
-        while self._changed and room_bytes > 0:
+        removed = list[str]()
+        log = self._topic._home.log
+        budget_bytes = 1 if log is None else min(log.config.max_entry_bytes // 4, _INBOX_BYTES)
+        while self._changed and budget_bytes > 0:
             pattern, _ = self._changed.popitem()
-            room_bytes -= _MESSAGE_BYTES + len(pattern.encode())
+            budget_bytes -= _MESSAGE_BYTES + len(pattern.encode())
             if pattern in self._channels.values:
                 added[pattern] = self._channels.values[pattern]
             else:
@@ -219,25 +226,30 @@ class Feed(Generic[V]):
         return added, removed
 
     def _deliver(self, found: list[tuple[Message[V], int]]) -> None:
+        """Add messages to the live inboxes whose patterns match, and detach those that are full."""
         shares: dict[_Channel[V], list[tuple[Message[V], int]]] = {}
-        for it in found:
-            for channel in self._channels.matching(it[0].subject + END):
-                shares.setdefault(channel, []).append(it)
+        for item in found:
+            for channel in self._channels.matching(item[0].subject + END):
+                shares.setdefault(channel, []).append(item)
         for channel, share in shares.items():
             if channel.since is None:
                 continue
-            messages, size_bytes = [it for it, _ in share], sum([size for _, size in share])
+            messages = [item for item, _ in share]
+            size_bytes = sum([size for _, size in share])
             first, channel.since = messages[0].position, max(channel.since, messages[-1].position)
             for inbox in channel.inboxes:
                 if inbox.size_bytes > _INBOX_BYTES:
                     self._detach(inbox)
                 elif inbox.is_live:
                     through = inbox.through or ""  # its last page may be ahead of the feed
-                    inbox.messages += messages if through < first else [it for it in messages if it.position > through]
+                    inbox.messages += (
+                        messages if through < first else [item for item in messages if item.position > through]
+                    )
                     inbox.size_bytes += size_bytes
                     inbox.wake()
 
     def _detach(self, inbox: Inbox[V]) -> None:
+        """Take a live inbox off the feed. It then catches up by reading pages."""
         if inbox.is_live:
             inbox.is_live, inbox.through = False, max(inbox.through or "", self._position)
         inbox.wake()
@@ -249,7 +261,7 @@ async def _read_position(log: Log, topic: Replicated | None) -> str:
     return page.through
 
 
-async def _opened(answer: Awaitable[Page[V] | None]) -> tuple[Page[V] | None, list[tuple[Message[V], int]]]:
+async def _unpack_page(answer: Awaitable[Page[V] | None]) -> tuple[Page[V] | None, list[tuple[Message[V], int]]]:
     """Return a page, and its messages with their sizes."""
     try:
         if (page := await answer) is None:
@@ -265,7 +277,7 @@ async def _opened(answer: Awaitable[Page[V] | None]) -> tuple[Page[V] | None, li
 
 
 def _unreadable_error(of_page: UnreadableValueError, position: str) -> UnreadableValueError:
-    """The error of a page describes only the first of its unreadable values."""
+    """Return the error for one message. That of its page describes only the first unreadable value."""
     error = UnreadableValueError(
         *of_page.args
         if position == of_page.key

@@ -52,9 +52,9 @@ class Page(NamedTuple, Generic[V]):
     newest: str
     """The position of the topic."""
     heads: bytes
-    """`Heads`, encoded, so that the search for values in a result passes over them."""
+    """The `Heads` of the messages, encoded, so that the search for values in a result passes over them."""
     values: dict[str, V]
-    """By their positions."""
+    """The values of the messages, by their positions."""
 
 
 def position_after(last: str, entry: Entry) -> str:

@@ -17,7 +17,7 @@ _REPORTED_EVERY: Final = 1000
 node, which remembers what it has dropped for only so many subjects."""
 
 _IDLE_MAX_S: Final = 30.0
-"""A listener that has not asked for this long is forgotten."""
+"""A listener that has sent no request for this long is forgotten."""
 
 
 class Listening(NamedTuple):
@@ -27,23 +27,28 @@ class Listening(NamedTuple):
     version: int
     """How many earlier requests have had changes."""
     after: str
-    """It has all messages up to this position."""
+    """The listener has all messages up to this position."""
     added: list[str]
     removed: list[str]
 
 
 class _Listener:
+    """A replica's record of one `Feed`: its patterns, and the messages that it has not confirmed."""
+
     def __init__(self, owner: Replicated) -> None:
         self.version = 0
         self.patterns = set[str]()
         self.positions = deque[str]()
-        """Those of its messages, until it confirms them."""
+        """The positions of its messages, until it confirms them."""
         self.waiters = Waiters(owner)
         self.seen_at = runtime.monotonic()
 
 
 class Subscribers:
-    """It is not replicated. A listener that it does not know begins anew, and reads from the topic what it lacks."""
+    """The listeners of a topic on one replica.
+
+    They are not replicated. An unknown listener starts over, and reads from the topic what it lacks.
+    """
 
     def __init__(self, owner: Replicated) -> None:
         self._owner = owner
@@ -52,15 +57,17 @@ class Subscribers:
         self._count = 0
 
     def note(self, subject: str, position: str) -> None:
-        """A message was published."""
+        """Queue a published message for the listeners whose patterns match, and wake them."""
         if not self._listeners:
             return
         for listeners in self._by_pattern.matching(subject + END):
-            for it in listeners:
-                if not it.positions or it.positions[-1] is not position:  # several of its patterns may match
-                    it.positions.append(position)
-                    if it.waiters.waiting:
-                        self._wake(it)
+            for listener in listeners:
+                if (
+                    not listener.positions or listener.positions[-1] is not position
+                ):  # several of its patterns may match
+                    listener.positions.append(position)
+                    if listener.waiters.waiting:
+                        self._wake(listener)
         self._count += 1
         if self._count % _REPORTED_EVERY == 0:
             self.report()
@@ -68,43 +75,43 @@ class Subscribers:
     def report(self) -> None:
         """Answer all waiting listeners."""
         self._forget_idle()
-        for it in self._listeners.values():
-            if it.waiters.waiting:
-                self._wake(it)
+        for listener in self._listeners.values():
+            if listener.waiters.waiting:
+                self._wake(listener)
 
     def reset(self) -> None:
-        """The topic has messages that were not noted."""
+        """Forget all listeners, because the topic has messages that `note` has not seen."""
         for number in list(self._listeners):
             self._forget(number)
 
-    async def wait(self, asked: Listening) -> None:
+    async def wait(self, request: Listening) -> None:
         """Wait until a request has an answer. One with changes has it at once."""
-        it = self._listeners.get(asked.listener)
-        if it is not None and it.version == asked.version and not (asked.added or asked.removed):
+        listener = self._listeners.get(request.listener)
+        if listener is not None and listener.version == request.version and not (request.added or request.removed):
             try:
-                if not it.positions or it.positions[-1] <= asked.after:
-                    await it.waiters.wait()
+                if not listener.positions or listener.positions[-1] <= request.after:
+                    await listener.waiters.wait()
             finally:
-                it.seen_at = runtime.monotonic()
+                listener.seen_at = runtime.monotonic()
 
-    def news(self, asked: Listening) -> deque[str] | None:
-        """Make a request's changes, and return the positions of its messages; None if it must begin anew."""
-        if asked.version == 0 and asked.listener not in self._listeners:
+    def news(self, request: Listening) -> deque[str] | None:
+        """Make a request's changes, and return the positions of its messages; None if it must start over."""
+        if request.version == 0 and request.listener not in self._listeners:
             self._forget_idle()
-            self._listeners[asked.listener] = _Listener(self._owner)
-        if (it := self._listeners.get(asked.listener)) is None or it.version != asked.version:
+            self._listeners[request.listener] = _Listener(self._owner)
+        if (listener := self._listeners.get(request.listener)) is None or listener.version != request.version:
             return None
-        it.version += bool(asked.added or asked.removed)
-        it.seen_at = runtime.monotonic()
-        self._remove(it, it.patterns.intersection(asked.removed))
-        it.patterns.update(asked.added)
-        for pattern in asked.added:
-            self._by_pattern.setdefault(pattern, {})[it] = None
-        if not it.patterns:
-            self._forget(asked.listener)
-        while it.positions and it.positions[0] <= asked.after:
-            it.positions.popleft()
-        return it.positions
+        listener.version += bool(request.added or request.removed)
+        listener.seen_at = runtime.monotonic()
+        self._remove(listener, listener.patterns.intersection(request.removed))
+        listener.patterns.update(request.added)
+        for pattern in request.added:
+            self._by_pattern.setdefault(pattern, {})[listener] = None
+        if not listener.patterns:
+            self._forget(request.listener)
+        while listener.positions and listener.positions[0] <= request.after:
+            listener.positions.popleft()
+        return listener.positions
 
     def _wake(self, listener: _Listener) -> None:
         listener.seen_at = runtime.monotonic()

@@ -24,9 +24,11 @@ class Subscription(AsyncIterator[Message[V]]):
     """
 
     def __init__(self, topic: Replicated, feed: Feed[V], inbox: Inbox[V]) -> None:
-        self._topic, self._feed, self._inbox = topic, feed, inbox
+        self._topic = topic
+        self._feed = feed
+        self._inbox = inbox
         self._taken: list[Message[V]] = []
-        """The next message is the last."""
+        """The messages taken from the inbox, in reverse order: the next one is the last."""
         self._has_begun = self._is_closed = False
 
     async def __aenter__(self) -> Self:
@@ -89,7 +91,7 @@ class Subscription(AsyncIterator[Message[V]]):
 def _leave_soon(
     loop: asyncio.AbstractEventLoop, find_feed: weakref.ref[Feed[V]], find_inbox: weakref.ref[Inbox[V]]
 ) -> None:
-    """Any thread may call this, as the garbage collector does."""
+    """Remove an inbox from its feed, on the event loop. Any thread may call this, as the garbage collector does."""
     if (feed := find_feed()) is not None and (inbox := find_inbox()) is not None:
         with contextlib.suppress(RuntimeError):  # the loop is closed
             loop.call_soon_threadsafe(feed.leave, inbox)

@@ -38,7 +38,10 @@ _AGE_STEP_S: Final = 1.0
 
 
 def _replaces_oldest(topic: Topic[Any], value: object, subject: str, context: str) -> bool:
-    items, limits, row = topic._items, topic._cache_limits, ((subject, context, 0.0), value)
+    """Whether a message is allowed at the memory limit, because the topic's own limits drop older ones for it."""
+    items = topic._items
+    limits = topic._cache_limits
+    row = ((subject, context, 0.0), value)
     if 0 < limits.max_bytes < items._rows.size()[1] + len(ORIGIN) + len(items._write(row)):
         return len(items) > 1
     return 0 < limits.maxsize <= len(items) and is_no_longer(items, next(iter(items)), row)
@@ -74,7 +77,7 @@ class Topic(Collection[V]):
     """The last position with each earlier salt. Those beyond it were lost in a recovery."""
     _declared_limits: Local[Limits] = NO_LIMITS
     _cache_limits: Local[Limits] = NO_LIMITS
-    """Those that hold, from the registry."""
+    """The limits in effect, from the registry."""
     _audience: Local[Subscribers]
     _feed: Local[Feed[V]]
 
@@ -179,7 +182,7 @@ class Topic(Collection[V]):
 
     @query
     def _news(self, listener: int, version: int, after: str, added: list[str], removed: list[str]) -> Page[V] | None:
-        """Answer a `Listening`; with None if its feed must begin anew."""
+        """Answer a `Listening`; with None if its feed must start over."""
         positions = self._audience.news(Listening(listener, version, after, added, removed))
         if positions is None or (positions and positions[0] not in self._items):
             return None
@@ -201,7 +204,10 @@ class Topic(Collection[V]):
         return self._page_of(sorted(at for key in keys if (at := key[-len(ORIGIN) :]) > after)[:PAGE_ROWS], pattern)
 
     def _page_of(self, positions: Sequence[str], pattern: str) -> Page[V]:
-        """Unless there are `PAGE_ROWS` positions, the reader has no others."""
+        """Return a page of the messages at these positions that match `pattern`.
+
+        Unless there are `PAGE_ROWS` positions, the reader has no others.
+        """
         heads: Heads = []
         values = dict[str, V]()
         rows, is_full = first_page(((at, row := self._items._find(at) or b""), len(row)) for at in positions)
@@ -219,6 +225,7 @@ class Topic(Collection[V]):
         return position > (self._newest if salt == self._newest[SALT] else self._ended.get(salt, ORIGIN))
 
     def _has_dropped(self, pattern: str, after: str) -> bool:
+        """Whether a message that matches `pattern` may have been dropped after the position `after`."""
         if after in self._items:
             return False
         return after < self._horizon or any(position > after for _, position in self._dropped._under(pattern))
@@ -226,8 +233,12 @@ class Topic(Collection[V]):
     # Limits
 
     def _trim(self) -> None:
-        """The newest message goes only by its age: its subscribers get it, however large it is."""
-        rows, (keep, max_bytes, max_age_ms) = self._items._rows, self._cache_limits
+        """Drop the oldest messages that exceed the limits.
+
+        The newest message is dropped only for its age: its subscribers get it, however large it is.
+        """
+        rows = self._items._rows
+        keep, max_bytes, max_age_ms = self._cache_limits
         for _ in range(_TRIMMED_MAX):
             if not (0 < keep < len(rows) or (0 < max_bytes < rows.size()[1] and len(rows) > 1)):
                 if max_age_ms and rows and self._alarm is None:

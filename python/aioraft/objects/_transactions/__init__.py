@@ -1,21 +1,26 @@
 """The caller's side of transactions, and commands with a key or a fence.
 
-docs/contributing/transactions.md explains the words, and follows a conflict through these modules. docs/internals.md
+docs/contributing/transactions.md defines the terms, and follows a conflict through these modules. docs/internals.md
 has the rules, X1 to X7. The replica's side is in `_replica._transactions`, and what passes between the two is in
 `_wire._transactions`.
 
-| module | what |
+| module | purpose |
 |---|---|
 | `_transaction` | the public class, which a transaction's function gets |
-| `_run` | runs that function, commits, and repeats both until there is an outcome |
-| `_attempt` | one run of the function: answers its calls, and collects the two next things |
+| `_run` | runs that function, commits, and retries both until there is an outcome |
+| `_attempt` | one execution of the function: answers its calls, and collects its reads and steps |
 | `_reads` | what an attempt has read, and from which state |
-| `_steps` | the commands that it wants to commit |
-| `_prefetch` | the reads that it asks for before the function does |
-| `_contention` | what a transaction does when it keeps conflicting (rule X4) |
+| `_steps` | the commands that an attempt wants to commit |
+| `_prefetch` | requests reads before the function needs them |
+| `_contention` | priority, wait queues and backoff after repeated conflicts (rule X4) |
 | `_direct` | the calls of the function that lack `t.on` (rules X6, X7) |
-| `_errors` | the errors that say what was written |
-| `_scopes`, `_keys` | what each method of a ready-made object reads; keys of builds with other types |
-| `_fingerprints`, `_kept_results`, `_result_size` | with an idempotency key: which call has used it, and its result |
-| `_options`, `_using`, `_handlers` | the keywords of `transact`; a single command with a key or fence; ending a job |
+| `_errors` | builds errors that say what was written |
+| `_scopes` | what each method of a ready-made object reads |
+| `_keys` | converts the keys of reads between builds with different key types |
+| `_fingerprints` | distinguishes a retry from a different call with the same idempotency key |
+| `_kept_results` | encodes the result that an idempotency key keeps |
+| `_result_size` | detects a result that is too long to keep |
+| `_options` | warns of a keyword of `transact` that was meant for the function |
+| `_using` | gives a single command an idempotency key or a fence |
+| `_handlers` | `transactional`: completes a job in its handler's transaction |
 """

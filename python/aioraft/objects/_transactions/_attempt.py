@@ -1,6 +1,6 @@
 """`Attempt`: one run of a transaction's function. It answers the function's calls, and collects its reads and steps.
 
-The common way is short. A query goes from `_run_call` to `_result_of`, which asks a replica. A command goes to
+The common path is short. A query goes from `_run_call` to `_result_of`, which calls a replica. A command goes to
 `_add_step`, which only encodes it. The other methods are for the rare cases that their names say.
 """
 
@@ -49,7 +49,10 @@ _NO_RESULT: Final = type(None)
 
 
 class Attempt:
-    """`Transaction` passes on the calls of the function, `DirectCalls` watches those without `t.on`, `Run` commits."""
+    """One execution of a transaction's function.
+
+    `Transaction` passes it the function's calls, `DirectCalls` watches those without `t.on`, and `Run` commits it.
+    """
 
     def __init__(
         self, log: ObjectLog, deadline: Deadline, errors: TransactionErrors, expected: list[EncodedCall]
@@ -67,15 +70,15 @@ class Attempt:
         """Whether the function has returned. Its `Transaction` then takes no more calls."""
         self.unfinished_count = 0
         """How many calls the function has made that have not ended."""
-        self.repeatable_calls: list[EncodedCall] = []
+        self.prefetchable_calls: list[EncodedCall] = []
         """The calls whose results did not depend on the steps. The next attempt can prefetch them."""
         self.unanswered: EncodedCall | None = None
-        """The call for which a replica is being asked. After a `Conflict`, that is the call which has met it."""
+        """The call whose request to a replica is in flight. After a `Conflict`, that is the call which has met it."""
         self.results = _ResultMemory()
         self._deadline = deadline
         self._task_id = id(asyncio.current_task(deadline.loop))
-        self._turns: list[asyncio.Future[None] | None] = []
-        """One for each call under way. They take effect one after the other: the first runs, and the others await their
+        self._call_order: list[asyncio.Future[None] | None] = []
+        """One for each call in flight. They take effect one after the other: the first runs, and the others await their
         futures. A call that has not had to wait has None."""
 
     # The calls of the function
@@ -84,8 +87,8 @@ class Attempt:
         """Begin a call. It counts as unfinished from now on, so that the commit notices if it is never awaited."""
         target, method, args, kwargs = call
         class_schema = target._schema()
-        if method in class_schema.first_puts.arguments:
-            class_schema.first_puts.check(method, args, kwargs)
+        if method in class_schema.round_trip_warnings.arguments:
+            class_schema.round_trip_warnings.check(method, args, kwargs)
         is_query = method in class_schema.queries
         signature = class_schema.queries[method] if is_query else next(iter(class_schema.commands[method].values()))
         if wants_result:
@@ -97,8 +100,8 @@ class Attempt:
 
     async def _run_call(self, call: Call, signature: Signature, *, is_query: bool, wants_result: bool) -> Any:
         """Wait until the calls before this one have ended, and then run it."""
-        turn = self._deadline.loop.create_future() if self._turns else None
-        self._turns.append(turn)
+        turn = self._deadline.loop.create_future() if self._call_order else None
+        self._call_order.append(turn)
         try:
             if turn is not None:
                 await turn
@@ -122,8 +125,8 @@ class Attempt:
             return await self._result_of(query, signature)
         finally:
             self.unfinished_count -= 1
-            self._turns.remove(turn)
-            next_turn = self._turns[0] if self._turns else None
+            self._call_order.remove(turn)
+            next_turn = self._call_order[0] if self._call_order else None
             if next_turn is not None and not next_turn.done():
                 next_turn.set_result(None)
 
@@ -137,7 +140,7 @@ class Attempt:
         return found
 
     def reads_so_far(self) -> Iterator[tuple[Read, Any]]:
-        """Yield each read with its subject, including a guess at those of the calls that are under way."""
+        """Yield each read with its subject, including a guess at those of the calls that are in flight."""
         yield from self.reads.subjects.items()
         if not self.unfinished_count:
             return
@@ -161,9 +164,8 @@ class Attempt:
             command, args = "_take_as", (new_lease(), *args)
             call = target, command, args, kwargs
         method = self.reads.backend.agreed(target, command) or await self._negotiate_version(call)
-        if (
-            tracing.is_on and (submit := as_submit(call, self.log)) is not None
-        ):  # the job must carry the trace's context
+        # The job must carry the trace's context.
+        if tracing.is_on and (submit := as_submit(call, self.log)) is not None:
             return await self._add_step(submit, wants_result=False)
         signature = method.signature
         data = method.head + signature.encode(args, kwargs)
@@ -183,7 +185,7 @@ class Attempt:
     async def _negotiate_version(self, call: Call) -> Method:
         """Return the newest version of a command that all voters can apply.
 
-        A client asks its host at the first use of each command. This may also wait for a deployment.
+        A client checks with its host at the first use of each command. This may also wait for a deployment.
         """
         left_s = self._deadline.seconds()
         try:
@@ -212,7 +214,7 @@ class Attempt:
                 raise ConfigError(f"{signature.what} {reason}")
             step_count = steps.count_for(call.method, call.subject)
         if not step_count and call.method != "_scan_page":  # all pages of a scan need not fit into memory together
-            self.repeatable_calls.append(call)
+            self.prefetchable_calls.append(call)
         prefetched = self.prefetch.answers.get(self.prefetch.key_of(call)) if self.prefetch.answers else None
         answer = prefetched or await self._fetch(call, step_count)
         if answer.read is not None:  # None: the result follows from the attempt's own steps
@@ -233,14 +235,15 @@ class Attempt:
             raise TypeError(f"{signature.what} returned a type that this class does not declare: {wrong}") from None
 
     async def _fetch(self, call: EncodedCall, step_count: int) -> Answer:
-        """Ask a replica for a call that depends on so many steps, and for the expected calls in the same request."""
+        """Fetch the answer to a call that depends on `step_count` steps, together with the expected calls."""
         self.unanswered = call
         if self.reads.backend.route.is_remote and id(asyncio.current_task(self._deadline.loop)) != self._task_id:
             await asyncio.sleep(0)  # the tasks that were gathered with this one make their calls, and share the trip
         others = self._take_expected(call) if self.prefetch.expected or self.unfinished_count > 1 else {}
         index_before = self.reads.index
         while True:
-            asks, targets = [self._ask_for(call, step_count)], [call.target]
+            asks = [self._ask_for(call, step_count)]
+            targets = [call.target]
             if others:
                 asks += [self._ask_for(other, key.step_count) for key, other in others.items()]
                 targets += [other.target for other in others.values()]
@@ -248,7 +251,7 @@ class Attempt:
                 answers = await self.reads.request(asks, targets)
                 break
             except (ConfigError, TypeError) as refusal:
-                await self._prepare_to_ask_again(call, asks[0], others, refusal)
+                await self._prepare_retry(call, asks[0], others, refusal)
                 others = {}
         if self.reads.index != index_before:  # all that was kept of the earlier state is outdated
             self.prefetch.answers = {}
@@ -268,16 +271,16 @@ class Attempt:
         return self.prefetch.take_beside(call, self.log.config.max_entry_bytes)
 
     def _ask_for(self, call: EncodedCall, step_count: int) -> Ask:
-        """Return a call as a replica is asked for it, with the `step_count` steps on which its result may depend."""
+        """Return a call as an `Ask`, with the `step_count` steps on which its result may depend."""
         earlier: tuple[bytes, ...] = ()
         if step_count:
             steps = self.steps.by_object[call.target._name]
             own_step = None if call.is_query else call.data
-            earlier = steps.to_take_along(step_count, call.subject, own_step, may_keep_draft=self.steps.may_keep_drafts)
+            earlier = steps.steps_to_send(step_count, call.subject, own_step, may_keep_draft=self.steps.may_keep_drafts)
         type_number = self.reads.backend.type_id(call.target).number
         return Ask(call.target._name, type_number, call.method if call.is_query else None, call.data, earlier)
 
-    async def _prepare_to_ask_again(
+    async def _prepare_retry(
         self, call: EncodedCall, ask: Ask, others: dict[AnswerKey, EncodedCall], refusal: ConfigError | TypeError
     ) -> None:
         """A replica has refused the request for `call` and `others`. Remove one possible cause, or raise `refusal`."""
@@ -299,7 +302,10 @@ class Attempt:
 
 
 class _ResultMemory:
-    """The function may keep all results that it has read, so many short ones count as a long one (rule B2)."""
+    """Checks that the results of an attempt fit into memory (rule B2).
+
+    The function may keep all results that it has read, so many short ones count as a long one.
+    """
 
     size_bytes = 0
     """The sum of the results, encoded."""

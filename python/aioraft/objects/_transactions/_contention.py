@@ -1,6 +1,6 @@
 """`Contention`: what the caller of one transaction does when it keeps conflicting (rule X4).
 
-Conflicts are decided by the log alone. These three means only make sure that a transaction ends, and save entries:
+Conflicts are decided by the log alone. These three mechanisms only make sure that a transaction ends, and save entries:
 
 - **Priority.** After repeated conflicts, a commit asks the replicas to reject younger transactions that would change
   its reads, for about as long as its next attempt takes. Those then *give way*.
@@ -33,7 +33,7 @@ _PRIORITY_MIN_S: Final = 0.02
 _PRIORITY_SPARE_MAX_S: Final = 1.5
 _PRIORITY_MAX_S: Final = 10.0
 _GIVE_WAY_S: Final = 0.002
-"""The pause after giving way, for each conflict so far."""
+"""The backoff after giving way, for each conflict so far."""
 _DEFERRED_ROUNDS: Final = 6
 """For each transaction in the same wait queue: those have to wait for several rounds in any case."""
 _DEFERRAL_MAX_S: Final = 0.5
@@ -42,10 +42,13 @@ _KEPT_CHANGING: Final = "kept changing"
 
 
 class Contention:
-    """Most transactions never conflict. They only set `attempt_began_at` and `age`, so the rest are class defaults."""
+    """The conflict handling of one transaction, across its attempts.
+
+    Most transactions never conflict. They only set `attempt_began_at` and `age`, so the rest are class defaults.
+    """
 
     attempt_began_at = 0.0
-    """When the newest attempt began, moved on by the time that it has paused."""
+    """When the newest attempt began, moved on by the time that it has backed off."""
     age: Age | None = None
     """Set at the first commit, and the same for all later ones."""
     deferred_until = 0.0
@@ -55,7 +58,7 @@ class Contention:
     _round_s = 0.0
     """How long the last attempt took that has given way, from its beginning to its verdict."""
     _place: Place | None = None
-    """Its place in a wait queue."""
+    """The transaction's place in a wait queue."""
     _first_ranges_digest: int | None = None
     """The `ReadSet.ranges_digest` of the attempt with which it has first joined a wait queue."""
     _last_lost_range: Read | None = None
@@ -118,9 +121,9 @@ class Contention:
 
     async def _give_way(self, attempt: Attempt, about: Read) -> None:
         self._record_conflict(attempt, about, "was needed by an older transaction")
-        await self._pause(_GIVE_WAY_S * self._failed_attempts)
+        await self._back_off(_GIVE_WAY_S * self._failed_attempts)
 
-    async def _pause(self, seconds: float) -> None:
+    async def _back_off(self, seconds: float) -> None:
         """Sleep. The time does not count as that of the attempt, by which its priority is measured."""
         await asyncio.sleep(seconds)
         self.attempt_began_at += seconds
@@ -211,10 +214,11 @@ class Contention:
         self.deferred_until = now + min(wanted_s, most_s)
 
     async def wait_for_quiet(self, attempt: Attempt) -> None:
-        """Pause for a few rounds, and raise `Conflict` if the other process has changed the attempt's reads meanwhile.
+        """Back off for a few rounds, and raise `Conflict` if the other process has changed the attempt's reads
+        meanwhile.
 
         That check is a read, so it costs no entry.
         """
-        pause_s = self._round_s * runtime.random.uniform(1, 3)
-        await self._pause(min(pause_s, self.deferred_until - self.attempt_began_at))
+        backoff_s = self._round_s * runtime.random.uniform(1, 3)
+        await self._back_off(min(backoff_s, self.deferred_until - self.attempt_began_at))
         await attempt.reads.request([])

@@ -43,11 +43,11 @@ class DirectCalls:
         self.writes: list[_Write] = []
         self.reads: dict[Read, OutsideRead] = {}
         self._warned: set[str] = set() if earlier is None else earlier._warned
-        self._spoiled: list[tuple[Read, Any]] = [] if earlier is None else earlier._spoiled_now()
+        self._invalidated: list[tuple[Read, Any]] = [] if earlier is None else earlier._invalidated_reads()
         """The reads that direct writes of earlier attempts may have changed."""
 
     def _running(self) -> list[DirectCalls]:
-        """Return itself and those around it, as far as their functions still run."""
+        """Return this instance and those of the enclosing transactions, as far as their functions still run."""
         outer = [] if self.outer is None else self.outer._running()
         return outer if self.attempt.has_ended else [self, *outer]
 
@@ -84,7 +84,7 @@ class DirectCalls:
         write = _Write(target, command, subject_of(signature, args, kwargs))
         in_log = self._running_in(target._home.log)
         reads = [read for calls in in_log for read in calls.attempt.reads_so_far()]
-        if _changed_by(write, reads) or any(_changed_by(write, calls._spoiled) for calls in running):
+        if _changed_by(write, reads) or any(_changed_by(write, calls._invalidated) for calls in running):
             raise ReentrantCallError(
                 f"{signature.what} was not sent: a transaction's function calls it for {target._name!r}, outside of "
                 f"that transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
@@ -100,15 +100,16 @@ class DirectCalls:
             for read, _ in _changed_by(write, ((seen.read, seen.subject) for seen in calls.reads.values())):
                 del calls.reads[read]  # each attempt would conflict with its own write
 
-    def _spoiled_now(self) -> list[tuple[Read, Any]]:
+    def _invalidated_reads(self) -> list[tuple[Read, Any]]:
         """Return the reads that direct writes may have changed, in this attempt or earlier ones, with their subjects.
 
         `before_command` misses a write through another client, or one that overlaps with the read. Such a write may
         have caused the conflict, so the next attempt is refused when it repeats it.
         """
-        group, reads = self.attempt.log.id.group, self.attempt.reads.subjects
+        group = self.attempt.log.id.group
+        reads = self.attempt.reads.subjects
         in_group = [write for write in self.writes if (log := write.target._home.log) and log.id.group == group]
-        return self._spoiled + [read for write in in_group for read in _changed_by(write, reads.items())]
+        return self._invalidated + [read for write in in_group for read in _changed_by(write, reads.items())]
 
     # Reads
 
@@ -131,7 +132,8 @@ class DirectCalls:
     async def _query(self, log: ObjectLog, call: Call, timeout: Timeout, stale: bool) -> Any:
         """Run a direct query, and record what it reads.
 
-        Its answer names neither its index nor what it depends on. So an attempt that is never committed asks first.
+        Its answer names neither its index nor what it depends on. So an attempt that is never committed makes the read
+        first.
         """
         target = call[0]
         deadline = Deadline(resolve_timeout(timeout, log.config.read_timeout))
@@ -144,16 +146,16 @@ class DirectCalls:
                 await back_off_after_failures()
                 raise error.__cause__ from None
             reads = {Read(target._name, WHOLE, None): None}
-        self._note(log, probe.reads.index or log.base.driver().applied, reads)
+        self._record_reads(log, probe.reads.index or log.base.driver().applied, reads)
         return await log.query(call, deadline.seconds(), stale)
 
     def note_nested(self, inner: Attempt) -> None:
-        """What a transaction inside of the function has only read is a direct read too."""
+        """Record what a nested transaction has only read as direct reads of the enclosing ones."""
         written = _written_by(inner, inner.reads.subjects)
         only_read = {read: subject for read, subject in inner.reads.subjects.items() if read not in written}
-        self._note(inner.log, inner.reads.index or 0, only_read)
+        self._record_reads(inner.log, inner.reads.index or 0, only_read)
 
-    def _note(self, log: ObjectLog, index: int, reads: dict[Read, Any]) -> None:
+    def _record_reads(self, log: ObjectLog, index: int, reads: dict[Read, Any]) -> None:
         """Record direct reads of the state after the entry `index`, for all running transactions of this log."""
         for calls in self._running_in(log):
             for read, subject in reads.items():

@@ -1,4 +1,4 @@
-"""`TransactionErrors`: builds the errors of a transaction, which must say truly what was written."""
+"""`TransactionErrors`: builds the errors of a transaction, which must state accurately what was written."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Tells a repeat of a call from another call that reuses its idempotency key.
+"""Distinguishes a retry of a call from a different call that reuses its idempotency key.
 
 The replicas store a *call digest* with each used key. It has two halves of four bytes: one for what the call does, and
-one for the caller's `fingerprint=`. A half that is zero is a wildcard, and matches anything. So the keys that former
+one for the caller's `fingerprint=`. A half that is zero is a wildcard, and matches anything. So the keys that earlier
 releases have stored without a digest match any call.
 
 No verdict depends on a call digest. A call with a used key is never applied: the digest only decides whether it gets
@@ -44,7 +44,7 @@ class FunctionDigests(NamedTuple):
 
     A function is known by its name. All lambdas in one place have the same name, so a lambda is also known by the names
     in its code. Release 0.1.0 and later ones count only what it calls. Earlier builds counted the names of its
-    variables too, and a repeat may come from either. So a lambda with variables has a digest of each kind.
+    variables too, and a retry may come from either. So a lambda with variables has a digest of each kind.
     """
 
     stored: bytes
@@ -91,7 +91,7 @@ def digests_of_function(function: Any, name: str | None, fingerprint: bytes | No
 def _callable_names_in(variable: Any) -> list[str]:
     """Return the names of what a lambda can call through one of its variables: functions, classes and objects.
 
-    Plain data gives no name, because an honest repeat may carry other data, such as a new time.
+    Plain data gives no name, because a genuine retry may carry other data, such as a new time.
     """
     kind = cast("type[object]", type(variable))  # `isinstance` would wake a lazy proxy, such as Django's user
     if issubclass(kind, functools.partial):
@@ -124,7 +124,7 @@ def _name_of(function: Any) -> str:
 def digest_of_command(method: Method, encode_arguments: Callable[[], bytes], fingerprint: bytes | None) -> bytes:
     """Return the call digest of a single command with an idempotency key.
 
-    Of its arguments, only the keys of a ready-made object count: an honest repeat may carry a new id or time in others.
+    Of its arguments, only the keys of a ready-made object count: a genuine retry may carry a new id or time in others.
     """
     first_parameter = next(iter(method.signature.hints), None)
     is_update = first_parameter == "items" and method.command == "update"
@@ -140,12 +140,13 @@ def digest_of_command(method: Method, encode_arguments: Callable[[], bytes], fin
 
 
 def reused_key_receipt(index: int, stored: bytes, asked: bytes) -> Receipt | None:
-    """Compare two call digests. Return None for a repeat, and otherwise a receipt with the `KeyReusedError`.
+    """Compare two call digests. Return None for a retry, and otherwise a `Receipt` with the `KeyReusedError`.
 
     The key's first call has `stored` its digest at the entry `index`.
     """
     for start, what in ((0, "function, or another key of the object"), (_HALF_BYTES, "fingerprint")):
-        stored_half, asked_half = stored[start : start + _HALF_BYTES], asked[start : start + _HALF_BYTES]
+        stored_half = stored[start : start + _HALF_BYTES]
+        asked_half = asked[start : start + _HALF_BYTES]
         # A lookup without a digest has empty halves.
         has_wildcard = stored_half in (_WILDCARD, b"") or asked_half in (_WILDCARD, b"")
         if not has_wildcard and stored_half != asked_half:

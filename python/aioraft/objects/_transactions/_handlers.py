@@ -56,7 +56,10 @@ def transactional(
 
 
 def begin_for_job(job: HeldJob, function: Callable[..., Any], count: int) -> Run:
-    """Raises `ConfigError`. The transaction has no deadline, so that an outage uses up no attempt."""
+    """Return the `Run` for a job's transactional function, which gets `count` arguments. Raises `ConfigError`.
+
+    The transaction has no deadline, so that an outage uses up no attempt.
+    """
     if job.is_finished:
         raise ConfigError(
             "an earlier transactional function already completed this job: call only one, as the last step"
@@ -72,6 +75,7 @@ _takes = functools.lru_cache(256)(takes_arguments)
 
 
 async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
+    """Add the completion of a job, with its result, to a transaction."""
     if (direct := DIRECT_CALLS.get()) is not None:
         direct.forget_unwritten()  # the end of the job depends on no read of its queue
     if job.is_registered:  # this reads nothing, and fails the transaction if the lease is over

@@ -1,4 +1,7 @@
-"""The result of a transaction with an idempotency key. Its commit carries it, and the replicas keep it for repeats."""
+"""Encodes and decodes the result of a transaction with an idempotency key.
+
+Its commit carries the result, and the replicas keep it for retries.
+"""
 
 from __future__ import annotations
 
@@ -16,15 +19,15 @@ from .._evolution._convert._results import PackedSchema, packed_schema_of, resul
 from .._wire._transactions import RESULT_BYTES_MAX
 
 
-def encode_for_repeats(function: Any, result: object, room_bytes: int) -> tuple[bytes | None, PackedSchema]:
-    """Return a result as repeats get it, and the description of its type.
+def encode_for_retries(function: Any, result: object, budget_bytes: int) -> tuple[bytes | None, PackedSchema]:
+    """Return a result as retries get it, and the description of its type.
 
-    The result is None if it takes more than `room_bytes`, or if a repeat would not get an equal one.
+    The result is None if it takes more than `budget_bytes`, or if a retry would not get an equal one.
     """
     write, read, schema = _codec_of(function)
     with contextlib.suppress(Exception):  # a result may be any object
-        if len(data := write(result)) <= min(RESULT_BYTES_MAX, room_bytes) and read(data) == result:
-            return data, schema if 2 * len(schema) <= room_bytes else b""
+        if len(data := write(result)) <= min(RESULT_BYTES_MAX, budget_bytes) and read(data) == result:
+            return data, schema if 2 * len(schema) <= budget_bytes else b""
     return None, b""
 
 
@@ -52,7 +55,7 @@ def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes
 def _resolved(annotation: str, module: str, _loaded: object) -> Any:
     """Return the type that an annotation names in a module.
 
-    `_loaded` is the module itself, and only a part of the cache's key: a module that is imported anew has new classes.
+    `_loaded` is the module itself, and only a part of the cache's key: a module that is imported again has new classes.
     """
     holder = type("Result", (), {"__annotations__": {"result": annotation}, "__module__": module})
     return hints_of(holder, "the transaction")["result"]

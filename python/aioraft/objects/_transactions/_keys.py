@@ -50,6 +50,7 @@ def converter_of(target: Any) -> Callable[[Any], Any] | None:
 
 @functools.cache
 def _schema_unless_plain(class_schema: ClassSchema) -> Schema | None:
+    """Return the schema of the keys of a `Map` or `Set`; None if it is plain, or for any other class."""
     bases = class_schema.cls.__mro__
     if Map not in bases and Set not in bases:
         return None

@@ -12,7 +12,10 @@ from ..._binding._usage_warnings import warn_of_usage
 
 
 def check_options(function: Callable[..., Any], args: tuple[Any, ...], timeout: Timeout, **options: object) -> None:
-    """A parameter that has got its argument is no slip, as in `transact(store, key, value, key=request_id)`."""
+    """Warn if a given option has the name of a parameter of `function` that `args` leave unfilled.
+
+    A parameter that has its argument is no mistake, as in `transact(store, key, value, key=request_id)`.
+    """
     options["timeout"] = None if timeout is DEFAULT_TIMEOUT else True
     for option, value in options.items():
         if value is not None and _lacks(function, 1 + len(args), option):

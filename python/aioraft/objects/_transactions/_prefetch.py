@@ -1,4 +1,4 @@
-"""`Prefetch`: the reads that an attempt asks for before its function does, in the same request as another read.
+"""`Prefetch`: the reads that an attempt requests before its function does, in the same request as another read.
 
 That saves round trips, for the keys of a `get_many` and for calls that the function makes at once, as with `gather`.
 And it lets a transaction succeed whose keys keep changing between its reads: its next attempt reads them all from one
@@ -48,19 +48,21 @@ class AnswerKey(NamedTuple):
 
 
 class Prefetch:
+    """The calls that one attempt is expected to make, and the answers that were fetched for them in advance."""
+
     def __init__(self, steps: Steps, expected: list[EncodedCall]) -> None:
         self._steps = steps
         self.expected = [*expected]
-        """The calls that will probably follow. The next request asks for them too."""
+        """The calls that will probably follow. The next request includes them."""
         self.answers: dict[AnswerKey, Answer] = {}
         """The answers that have come ahead of their calls. They are from the attempt's current state."""
         self.concurrent: list[Call] = []
-        """The function's calls that want a result, since the last moment at which no call was under way."""
+        """The function's calls that want a result, since the last moment at which no call was in flight."""
         self._concurrent_seen = 0
         """How many of these have been added to `expected`."""
 
     def begin_concurrent(self) -> None:
-        """The function makes a call while none is under way."""
+        """The function makes a call while none is in flight."""
         self.concurrent = []
         self._concurrent_seen = 0
 
@@ -81,14 +83,14 @@ class Prefetch:
                 self.expected += encode_queries(call)
         self._concurrent_seen = len(self.concurrent)
 
-    def take_beside(self, first: EncodedCall, room_bytes: int) -> dict[AnswerKey, EncodedCall]:
-        """Remove as many expected calls as fit into a request beside `first`. Return those worth asking for."""
+    def take_beside(self, first: EncodedCall, budget_bytes: int) -> dict[AnswerKey, EncodedCall]:
+        """Remove as many expected calls as fit into a request beside `first`. Return those worth requesting."""
         taken: dict[AnswerKey, EncodedCall] = {}
         first_key = self.key_of(first)
         removed_count = 0
         for call in self.expected:
-            room_bytes -= _ASK_BYTES_MAX + len(call.data)
-            if room_bytes <= 0:
+            budget_bytes -= _ASK_BYTES_MAX + len(call.data)
+            if budget_bytes <= 0:
                 break
             removed_count += 1
             key = self.key_of(call)
@@ -98,7 +100,7 @@ class Prefetch:
         return taken
 
     def _may_prefetch(self, call: EncodedCall, key: AnswerKey) -> bool:
-        """Whether a call can be asked for ahead of its turn, although the attempt may have written to its object."""
+        """Whether a call can be requested ahead of its turn, although the attempt may have written to its object."""
         steps = self._steps.by_object.get(call.target._name)
         if steps is None:
             return True

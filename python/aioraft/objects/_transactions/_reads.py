@@ -36,8 +36,8 @@ from ._fingerprints import ONLY_WILDCARD, FunctionDigests
 _FEW_READS: Final = 16
 """Up to so many earlier reads go with each request. More are sent only if the replica turns out to need them."""
 
-_FIRST_READ_PAUSES_S: Final = 0.05, 0.1, 0.2, 0.4
-"""The pauses between tries of a first read that the replica refuses: see `_repeat_first_read`."""
+_FIRST_READ_BACKOFFS_S: Final = 0.05, 0.1, 0.2, 0.4
+"""The backoffs between tries of a first read that the replica refuses: see `_retry_first_read`."""
 
 
 class Conflict(BaseException):
@@ -54,19 +54,21 @@ class OutsideRead(NamedTuple):
 
 
 class ReadSet:
+    """The reads of one attempt, and the requests that keep them all consistent with one log index."""
+
     def __init__(self, log: ObjectLog, deadline: Deadline, errors: TransactionErrors) -> None:
         self._log = log
         self._deadline = deadline
         self._errors = errors
         self.backend = log.current()
-        """The back end that answers the reads. Another copy may lag behind it, so a change of back end is a
+        """The back end that answers the reads. Another replica may lag behind it, so a change of back end is a
         conflict."""
         self.index: int | None = None
         """All reads show the state after this entry. None before the first read."""
         self.subjects: dict[Read, Any] = {}
         """Each read, with the first argument of its call: the key or prefix as the function has written it."""
         self.ranges_digest = 0
-        """A digest of the results of all reads of a range. It tells whether another attempt has seen the same."""
+        """A digest of the results of all reads of a range. It shows whether another attempt has seen the same."""
         self.has_conflict = False
         """Whether `Conflict` was raised. The function may have caught it, but the attempt cannot commit."""
         self._is_outdated = False
@@ -91,25 +93,25 @@ class ReadSet:
         else:
             reading = await self._send([*self.subjects], asks, targets)
             if reading is None and not reads_objects(self.subjects):
-                reading = await self._repeat_first_read(asks, targets)
+                reading = await self._retry_first_read(asks, targets)
         if reading is None:
             raise self._conflict()
         self.index = reading.read_index
         return reading.answers
 
-    async def _repeat_first_read(self, asks: list[Ask], targets: Sequence[Replicated]) -> Reading | None:
+    async def _retry_first_read(self, asks: list[Ask], targets: Sequence[Replicated]) -> Reading | None:
         """Try a refused first read again, a few times. It cannot have conflicted, since nothing was read before.
 
         After an election, a replica refuses it until an entry has removed the keys that have expired (rule E10).
         """
-        for pause_s in _FIRST_READ_PAUSES_S:
-            await asyncio.sleep(pause_s)
+        for backoff_s in _FIRST_READ_BACKOFFS_S:
+            await asyncio.sleep(backoff_s)
             if (reading := await self._send([*self.subjects], asks, targets)) is not None:
                 return reading
         return None
 
     async def _request_after_many_reads(self, asks: list[Ask], targets: Sequence[Replicated]) -> Reading | None:
-        """Ask without the earlier reads first: sending all of them each time would take quadratic time.
+        """Send a request without the earlier reads first: sending all of them each time would take quadratic time.
 
         The replica needs them only if what is asked has changed since `index`, and then it answers with None.
         """
@@ -123,7 +125,7 @@ class ReadSet:
         return reading
 
     async def _request_from_past(self, asks: list[Ask], targets: Sequence[Replicated]) -> Reading | None:
-        """Ask for the state at `index`, once the earlier reads are known not to hold in the present.
+        """Request the state at `index`, once the earlier reads are known not to hold in the present.
 
         In place of the many earlier reads, the request claims to have read the asked objects as a whole. If what is
         asked has changed, so have they, and the replica answers from the past.
@@ -175,7 +177,7 @@ class ReadSet:
                     # next attempt priority (rule X4).
                     break
 
-    async def find_receipt(self, key_digest: str, digests: FunctionDigests) -> Receipt | None:
+    async def find_idempotency_record(self, key_digest: str, digests: FunctionDigests) -> Receipt | None:
         """Return what an earlier call with this idempotency key has left; None if the key is unused.
 
         That the key is unused is a read like any other. So the function never sees the effects of its own first call.
@@ -192,12 +194,12 @@ class ReadSet:
         """The key's first call had another digest than this lambda. Look whether the two call the same things.
 
         The stored digest has that information in its second half, or in its first if the first call had a fingerprint.
-        A second half that is a wildcard, as from a former release, would match anything, and so does not count.
+        A second half that is a wildcard, as from an earlier release, would match anything, and so does not count.
         """
         asks = [Ask(RECEIPTS, AS_PARCEL, key_digest, digest, ()) for digest in (ONLY_WILDCARD, *by_calls)]
         answers = await ReadSet(self._log, self._deadline, self._errors).request(asks)
         decode = decoder_of(Receipt | None)
-        # A key that has expired meanwhile has no receipt, and stays refused.
+        # A key that has expired meanwhile has no idempotency record, and stays refused.
         by_wildcard, by_first_half, by_second_half = (decode(answer.result) or refusal for answer in answers)
         second_half_counts = by_wildcard.error is not None
         found: Receipt = by_second_half if second_half_counts and by_second_half.error is None else by_first_half

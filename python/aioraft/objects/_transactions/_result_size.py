@@ -1,4 +1,4 @@
-"""Tells that the result of a transaction's function is long, without encoding it (rule B2)."""
+"""Detects that the result of a transaction's function is long, without encoding it (rule B2)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, cast
 def is_longer_than(result: object, limit_bytes: int) -> bool:
     """Return True if the texts in `result`, and a byte for each other value, exceed `limit_bytes`.
 
-    This takes time and memory by the limit, and not by the size of the result.
+    This takes time and memory in proportion to the limit, not to the size of the result.
     """
     size_bytes = 0
     pending = [result]

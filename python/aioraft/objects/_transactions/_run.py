@@ -1,4 +1,4 @@
-"""`Run`: one call of `transact`. It repeats attempts until the transaction has an outcome."""
+"""`Run`: one call of `transact`. It makes attempts until the transaction has an outcome."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from ._contention import Contention
 from ._direct import DirectCalls
 from ._errors import TransactionErrors
 from ._fingerprints import FunctionDigests, as_read, digest_fingerprint, digests_of_function
-from ._kept_results import decoder_for, encode_for_repeats
+from ._kept_results import decoder_for, encode_for_retries
 from ._prefetch import EncodedCall
 from ._reads import Conflict
 from ._result_size import is_longer_than
@@ -75,7 +75,9 @@ async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tupl
 
 
 class Keyed(NamedTuple):
-    """The idempotency key of a transaction, and what tells a repeat from another call with that key."""
+    """The idempotency key of a transaction, and the digests that distinguish a retry from a different call with that
+    key.
+    """
 
     key_digest: str
     call_digests: FunctionDigests
@@ -94,7 +96,10 @@ def new_run(
 
 
 class Run:
-    """Call `begin`, the function inside of `with`, and `commit`, until that returns True. Always call `close`."""
+    """One call of `transact`, with all its attempts.
+
+    Call `begin`, the function inside of `with`, and `commit`, until that returns True. Always call `close`.
+    """
 
     _attempt: Attempt
     _direct: DirectCalls
@@ -132,7 +137,7 @@ class Run:
         if self._direct.outer is not None:
             self._direct.outer.warn(self._log, _NESTED)
         if self._key is not None:
-            receipt = await self._attempt.reads.find_receipt(self._key.key_digest, self._key.call_digests)
+            receipt = await self._attempt.reads.find_idempotency_record(self._key.key_digest, self._key.call_digests)
             if receipt is not None:
                 self.first_result = result_of(receipt, _WHAT, decoder_for(self.function))
                 return None
@@ -199,15 +204,17 @@ class Run:
 
     async def _propose(self, age: Age, result: object) -> Decision:
         """Propose the attempt's reads and steps as one entry, and return what the replicas have made of it."""
-        attempt, route = self._attempt, self._log.base.current()
+        attempt = self._attempt
+        route = self._log.base.current()
         read_index = attempt.reads.index or 0
         reads = [*attempt.reads.subjects]
         key = kept_result = None
         if self._key is not None:
             key = RequestKey(self._key.key_digest, await route.key_lifetime(self._deadline))
-            kept_result, schema = self._keep_for_repeats(result)
+            kept_result, schema = self._keep_for_retries(result)
             reads.append(as_read(self._key.call_digests.stored, self._key.key_digest, schema))
-        number, priority_s = next(self._log.numbers), self._contention.priority_s()
+        number = next(self._log.numbers)
+        priority_s = self._contention.priority_s()
         commit = Commit(number, read_index, reads, attempt.steps.encoded, age, priority_s, key, kept_result)
         index_before = read_index or route.started_driver().applied
         try:
@@ -227,17 +234,17 @@ class Run:
         if self._direct.outer is not None:
             self._direct.outer.note_nested(self._attempt)
 
-    def _keep_for_repeats(self, result: object) -> tuple[bytes | None, bytes]:
+    def _keep_for_retries(self, result: object) -> tuple[bytes | None, bytes]:
         """Return the encoded result that the commit carries, or None, and the description of its type."""
         attempt = self._attempt
         # A result made of long reads is not kept. Encoding it to find that out would take its size once more.
         if attempt.results.size_bytes > UNCHECKED_BYTES and is_longer_than(result, UNCHECKED_BYTES):
             return None, b""
-        room_bytes = (self._log.config.max_entry_bytes - attempt.steps.size_bytes) // 2
-        return encode_for_repeats(self.function, result, room_bytes)
+        budget_bytes = (self._log.config.max_entry_bytes - attempt.steps.size_bytes) // 2
+        return encode_for_retries(self.function, result, budget_bytes)
 
     async def _recover_verdict(self, number: int, index_before: int) -> Decision:
-        """Ask a replica what became of the commit with this number, whose entry comes after `index_before`.
+        """Query a replica for the verdict on the commit with this number, whose entry comes after `index_before`.
 
         The entry is in the log, but its result was lost, as in a snapshot. It may have been rejected (rule X5).
         The replica does not remember why, so each rejection counts as a conflict. If a step has failed, the next
@@ -258,7 +265,7 @@ class Run:
         return APPLIED if was_applied else Decision(Verdict.CONFLICT, None, None)
 
     async def _propose_again_without_rerun(self, decision: Decision, age: Age, result: object) -> Decision:
-        """Repeat a rejected commit for as long as the function need not run again, and return the last decision."""
+        """Retry a rejected commit for as long as the function need not run again, and return the last decision."""
         attempt = self._attempt
         if decision.verdict is Verdict.UNTRACKED:
             # The replicas record the changes of the objects from that entry on. If the reads still hold after it, the
@@ -273,13 +280,13 @@ class Run:
         return decision
 
     async def _handle_rejection(self, decision: Decision, age: Age) -> None:
-        """Raise if a step has failed, which ends the transaction. Otherwise tell `Contention` which read has lost.
+        """Raise if a step has failed, which ends the transaction. Otherwise pass the conflicting read to `Contention`.
 
         A recovered verdict and `UNTRACKED` name no read. The function then simply runs again.
         """
         if decision.error is not None:
             failure = self.errors.failed_step(error_of(decision.error))
-            # A job's handler must tell its own full queue from one of the same name in another group.
+            # A job's handler must distinguish its own full queue from one of the same name in another group.
             failure._group = self._log.id.group
             raise failure
         if decision.about is not None:
@@ -295,7 +302,7 @@ class Run:
         self._log.id.home.transactions.reruns += 1
         tracing.tracer.note_rerun(self._attempt_count)
         self._log_repeated_writes()
-        return failed.repeatable_calls if self._prefetches else []
+        return failed.prefetchable_calls if self._prefetches else []
 
     def _log_repeated_writes(self) -> None:
         """Log, once for each command, that a rerun repeats a write without `t.on`.

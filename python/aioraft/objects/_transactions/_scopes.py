@@ -1,4 +1,8 @@
-"""What each method of the ready-made objects reads. A method that is not listed here reads its whole object."""
+"""Defines what each method of the ready-made objects reads, so that transactions conflict only over that part.
+
+A read's *scope* is a key, a prefix, a range, the size or the whole object. A method that is not listed here reads its
+whole object. A call's *subject* is its first argument.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ class _Scopes:
 
 _OF_MAPPINGS: Final = {
     **dict.fromkeys(("get", "compare_and_set", "compare_and_delete", "delete", "pop", "setdefault", "_stored"), KEY),
-    "get_many": KEY,  # a transaction asks for each of its keys alone
+    "get_many": KEY,  # a transaction requests each of its keys alone
     "size": SIZE,
 }
 
@@ -60,6 +64,7 @@ def is_about_one_job(target: Replicated, method: str) -> bool:
 
 
 def keyed_table(target: Replicated) -> Any:
+    """Return the table of an object whose keys have a history; None if its class has none."""
     scopes = _SCOPES.get(ready_made_base(target.__class__))
     return None if scopes is None else getattr(target, scopes.table)
 
@@ -90,11 +95,14 @@ def may_change(target: Replicated, command: str, subject: Any, scope: int, key: 
     if command in ("delete_prefix", "replace"):
         return str(key).startswith(str(subject)) or (scope == PREFIX and str(subject).startswith(key))
     written: Any = subject if command == "update" and hasattr(subject, "__len__") else [subject]
-    return any(str(it).startswith(key) if scope == PREFIX else shortened(it) == key for it in written)
+    return any(
+        str(written_key).startswith(key) if scope == PREFIX else shortened(written_key) == key
+        for written_key in written
+    )
 
 
 class Earlier:
-    """What matters for a read about the steps before it."""
+    """A summary of the steps that precede a read in its transaction: their commands, and the keys that they put."""
 
     def __init__(self) -> None:
         self.commands: set[str] = set()
@@ -108,9 +116,10 @@ class Earlier:
 
 def read_of(target: Any, method: str, arguments: Sequence[Any], earlier: Earlier | None) -> Read | None:
     """Return on what the result of a call depends, after the `earlier` commands of its transaction."""
-    base, name = ready_made_base(target.__class__), target._name
+    base = ready_made_base(target.__class__)
+    name = target._name
     scopes = _SCOPES.get(base)
-    if target._has_replaced_table:  # the history of its keys has stayed with the former table, and misses all changes
+    if target._has_replaced_table:  # the history of its keys has stayed with the old table, and misses all changes
         return Read(name, WHOLE, None)
     if base is Queue and method in _BY_JOB_ID & ready_made_methods(target.__class__) and target._home._is_gate_open:
         is_alone = earlier is None or earlier.commands <= {*_BY_JOB_ID, "put", "submit"}
@@ -138,7 +147,7 @@ def read_of(target: Any, method: str, arguments: Sequence[Any], earlier: Earlier
 def narrowed(read: Read, state: Dict[Any], method: str, arguments: Sequence[Any], earlier: Earlier | None) -> Read:
     """Return the part of a prefix on which a call of a `Dict` depends: a full page ends at its last key."""
     # After a comparison, which keys there are depends on values.
-    has_compared = earlier is not None and any(it.startswith("compare") for it in earlier.commands)
+    has_compared = earlier is not None and any(command.startswith("compare") for command in earlier.commands)
     scope = RANGE if has_compared or method in ("items", "_scan_page") else KEYS
     span = Range.under(arguments[0])
     if method == "_scan_page":
@@ -151,7 +160,10 @@ def narrowed(read: Read, state: Dict[Any], method: str, arguments: Sequence[Any]
     else:
         return Read(read.name, scope, span.as_key())
     below, above = (end, after) if reverse else (after, end)
-    span = span if below is None else span.from_on(below + "\0")
-    span = span if above is None else span.before(above)
-    span = span if last is None else span.from_on(last) if reverse else span.before(last + "\0")
+    if below is not None:
+        span = span.from_on(below + "\0")
+    if above is not None:
+        span = span.before(above)
+    if last is not None:
+        span = span.from_on(last) if reverse else span.before(last + "\0")
     return Read(read.name, scope, span.as_key())

@@ -1,6 +1,6 @@
 """`Steps`: the commands that an attempt wants to commit. `ObjectSteps`: those of one object.
 
-A transaction sees its own writes, although no replica has applied them. So a read takes along the steps on which its
+A transaction sees its own writes, although no replica has applied them. So a read carries the steps on which its
 result may depend, and the replica runs them on a *draft* of the object first: a dry run, which changes nothing.
 """
 
@@ -19,11 +19,13 @@ from .._wire._transactions import KEY, NEW_DRAFT_BYTES, RANGE_SCOPES, Read, draf
 from ._scopes import has_one_key
 
 _SENT_STEPS_MAX: Final = 8
-"""Once reads have taken this many steps along, the replica is asked to keep its draft. It then runs each step only
+"""Once reads have carried this many steps, the replica is asked to keep its draft. It then runs each step only
 once. Otherwise a function that reads after each write would take quadratic time."""
 
 
 class Steps:
+    """All steps of one attempt, in order, and grouped by their objects."""
+
     def __init__(self) -> None:
         self.encoded: list[bytes] = []
         """Each step as the commit carries it, in order."""
@@ -32,7 +34,7 @@ class Steps:
         self.size_bytes = 0
         self.by_object: dict[str, ObjectSteps] = {}
         self.may_keep_drafts = True
-        """False once the replica has refused to keep a new draft, as one of a former release does."""
+        """False once the replica has refused to keep a new draft, as one of an earlier release does."""
 
     def add(self, target: Replicated, method: Method, subject: Any, data: bytes) -> None:
         self.encoded.append(data)
@@ -65,6 +67,8 @@ class Steps:
 
 
 class ObjectSteps:
+    """The steps of one attempt on one object, indexed by key, and the state of the replica's draft for them."""
+
     def __init__(self, target: Replicated) -> None:
         self.target = target
         self._base = ready_made_base(target.__class__)
@@ -112,7 +116,7 @@ class ObjectSteps:
             return len(self._positions_by_key[None]) + len(self._positions_by_key.get(subject, ()))
         return len(self._encoded)
 
-    def to_take_along(
+    def steps_to_send(
         self, count: int, subject: Any, own_step: bytes | None, *, may_keep_draft: bool
     ) -> tuple[bytes, ...]:
         """Return `Ask.earlier` for a call that depends on `count` steps.

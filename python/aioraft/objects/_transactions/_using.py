@@ -45,6 +45,8 @@ def using(
 
 
 class _Using:
+    """What `using` returns: a proxy that passes its `Guards` to each command of the object."""
+
     def __init__(self, target: object, guards: Guards) -> None:
         self.__target = target
         self.__guards = guards

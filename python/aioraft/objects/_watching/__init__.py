@@ -1,9 +1,10 @@
-"""Waiting for changes.
+"""How tasks wait for changes of an object.
 
-| module | what |
+| module | purpose |
 |---|---|
-| `_waiting` | `Waiters` and `Limit`, with which all objects wait; `Changes` |
-| `_watch`, `_shared_read` | `Watch`, and the read that the watchers of one prefix share |
+| `_waiting` | `Waiters` and `Limit`, with which all objects wait, and the recent `Changes` of a `Dict` |
+| `_watch` | the iterator that `Dict.watch` returns |
+| `_shared_read` | one read that the watchers of a prefix share |
 | `_prefixes` | finds the readers of a key or subject |
-| `_query_watch` | follows the result of any query |
+| `_query_watch` | `watch_query` and `wait_until`, which follow the result of any query |
 """

@@ -9,6 +9,8 @@ T = TypeVar("T")
 
 
 class Prefixes(Generic[T]):
+    """A mapping from prefixes to values, which finds the values of all prefixes of a text."""
+
     def __init__(self, end: str | None = None) -> None:
         """No text goes on after the character `end`, so a prefix with it needs no search."""
         self.values: dict[str, T] = {}

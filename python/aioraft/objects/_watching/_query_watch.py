@@ -63,7 +63,7 @@ async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: A
     if timeout == 0 and (result := await query(*args, stale=True, **kwargs)):
         return result
     async with Limit(timeout):
-        while not (result := await watch.read()):  # a node cannot always tell whether a value is true
+        while not (result := await watch.read()):  # a node cannot always determine whether a value is true
             pass
         return result
     raise ReadTimeoutError(f"{query.__qualname__} returned no true value for {timeout:.3g} s")
@@ -81,10 +81,10 @@ def split_query(query: object, kind: type[T]) -> tuple[T, str]:
 
 
 class _QueryWatch(AsyncIterator[R]):
-    """A class, because a cancelled wait would end a generator."""
+    """Iterates over the results of a query. It is a class, because a cancelled wait would end a generator."""
 
     def __init__(self, query: object, args: tuple[Any, ...], kwargs: dict[str, Any], seen: bytes | None) -> None:
-        """`seen` is as for `Results.next`."""
+        """`seen` identifies the last result that the reader has: see `Results.next`."""
         self._owner, self._query = split_query(query, Replicated)
         self._signature = self._owner._schema().queries[self._query]
         self._arguments = self._signature.encode(args, kwargs)

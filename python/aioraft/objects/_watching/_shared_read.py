@@ -1,4 +1,4 @@
-"""`SharedRead`: one wait for news, whose result serves all watchers in this process that stand at the same place."""
+"""`SharedRead`: one wait for changes, whose result serves all watchers in this process at the same position."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class SharedRead(Generic[T]):
-    """The first task that asks for the result does the reading, and the others wait for it.
+    """The first task that requests the result does the reading, and the others wait for it.
 
     It has no task of its own, so a lone watcher pays almost nothing for it, and there is nothing to end.
     """
@@ -19,7 +19,7 @@ class SharedRead(Generic[T]):
     __slots__ = ("__weakref__", "_is_reading", "_read", "_result", "_waiting")
 
     def __init__(self, read: Callable[[], Awaitable[T]]) -> None:
-        """If `read` is cancelled, its next call must go on where it has stood."""
+        """If `read` is cancelled, its next call must resume where it has stopped."""
         self._read: Callable[[], Awaitable[T]] | None = read
         """None once it has returned or raised."""
         self._is_reading = False

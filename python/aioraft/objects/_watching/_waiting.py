@@ -99,15 +99,16 @@ Awaited = TypeVar("Awaited", bound="Replicated")
 
 
 def current(owner: Awaited) -> Awaited:
-    """Return the object at which to wait for changes of `owner`: another one once its copy of a group has moved."""
-    log, route = owner._home.log, owner._home.route
+    """Return the object at which to wait for changes of `owner`: another one once its replica of a group has moved."""
+    log = owner._home.log
+    route = owner._home.route
     if log is None or route is None or not log.base.can_move or (route.is_remote and route.is_open):
         return owner
     return cast(Awaited, log.current().own(owner))
 
 
 def wait_at(owner: Awaited, wait: Callable[[Awaited], Awaitable[T]]) -> Awaitable[T]:
-    """`Log.wait`, at the `current` object."""
+    """Run `wait` on the `current` object, through `Log.wait`, which follows a replica that moves."""
     log = owner._home.log
     return wait(owner) if log is None else log.base.wait(lambda: wait(current(owner)))
 
@@ -120,7 +121,7 @@ _KEPT_BYTES: Final = 16 * 1024 * 1024
 further behind starts again with the whole content."""
 
 _SAVED_CHARS: Final = 32 * 1024
-"""Limits the keys of these changes that a snapshot has. It has no former values, which would reach backups."""
+"""Limits the keys of these changes that a snapshot has. It has no old values, which would reach backups."""
 
 _WHOLE_PAGES: Final = 4
 """How many pages of the whole content one step has at first."""
@@ -134,14 +135,14 @@ class _Gone(enum.Enum):
 
 class _Unknown(enum.Enum):
     VALUE = "value"
-    """Of a change that a snapshot has named."""
+    """Stands for the value of a change that is restored from a snapshot, which has only its key."""
 
 
 DELETED: Final = _Gone.GONE
 """Marks a deleted key. None would not do, since it may be a value."""
 
 _Change: TypeAlias = tuple[int, str, V | _Gone | _Unknown, int]
-"""The index of its entry; the key; its value; and in the first change of an entry, the bytes of that."""
+"""The index of a change's entry, its key, its value, and the entry's size if it is that entry's first change."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -245,7 +246,7 @@ class Changes(Generic[V]):
             self._complete_after = self._owner.entry.index
 
     def share(self) -> None:
-        """A reader may come from another replica."""
+        """Record changes as the other replicas do, because a reader may come from one of them."""
         self.watch()
         self.is_shared = True
         self._first_seen = self._first_seen or self._owner.entry.index
@@ -273,22 +274,21 @@ class Changes(Generic[V]):
         return bool(self._recent)
 
     @property
-    def _core(self) -> DriverHandle | None:
-        """None until the node has started."""
+    def _driver(self) -> DriverHandle | None:
+        """The node's driver; None until the node has started."""
         home = self._owner._home
         return None if home.route is None or home.open_log is None else home.route.driver
 
     async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
-        """As `step`, once there is an update. Meanwhile `cursor` advances past the changes of other keys."""
-        if not self.is_shared and self._core is not None and (backend := self._owner._home._backend) is not None:
+        """Wait for an update, and return the result of `step`. Meanwhile `cursor` advances past other keys."""
+        if not self.is_shared and self._driver is not None and (backend := self._owner._home._backend) is not None:
             self.watch()
             if (announced := backend.announce_watch(self._owner)) is not None and cursor.position is None:
-                await asyncio.wait(
-                    [announced]
-                )  # so that the reader's first position is one that all replicas can continue
+                # Wait, so that the reader's first position is one that all replicas can continue.
+                await asyncio.wait([announced])
         await self._owner._home._progress.entry_ended()
         while not (found := self.step(cursor))[0]:
-            driver = self._core
+            driver = self._driver
             if driver is not None and (cursor.position or 0) > self._owner.entry.index:
                 # Either this node lags, or the index is from another history. Any entry can show which.
                 await driver.wait_applied(driver.applied)
@@ -359,7 +359,8 @@ class Changes(Generic[V]):
 
     def _is_foreign(self, index: int) -> bool:
         """Whether a reader's index may be from entries that a recovery has lost, or from a removed group."""
-        last, driver = self._owner.entry.index, self._core
+        last = self._owner.entry.index
+        driver = self._driver
         applied = last if driver is None else max(last, driver.applied)
         if index in (0, last):
             return False

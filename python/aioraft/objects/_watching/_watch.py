@@ -53,7 +53,9 @@ class _SharedStep(Generic[V]):
         """Return the step for one more watcher."""
         step = self._step
         if self._has_immutable_values:
-            updates = [Update(it.index, dict(it.items), it.gone, it.is_whole) for it in step.updates]
+            updates = [
+                Update(update.index, dict(update.items), update.gone, update.is_whole) for update in step.updates
+            ]
         elif self._is_taken:
             updates, _ = step.decode_again()
         else:  # a lone watcher needs no second decoding
@@ -62,7 +64,7 @@ class _SharedStep(Generic[V]):
 
 
 class _Source(Generic[V]):
-    """Reads the updates after a cursor: from this node's copy, or at a host. It follows a copy that moves."""
+    """Reads the updates after a cursor: from this node's replica, or at a host. It follows a replica that moves."""
 
     def __init__(self, owner: Replicated, cursor: Cursor) -> None:
         self._cursor = cursor
@@ -80,7 +82,7 @@ class _Source(Generic[V]):
         return isinstance(self._changes, Changes) and self.owner._home.open_log is None
 
     async def read(self) -> _Step[V]:
-        """Wait for the next updates. If that is cancelled, the next call goes on where it has stood."""
+        """Wait for the next updates. If that is cancelled, the next call resumes where it has stopped."""
         return await wait_at(self.owner, self._read_at)
 
     async def read_to_share(self) -> _SharedStep[V]:
@@ -99,8 +101,9 @@ class _Source(Generic[V]):
         return _Step(updates, last_key, self._cursor.is_behind, decode)
 
     async def _ask(self, wait: RemoteWait) -> _Step[V]:
-        """As `Changes.read`, at the host."""
-        cursor, query = self._cursor, self.owner._schema().queries[_STEP]
+        """Wait at the host for the next updates. The host runs `Changes.read`."""
+        cursor = self._cursor
+        query = self.owner._schema().queries[_STEP]
         arguments = query.encode((cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale), {})
         # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
         updates, last_key = await wait.ask("changes", None, _STEP, arguments, resumes=True)
@@ -115,7 +118,10 @@ class Watch(AsyncIterator[Update[V]]):
         self._cursor = Cursor(prefix, after)
         self._source = _Source[V](owner, self._cursor)
         self._shared_read: SharedRead[_SharedStep[V]] | None = None
-        """The one that it has joined. It stays through a cancellation, and so does its wait at the node."""
+        """The shared read that this watch has joined.
+
+        It stays through a cancellation, and so does its wait at the node.
+        """
         self._pages: dict[str, V] = {}
         """The whole content, as far as it has arrived."""
         self._buffer: deque[Update[V]] = deque()

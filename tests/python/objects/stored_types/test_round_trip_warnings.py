@@ -99,9 +99,9 @@ def read_page():
 
 
 def put(kind, *values):
-    first_puts = ClassSchema(kind).first_puts
+    round_trip_warnings = ClassSchema(kind).round_trip_warnings
     for value in values:
-        first_puts.check("put", ("key", value), {})
+        round_trip_warnings.check("put", ("key", value), {})
 
 
 @pytest.mark.parametrize(
@@ -147,11 +147,11 @@ def test_a_correct_program_draws_none(kind, value):
 
 
 def test_a_class_is_tried_once():
-    first_puts = ClassSchema(Dict[Rule]).first_puts
+    round_trip_warnings = ClassSchema(Dict[Rule]).round_trip_warnings
     with pytest.warns(aioraft.UsageWarning) as caught:
-        first_puts.check("put", ("a", Rule()), {})
-        first_puts.check("put", ("b", Rule()), {})
-        first_puts.check("update", ({"c": Rule()},), {})
+        round_trip_warnings.check("put", ("a", Rule()), {})
+        round_trip_warnings.check("put", ("b", Rule()), {})
+        round_trip_warnings.check("update", ({"c": Rule()},), {})
     assert len(caught) == 1
 
 

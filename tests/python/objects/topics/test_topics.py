@@ -130,7 +130,7 @@ async def test_a_burst_beyond_the_limit_fails_only_its_subscribers(reader):
 
 @pytest.mark.parametrize("late", ["feed", "page"])
 async def test_a_subscriber_joins_the_feed_without_a_gap_or_repeat(late, monkeypatch):
-    opened, is_held, may_go = _feed._opened, asyncio.Event(), asyncio.Event()
+    opened, is_held, may_go = _feed._unpack_page, asyncio.Event(), asyncio.Event()
 
     async def delayed(answer):
         found = await opened(answer)
@@ -139,7 +139,7 @@ async def test_a_subscriber_joins_the_feed_without_a_gap_or_repeat(late, monkeyp
             await may_go.wait()
         return found
 
-    monkeypatch.setattr(_feed, "_opened", delayed)
+    monkeypatch.setattr(_feed, "_unpack_page", delayed)
     async with topics() as (_, topic, _), topic.subscribe() as live:
         await topic.publish(0)
         first = asyncio.create_task(take(joining := topic.subscribe(after="")))

@@ -24,7 +24,7 @@ BUGS = {
         mock.patch("aioraft.objects._replica._memory_gate._bytes_of_ended_jobs", lambda _: 0),
         "flow",
     ),
-    "long-rests": (mock.patch("aioraft.objects._queues._consumer._REST_S", 300), "flow"),
+    "long-rests": (mock.patch("aioraft.objects._queues._consumer._COOLDOWN_S", 300), "flow"),
 }
 
 ATTEMPTS = 5

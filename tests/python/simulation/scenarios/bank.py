@@ -50,7 +50,7 @@ BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items
         "phantom in its range",
     ),
     "direct-reads-forgotten": (
-        mock.patch("aioraft.objects._transactions._direct.DirectCalls._note", lambda *_: None),
+        mock.patch("aioraft.objects._transactions._direct.DirectCalls._record_reads", lambda *_: None),
         "is_serializable",
     ),
     "changes-not-undone": (
