@@ -138,7 +138,7 @@ class Backend(abc.ABC):
 
     @abc.abstractmethod
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
-        """Wait for the next encoded result of a watched query, and return it. `Results.next` explains `seen`."""
+        """Wait for the next encoded result of a watched query, and return it. `WatchedObjectQueries.next` explains `seen`."""
 
     def declares(self, name: str) -> bool:
         """Whether this process has made that object. A client that has only found it does not know its limits."""

@@ -78,7 +78,7 @@ class _Batch:
 class AdmissionBatcher:
     """Batches the commands of one iteration of the event loop, and checks whether the client's node admits them.
 
-    The node (`Answers`) only reports whether it admits all of them. If not, each caller sends its own request, to learn
+    The node (`ClientQueries`) only reports whether it admits all of them. If not, each caller sends its own request, to learn
     the reason or to choose an earlier version.
     """
 

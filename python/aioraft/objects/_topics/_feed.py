@@ -100,7 +100,7 @@ class Feed(Generic[V]):
         if (log := home.open_log) is None:
             raise home.refusal("Topic.subscribe")
         _ = log.base.driver().stopped, asyncio.get_running_loop()  # these raise outside of the node's event loop
-        inbox.start = start = SubscriptionStart.now(log.base, self._topic._name, self._topic, _read_position)
+        inbox.start = start = SubscriptionStart[str].now(log.base, self._topic._name, self._topic, _read_position)
 
         def end(read: asyncio.Task[None]) -> None:
             inbox.start, inbox.through = None, start.position

@@ -84,7 +84,7 @@ class _QueryWatch(AsyncIterator[R]):
     """Iterates over the results of a query. It is a class, because a cancelled wait would end a generator."""
 
     def __init__(self, query: object, args: tuple[Any, ...], kwargs: dict[str, Any], seen: bytes | None) -> None:
-        """`seen` identifies the last result that the reader has: see `Results.next`."""
+        """`seen` identifies the last result that the reader has: see `WatchedObjectQueries.next`."""
         self._owner, self._query = split_query(query, Replicated)
         self._signature = self._owner._schema().queries[self._query]
         self._arguments = self._signature.encode(args, kwargs)
