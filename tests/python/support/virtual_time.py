@@ -7,7 +7,7 @@ import socket
 import time
 
 from aioraft._binding._runtime import runtime
-from aioraft.testing._world._machines import Site
+from aioraft.testing._world._machines import RunContext
 from aioraft.testing._world._os_patches import Listening, on_this_thread, simulated
 from aioraft.testing._world._scheduler import Scheduler
 
@@ -44,7 +44,7 @@ def run_in_virtual_time(test: object, arguments: dict[str, object]) -> None:
         scheduler.machines.use_loopback()
         # Tests reserve real ports, at which nothing listens.
         with (
-            simulated(Site(scheduler, "", 1, {}, ()), SEED),
+            simulated(RunContext(scheduler, "", 1, {}, ()), SEED),
             on_this_thread(socket.socket, "__init__", open_socket),
             on_this_thread(time, "sleep", block),
         ):

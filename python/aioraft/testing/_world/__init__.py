@@ -1,20 +1,30 @@
-"""`World`: whole applications, with their real nodes and clients, on the simulator's machines (src/sim/hosted/mod.rs).
+"""`World`: runs whole applications, with their real nodes and clients, on simulated machines (src/sim/hosted/mod.rs).
 
-| module | what |
+Here a *machine* is a simulated host. A *run* is one call of `World.run` or `World.play`, with one random seed.
+
+| module | job |
 |---|---|
-| `_world` | `World`: a run from its start to its report |
-| `_machines` | `Machine` and `Process`: how they start, fail and end |
-| `_faults` | the faults and deployments that a seed draws |
-| `_readiness`, `_sql_migrations` | the check that each deployed build starts, and that its migrations run |
-| `_rollbacks` | which builds a version upgrade has ruled out |
-| `_snapshot_exchange`, `_templates` | the check that builds restore each other's snapshots, and its scratch instances |
-| `_calls`, `_call_sites`, `_call_faults` | the application's calls, where it makes them, and the faults that strike there |
-| `_trace` | what a failure tells |
-| `_verdict` | what must hold after the last fault |
-| `_scheduler`, `_loop` | virtual time, in which each process has an event loop |
-| `_application`, `_modules`, `_servers` | a web application: each process imports its own copy, and serves it |
-| `_web_client`, `_http_workload` | its requests, and what must hold for their answers |
-| `_os_patches` | gives a process its clocks and randomness, and keeps it from sockets and threads |
+| `_world` | `World`: sets up a run, executes it, and reports the result |
+| `_machines` | `Machine` and `Process`: how they start, fail and exit |
+| `_faults` | injects faults at random times, and deploys builds |
+| `_calls` | intercepts the application's calls, to trace them and to inject faults |
+| `_call_faults` | injects faults just before or after a write of the application |
+| `_call_sites` | finds where in the application's code a call is made |
+| `_readiness` | checks that each deployed build starts |
+| `_sql_migrations` | tracks whether a build's SQL migrations have run |
+| `_rollbacks` | tracks which builds a version upgrade has ruled out |
+| `_snapshot_exchange` | checks that builds restore each other's snapshots |
+| `_templates` | makes scratch instances of a state machine for that check |
+| `_verdict` | checks that the cluster recovers after the last fault |
+| `_trace` | records the events that a failure report lists |
+| `_scheduler` | advances virtual time, and gives each event loop its turns |
+| `_loop` | the event loop of a simulated process |
+| `_os_patches` | gives a process simulated clocks and randomness, and forbids sockets and threads |
+| `_application` | imports a web application in a process, and serves it |
+| `_modules` | gives each process its own copy of the application's modules |
+| `_servers` | aiohttp and ASGI servers without sockets |
+| `_web_client` | `WebClient`: sends requests to those servers |
+| `_http_workload` | sends requests throughout a run, and checks the responses |
 """
 
 from ._machines import Machine, Process

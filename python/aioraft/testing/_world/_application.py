@@ -17,7 +17,7 @@ from unittest import mock
 from ..._binding._errors import RaftError, describe_type
 from ..._binding._hooks import takes_arguments
 from ..._binding._runtime import runtime
-from ._loop import leaves
+from ._loop import leaf_exceptions
 from ._machines import Process
 from ._modules import Modules
 from ._servers import server_for
@@ -29,7 +29,7 @@ _NAME: Final = re.compile(r"(?P<folder>.*[/\\])?(?P<target>(?P<package>\w+)[\w.]
 
 class Application:
     def __init__(self, argument: str, app: App) -> None:
-        """Raises TypeError or ValueError, which name the `argument`."""
+        """Check `app`, the value of the argument named `argument`. Raises TypeError or ValueError, which name it."""
         self.given = app
         self.__name__: str = app if isinstance(app, str) else getattr(app, "__name__", "its build")
         self.package = self._folder = self._target = ""
@@ -46,21 +46,22 @@ class Application:
             raise TypeError(f"{argument} = {describe_type(app)}: {advice}")
 
     def load(self) -> Any:
-        """Import it into the current process. The result may still be a factory, or a coroutine."""
+        """Import the application into the current process. The result may still be a factory, or a coroutine."""
         if self._folder:
             sys.path.insert(0, self._folder)
         return pkgutil.resolve_name(self._target) if isinstance(self.given, str) else self.given()
 
     async def __call__(self, process: Process) -> None:
-        def judge(error: BaseException) -> None:
-            for it in leaves(error):
-                is_outage = not it._lacks_object if isinstance(it, RaftError) else isinstance(it, TimeoutError)
-                if not is_outage and not isinstance(it, process._site.restarts_after):
-                    process._scheduler.fail("no handler fails", f"a handler in {process} raised {it!r}", it)
+        def check_handler_error(error: BaseException) -> None:
+            """Fail the run, unless the exception is one that an outage can cause, or is in `restarts_after`."""
+            for leaf in leaf_exceptions(error):
+                is_outage = not leaf._lacks_object if isinstance(leaf, RaftError) else isinstance(leaf, TimeoutError)
+                if not is_outage and not isinstance(leaf, process._context.restarts_after):
+                    process._scheduler.fail("no handler fails", f"a handler in {process} raised {leaf!r}", leaf)
 
         app = self.load()
         app = app() if _is_factory(app) else app
-        server = server_for(self.__name__, await app if inspect.iscoroutine(app) else app, judge)
+        server = server_for(self.__name__, await app if inspect.iscoroutine(app) else app, check_handler_error)
         async with server.running():
             process._server = server
             try:
@@ -70,14 +71,19 @@ class Application:
 
 
 def _is_factory(app: Any) -> bool:
-    """An application of aiohttp is a mapping, and can be called without arguments too."""
+    """Whether `app` must be called to get the application.
+
+    An aiohttp application can also be called without arguments, but it is a mapping.
+    """
     return takes_arguments(app, 0) and not isinstance(app, Mapping)
 
 
 @contextlib.contextmanager
-def own_modules(builds: Sequence[Application], environment: Mapping[str, str]) -> Generator[Modules]:
-    """Load each build once before the simulation, for the sake of its libraries. Their import may open a socket or draw
-    random numbers, and would do that only in the first run of a seed.
+def isolated_modules(builds: Sequence[Application], environment: Mapping[str, str]) -> Generator[Modules]:
+    """Yield the `Modules` of a run, after importing each build once outside the simulation.
+
+    That loads the builds' shared libraries. Their import may open a socket or draw random numbers, and would do that
+    only in the first run of a seed.
     """
     modules = Modules({it.package for it in builds}, {getattr(it.given, "__module__", "") for it in builds})
     with modules.separated():

@@ -1,4 +1,4 @@
-"""Where in the application's code a call is made."""
+"""Finds the *call site* of a call: where in the application's code it is made."""
 
 from __future__ import annotations
 
@@ -12,41 +12,42 @@ from typing import Any, Final, TypeAlias
 
 from ._loop import Loop
 
-Place: TypeAlias = tuple[tuple[str, int], ...]
-"""Files and lines, from the call outwards. So a helper has another place for each of its callers."""
+CallSite: TypeAlias = tuple[tuple[str, int], ...]
+"""Files and lines, from the call outwards. So a helper function has a different call site for each of its callers."""
 
 _PACKAGE: Final = f"{pathlib.Path(__file__).parents[2]}{os.sep}"
 _PYTHON: Final = f"{pathlib.Path(inspect.__file__).parent}{os.sep}"
 
 
-def place_of_stack(frame: FrameType) -> Place:
+def call_site_of_stack(frame: FrameType) -> CallSite:
     """Return the application's part of the running task's stack. It is empty in aioraft's own tasks."""
     lines: list[tuple[str, int]] = []
-    for it, line in traceback.walk_stack(frame):
-        if it.f_code is Loop.take_turn.__code__:
+    for caller, line in traceback.walk_stack(frame):
+        if caller.f_code is Loop.take_turn.__code__:
             break
-        if not (file := it.f_code.co_filename).startswith(_PACKAGE) and not _is_of_python(file):
+        if not (file := caller.f_code.co_filename).startswith(_PACKAGE) and not _is_in_standard_library(file):
             lines.append((file, line))
     return tuple(lines)
 
 
-def place_of_function(function: Any) -> Place:
+def call_site_of_function(function: Any) -> CallSite:
+    """Return where a handler is defined. It stands in for the call site, because aioraft itself calls handlers."""
     function = inspect.unwrap(function.func if isinstance(function, functools.partial) else function)
     code = getattr(function, "__code__", None) or getattr(function.__call__, "__code__", None)
     if code is not None and code.co_filename.startswith(_PACKAGE) and "function" in code.co_freevars:
-        return place_of_function(inspect.getclosurevars(function).nonlocals["function"])  # as from `transactional`
+        return call_site_of_function(inspect.getclosurevars(function).nonlocals["function"])  # as from `transactional`
     return (("a builtin function", 0) if code is None else (code.co_filename, code.co_firstlineno),)
 
 
 def is_called_by_application(frame: FrameType) -> bool:
-    """Functions such as `asyncio.gather` may lie between."""
+    """Whether the nearest frame outside the standard library (`asyncio.gather`, for example) is not aioraft's."""
     files = (it.f_code.co_filename for it, _ in traceback.walk_stack(frame))
-    return not next((it for it in files if not _is_of_python(it)), _PACKAGE).startswith(_PACKAGE)
+    return not next((it for it in files if not _is_in_standard_library(it)), _PACKAGE).startswith(_PACKAGE)
 
 
-def describe_place(place: Place) -> str:
+def describe_call_site(call_site: CallSite) -> str:
     """Name the innermost line, if possible one outside of installed libraries."""
-    file, line = next((it for it in place if not is_installed(it[0])), place[0])
+    file, line = next((it for it in call_site if not is_installed(it[0])), call_site[0])
     return f"{file.removeprefix(os.getcwd() + os.sep)}:{line}"
 
 
@@ -54,5 +55,5 @@ def is_installed(file: str) -> bool:
     return "site-packages" in file or "dist-packages" in file
 
 
-def _is_of_python(file: str) -> bool:
+def _is_in_standard_library(file: str) -> bool:
     return file.startswith((_PYTHON, "<frozen ")) and not is_installed(file)

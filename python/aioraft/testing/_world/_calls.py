@@ -1,4 +1,4 @@
-"""`Calls`: leads the application's calls past the story and the faults.
+"""`Calls`: intercepts the application's calls, to add them to the trace and to inject faults.
 
 It wraps methods only while a world runs, so that a real call pays nothing for this.
 """
@@ -25,10 +25,10 @@ from ...objects._log._backend import Call, Compound
 from ...objects._log._object_log import MovingObjectLog, ObjectLog
 from ...objects._queues._consumer import Consumer
 from ...objects._queues._running_job import HeldJob
-from ._call_faults import CallFaults, Step
-from ._call_sites import Place, is_called_by_application, place_of_function, place_of_stack
+from ._call_faults import CallFaults, TracedCall
+from ._call_sites import CallSite, is_called_by_application, call_site_of_function, call_site_of_stack
 from ._loop import Loop
-from ._machines import Site
+from ._machines import RunContext
 from ._os_patches import on_this_thread
 
 _Method: TypeAlias = Callable[..., Awaitable[Any]]
@@ -37,11 +37,14 @@ _LOG_FILE: Final = Log.send.__code__.co_filename
 
 
 class Calls:
-    def __init__(self, site: Site) -> None:
-        self._site, self._scheduler = site, site.scheduler
-        self.faults = CallFaults(site.scheduler)
-        self._origins = weakref.WeakKeyDictionary[asyncio.Task[Any], Place]()
-        """Where the application has started a task. That of `gather(node.transact(...))` has no other place."""
+    def __init__(self, context: RunContext) -> None:
+        self._context, self._scheduler = context, context.scheduler
+        self.faults = CallFaults(context.scheduler)
+        self._origins = weakref.WeakKeyDictionary[asyncio.Task[Any], CallSite]()
+        """Where the application has started each task.
+
+        The task of `gather(node.transact(...))` has no other call site.
+        """
 
     @contextlib.contextmanager
     def watched(self) -> Generator[None]:
@@ -61,92 +64,99 @@ class Calls:
                 stack.enter_context(on_this_thread(owner, name, functools.partial(wrapper, getattr(owner, name))))
             yield
 
-    def _step(self, what: str, caller: FrameType) -> Step | None:
-        """Return None for a call of the test or of aioraft, and for one that a `Log` passes on to itself."""
+    def _identify_call(self, what: str, caller: FrameType) -> TracedCall | None:
+        """Return who makes the current call, and where.
+
+        Return None for a call of the test or of aioraft, and for one that a `Log` passes on to itself.
+        """
         process, task = (
-            self._site.processes.get(self._scheduler.current.pid),
+            self._context.processes.get(self._scheduler.current.pid),
             asyncio.current_task(self._scheduler.current),
         )
         if process is None or caller.f_code.co_filename == _LOG_FILE:
             return None
-        place = place_of_stack(caller) or (task and self._origins.get(task))
-        return Step(process, what, place) if place else None
+        call_site = call_site_of_stack(caller) or (task and self._origins.get(task))
+        return TracedCall(process, what, call_site) if call_site else None
 
-    async def _tell(self, step: Step | None, call: _Method) -> Any:
-        if step is None or self._site.is_work_over:  # the calls of `check` would displace those that it judges
+    async def _run_traced(self, traced: TracedCall | None, call: _Method) -> Any:
+        if traced is None or self._context.is_work_over:  # calls of `check` would displace the workload's
             return await call()
-        self._scheduler.story.add_call(self._scheduler.now_ns, f"{step.process} calls {step}")
+        self._scheduler.trace.add_call(self._scheduler.now_ns, f"{traced.process} calls {traced}")
         try:
             return await call()
         except Exception as error:
-            self._scheduler.story.add_call(
-                self._scheduler.now_ns, f"{step.process} gets {type(error).__name__} from {step}"
+            self._scheduler.trace.add_call(
+                self._scheduler.now_ns, f"{traced.process} gets {type(error).__name__} from {traced}"
             )
             raise
 
-    def _write(self, step: Step | None, send: _Method, log: Log, timeout: Timeout) -> Awaitable[Any]:
-        if step is None:
+    def _write(self, traced: TracedCall | None, send: _Method, log: Log, timeout: Timeout) -> Awaitable[Any]:
+        if traced is None:
             return send()
-        return self._tell(
-            step, lambda: self.faults.write(step, send, resolve_timeout(timeout, log.config.propose_timeout))
+        return self._run_traced(
+            traced, lambda: self.faults.write(traced, send, resolve_timeout(timeout, log.config.propose_timeout))
         )
 
     # The wrappers. They look at the stack at once, because another task may await their result.
 
     def _send(self, real: _Method, log: Log, request: Request, timeout: Timeout, *rest: object) -> Awaitable[Any]:
-        step = self._step(_name_of(request), _caller())
-        return self._write(step, lambda: real(log, request, timeout, *rest), log, timeout)
+        traced = self._identify_call(_name_of(request), _caller())
+        return self._write(traced, lambda: real(log, request, timeout, *rest), log, timeout)
 
     def _propose(self, real: _Method, log: Log, data: Data, timeout: Timeout, *rest: object) -> Awaitable[Any]:
-        return self._write(self._step("propose", _caller()), lambda: real(log, data, timeout, *rest), log, timeout)
+        return self._write(
+            self._identify_call("propose", _caller()), lambda: real(log, data, timeout, *rest), log, timeout
+        )
 
     def _propose_many(
         self, real: _Method, log: Log, items: list[Data], seconds: float | None, *rest: object
     ) -> Awaitable[Any]:
-        step = self._step("propose_many", _caller())
+        traced = self._identify_call("propose_many", _caller())
 
         async def propose() -> Any:
             try:
-                return await self._write(step, lambda: real(log, items, seconds, *rest), log, seconds)
+                return await self._write(traced, lambda: real(log, items, seconds, *rest), log, seconds)
             except OutcomeUnknownError as error:  # each item has its own outcome
                 return [error] * len(items)
 
         return propose()
 
     def _query(self, real: _Method, log: ObjectLog, call: Call, *rest: object) -> Awaitable[Any]:
-        step = None if call[1].startswith("_") else self._step(_name_of(call), _caller())
-        return self._tell(step, lambda: real(log, call, *rest))
+        traced = None if call[1].startswith("_") else self._identify_call(_name_of(call), _caller())
+        return self._run_traced(traced, lambda: real(log, call, *rest))
 
     def _claim(self, real: _Method, *arguments: object) -> Awaitable[Claim]:
         async def acquire() -> Claim:
             claim: Claim = await real(*arguments)
-            self.faults.note_holder(claim)
+            self.faults.record_claim(claim)
             return claim
 
-        return self._tell(self._step("for a lock", _caller()), acquire)  # its name may have a value in it
+        return self._run_traced(
+            self._identify_call("for a lock", _caller()), acquire
+        )  # its name may have a value in it
 
     def _take_job(self, real: _Method, consumer: Consumer, worker: object, job: HeldJob) -> Awaitable[Any]:
-        self.faults.note_job(job, consumer.intake.lease_s)
+        self.faults.record_job(job, consumer.intake.lease_s)
         return real(consumer, worker, job)
 
     async def _handle(self, real: _Method, call: HandlerCall, *rest: object) -> object:
         process, task = (
-            self._site.processes.get(self._scheduler.current.pid),
+            self._context.processes.get(self._scheduler.current.pid),
             asyncio.current_task(self._scheduler.current),
         )
         if process is None or task is None:
             return await real(call, *rest)
-        place = self._origins[task] = place_of_function(call._handler.function)
-        step = Step(process, "the handler", place)
-        error = await self._tell(step, lambda: real(call, *rest))
+        call_site = self._origins[task] = call_site_of_function(call._handler.function)
+        traced = TracedCall(process, "the handler", call_site)
+        error = await self._run_traced(traced, lambda: real(call, *rest))
         if error is None:
-            await self.faults.after_handler(step)
+            await self.faults.after_handler(traced)
         return error
 
     def _create_task(self, real: Callable[..., asyncio.Task[Any]], *arguments: object, **options: object) -> object:
         task = real(*arguments, **options)
         if is_called_by_application(caller := _caller()):
-            self._origins[task] = place_of_stack(caller)
+            self._origins[task] = call_site_of_stack(caller)
         return task
 
 

@@ -1,7 +1,9 @@
-"""`BadDay`: the faults and deployments that a seed draws.
+"""`FaultInjector`: injects random faults and deploys builds, as the seed determines.
 
 Each seed has only some kinds of faults, and many or few. If everything failed all the time, no application would get
 far enough for its rare bugs.
+
+A *spare* is a machine that joins and leaves the cluster during the run.
 """
 
 from __future__ import annotations
@@ -20,8 +22,9 @@ from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
 from ._verdict import LIMIT_S
 
-_MEAN_PAUSES_S: Final = (2.0, 4.0, 8.0)
+_MEAN_INTERVALS_S: Final = (2.0, 4.0, 8.0)
 _LONGEST_S: Final = (1.0, 4.0, 4.0, 15.0)
+"""The upper bounds from which each fault draws the bound for its duration."""
 _READY_S: Final = 20.0
 """How long a deployment waits for a node to start, before it goes on without."""
 _HALF_WAY_S: Final = 5.0
@@ -32,22 +35,23 @@ _HALF_WAY_S: Final = 5.0
 def cut_off(
     scheduler: Scheduler, inside: Sequence[Machine], outside: Sequence[Machine], *, one_way: bool = False
 ) -> Generator[None]:
+    """Partition the machines `inside` from those `outside` during the body. `one_way` blocks only outgoing packets."""
     links = [(one.number, other.number) for one, other in itertools.product(inside, outside)]
     links += [] if one_way else [(other, one) for one, other in links]
     one, other = (", ".join(map(str, sorted(it.number for it in side))) for side in (inside, outside))
     what = f"the network from machine {one} to {other}" + ("" if one_way else " and back")
-    scheduler.tell(f"{what} fails")
+    scheduler.record_event(f"{what} fails")
     for link in links:
         scheduler.machines.block_link(*link, True)
     try:
         yield
     finally:
-        scheduler.tell(f"{what} works again")
+        scheduler.record_event(f"{what} works again")
         for link in links:
             scheduler.machines.block_link(*link, False)
 
 
-class BadDay:
+class FaultInjector:
     def __init__(
         self,
         scheduler: Scheduler,
@@ -61,9 +65,9 @@ class BadDay:
         self._rollbacks = rollbacks
         self._readiness = readiness
         self._random = random.Random(scheduler.random.getrandbits(64))
-        self._turns = {machine: asyncio.Lock() for machine in machines}
+        self._downtime_locks = {machine: asyncio.Lock() for machine in machines}
         """Held by the one fault that keeps a machine's processes down."""
-        self._away = set(spares)
+        self._absent_spares = set(spares)
         self._end_s = 0.0
         self._kinds: list[str] = []
         self._tasks = asyncio.TaskGroup()
@@ -72,36 +76,36 @@ class BadDay:
         """Return when all faults have ended, and all machines have the last build that the cluster's version allows."""
         rng, self._end_s = self._random, self._scheduler.director.time() + seconds
         self._kinds = rng.sample(sorted(kinds), rng.randint(min(2, len(kinds)), len(kinds)))
-        mean_s = rng.choice(_MEAN_PAUSES_S)
+        mean_s = rng.choice(_MEAN_INTERVALS_S)
         async with self._tasks as tasks:
             tasks.create_task(self._deploy(builds))
             for spare in self._spares:
-                tasks.create_task(self._come_and_go(spare))
+                tasks.create_task(self._join_and_leave(spare))
             while await self._sleep(rng.expovariate(1 / mean_s)):
-                tasks.create_task(self._strike())
+                tasks.create_task(self._inject_random_fault())
         self._recall_spares()
-        self._scheduler.tell("all faults have ended")
+        self._scheduler.record_event("all faults have ended")
         if builds:
             await self._require_readiness(builds[-1], [])
 
     def _recall_spares(self) -> None:
         """Start the spares that could not leave, because the others may need their votes."""
         for spare in self._spares:
-            if spare in self._away and not self._turns[spare].locked() and self._is_member(spare):
-                self._away.remove(spare)
+            if spare in self._absent_spares and not self._downtime_locks[spare].locked() and self._is_member(spare):
+                self._absent_spares.remove(spare)
                 spare.start()
 
     def _left_s(self) -> float:
         return max(0.0, self._end_s - self._scheduler.director.time())
 
     async def _sleep(self, seconds: float) -> bool:
-        """Return whether the day goes on."""
+        """Sleep, at most until the period of faults ends. Return whether that period continues."""
         await asyncio.sleep(min(seconds, self._left_s()))
         return self._left_s() > 0
 
-    async def _strike(self) -> None:
+    async def _inject_random_fault(self) -> None:
         rng = self._random
-        running = [it for it in self._machines if it.processes and not self._turns[it].locked()]
+        running = [it for it in self._machines if it.processes and not self._downtime_locks[it].locked()]
         if running and self._kinds:
             kind = rng.choice(self._kinds)
             leaders = [it for it in running if it.node is not None and it.node._core.leads]
@@ -113,19 +117,19 @@ class BadDay:
         return [it for it in self._machines if it is not machine]
 
     async def _crash(self, machine: Machine, seconds: float) -> None:
-        async with self._turns[machine]:
+        async with self._downtime_locks[machine]:
             self._random.choice(machine.processes).kill()
             await self._sleep(seconds)
             machine.start()
 
     async def _lose_power(self, machine: Machine, seconds: float) -> None:
-        async with self._turns[machine]:
+        async with self._downtime_locks[machine]:
             machine.cut_power()
             await self._sleep(seconds)
             machine.start()
 
     async def _restart(self, machine: Machine, seconds: float) -> None:
-        async with self._turns[machine]:
+        async with self._downtime_locks[machine]:
             await self._random.choice(machine.processes).stop()
             await self._sleep(seconds)
             machine.start()
@@ -151,30 +155,31 @@ class BadDay:
 
     async def _slow_links(self, machine: Machine, seconds: float) -> None:
         delay_ms = self._random.choice((50, 400, 1500))
-        self._scheduler.tell(f"packets from {machine} are up to {delay_ms} ms late, for {seconds:.1f} s")
+        self._scheduler.record_event(f"packets from {machine} are up to {delay_ms} ms late, for {seconds:.1f} s")
         for delay_ns, lasts_s in (delay_ms * 10**6, seconds), (0, 0):
             for other in self._others(machine):
                 self._scheduler.machines.delay_link(machine.number, other.number, delay_ns)
             await self._sleep(lasts_s)
 
     async def _break_connections(self, machine: Machine, _: float) -> None:
-        self._scheduler.tell(f"the connections of {machine} break")
+        self._scheduler.record_event(f"the connections of {machine} break")
         for other in self._others(machine):
             self._scheduler.machines.break_connections(machine.number, other.number)
 
     async def _slow_disk(self, machine: Machine, seconds: float) -> None:
         fsync_ms = self._random.choice((100, 500, 3000))
-        self._scheduler.tell(f"an fsync on {machine} takes {fsync_ms} ms, for {seconds:.1f} s")
+        self._scheduler.record_event(f"an fsync on {machine} takes {fsync_ms} ms, for {seconds:.1f} s")
         self._scheduler.machines.slow_disk(machine.number, fsync_ms * 10**6, self._scheduler.after_ns(seconds))
 
     async def _set_clock(self, machine: Machine, seconds: float) -> None:
         by_s = self._random.randint(-3600, 3600)
-        self._scheduler.tell(f"the wall clock of {machine} is wrong by {by_s} s, for {seconds:.1f} s")
+        self._scheduler.record_event(f"the wall clock of {machine} is wrong by {by_s} s, for {seconds:.1f} s")
         self._scheduler.machines.shift_wall_clock(machine.number, by_s * 10**9)
         await self._sleep(seconds)
         self._scheduler.machines.shift_wall_clock(machine.number, -by_s * 10**9)
 
     async def _deploy(self, builds: Sequence[Main]) -> None:
+        """Roll out each build in turn, one machine at a time, spread over the period of faults."""
         rng, history = self._random, [self._machines[0].main, *builds]
         skipped: list[Machine] = []
         for number, build in enumerate(builds):
@@ -219,12 +224,13 @@ class BadDay:
         return self._rollbacks.is_outdated(build) or await self._readiness.wait(seconds, self._end_s)
 
     async def _replace(self, machine: Machine, build: Main) -> None:
-        async with self._turns[machine]:
+        """Restart a machine with `build`, unless a version upgrade has ruled that build out."""
+        async with self._downtime_locks[machine]:
             if self._rollbacks.is_outdated(build):
-                self._scheduler.tell(f"{machine} is not rolled back: the version upgrade has begun")
+                self._scheduler.record_event(f"{machine} is not rolled back: the version upgrade has begun")
                 return
             machine.main = build
-            if machine in self._away:
+            if machine in self._absent_spares:
                 return
             self.counts["deployment"] += 1
             await machine.stop()
@@ -232,18 +238,18 @@ class BadDay:
         if not machine.is_client:
             with contextlib.suppress(TimeoutError, ProcessLookupError):
                 await asyncio.wait_for(machine.call(id), _READY_S)
-        self._readiness.note_startup()
-        # A new build has the most to settle with its peers in its first moments.
+        self._readiness.check_startup()
+        # A new build has the most to settle with its peers just after its start.
         if self._random.random() < 0.5 and await self._sleep(self._random.expovariate(20)):
-            self._tasks.create_task(self._strike())
+            self._tasks.create_task(self._inject_random_fault())
 
-    async def _come_and_go(self, machine: Machine) -> None:
-        while await self._sleep(self._random.uniform(1, 10 if machine in self._away else 30)):
-            async with self._turns[machine]:
-                self._away ^= {machine}
-                self.counts["leave" if machine in self._away else "join"] += 1
-                if machine in self._away:
-                    self._scheduler.tell(f"{machine} leaves the cluster")
+    async def _join_and_leave(self, machine: Machine) -> None:
+        while await self._sleep(self._random.uniform(1, 10 if machine in self._absent_spares else 30)):
+            async with self._downtime_locks[machine]:
+                self._absent_spares ^= {machine}
+                self.counts["leave" if machine in self._absent_spares else "join"] += 1
+                if machine in self._absent_spares:
+                    self._scheduler.record_event(f"{machine} leaves the cluster")
                     await machine.stop(leave=True)
                 else:
                     if not self._is_member(machine):
@@ -251,21 +257,21 @@ class BadDay:
                     machine.start()
 
     def _is_member(self, machine: Machine) -> bool:
-        """It counts as one unless all founders run, and know otherwise."""
+        """Whether a spare may still be a member. It is, unless all initial members run and none lists it as a peer."""
         nodes = [it.node for it in self._machines if not it.is_client and it not in self._spares]
         return any(it is None or any(peer.address == machine.address for peer in it.status().peers) for it in nodes)
 
 
-FAULTS: Final[dict[str, Callable[[BadDay, Machine, float], Awaitable[None]]]] = {
-    "crash": BadDay._crash,
-    "power loss": BadDay._lose_power,
-    "restart": BadDay._restart,
-    "pause": BadDay._pause,
-    "blocked loop": BadDay._block,
-    "partition": BadDay._partition,
-    "cut link": BadDay._cut_link,
-    "slow link": BadDay._slow_links,
-    "broken connection": BadDay._break_connections,
-    "slow disk": BadDay._slow_disk,
-    "clock": BadDay._set_clock,
+FAULTS: Final[dict[str, Callable[[FaultInjector, Machine, float], Awaitable[None]]]] = {
+    "crash": FaultInjector._crash,
+    "power loss": FaultInjector._lose_power,
+    "restart": FaultInjector._restart,
+    "pause": FaultInjector._pause,
+    "blocked loop": FaultInjector._block,
+    "partition": FaultInjector._partition,
+    "cut link": FaultInjector._cut_link,
+    "slow link": FaultInjector._slow_links,
+    "broken connection": FaultInjector._break_connections,
+    "slow disk": FaultInjector._slow_disk,
+    "clock": FaultInjector._set_clock,
 }

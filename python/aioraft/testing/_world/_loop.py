@@ -24,7 +24,9 @@ _THREAD_SLEEPS_MAX: Final = 10_000
 _CLOSE_ATTEMPTS: Final = 100
 
 
-class Surroundings(Protocol):
+class LoopContext(Protocol):
+    """What a `Loop` needs of the `Scheduler`."""
+
     now_ns: int
     random: random.Random
     numbers: Iterator[int]
@@ -57,7 +59,7 @@ class _Task(asyncio.Task[Any]):
 
 
 class Loop(asyncio.BaseEventLoop):
-    def __init__(self, world: Surroundings, name: str, machine: int, pid: int) -> None:
+    def __init__(self, world: LoopContext, name: str, machine: int, pid: int) -> None:
         self.blocked_until_ns = NEVER  # `set_debug` would schedule a call in a running loop
         super().__init__()
         self.set_debug(False)
@@ -75,7 +77,7 @@ class Loop(asyncio.BaseEventLoop):
         self._unfinished: list[asyncio.Task[Any]] = []
 
     def due_ns(self) -> int:
-        """Return when it needs its next turn."""
+        """Return when this loop needs its next turn."""
         if self.ready:
             return self.blocked_until_ns
         timers = self._timers
@@ -84,6 +86,7 @@ class Loop(asyncio.BaseEventLoop):
         return max(timers[0][0], self.blocked_until_ns) if timers else NEVER
 
     def take_turn(self) -> None:
+        """Run one iteration of the loop: the callbacks that are ready, and the timers that are due."""
         ready, timers, world = self.ready, self._timers, self._world
         while timers and timers[0][0] <= world.now_ns:
             ready.append(heapq.heappop(timers)[2])
@@ -120,15 +123,15 @@ class Loop(asyncio.BaseEventLoop):
         """Start a task whose exception the caller passes on."""
         return _Task(next(self._world.numbers), coroutine, loop=self)
 
-    def judge_failure(self, what: str, error: BaseException) -> None:
-        """A failed assertion or a slip fails the test, even if the process would survive it."""
+    def fail_if_bug(self, what: str, error: BaseException) -> None:
+        """Fail the test for a failed assertion or a misuse of aioraft, even if the process would survive it."""
         pytest = sys.modules.get("pytest")
         kinds = (AssertionError, pytest.fail.Exception) if pytest else (AssertionError,)
-        for it in leaves(error):
-            is_slip = isinstance(it, UsageWarning) or (isinstance(it, RaftError) and it._lacks_object)
-            if is_slip or isinstance(it, kinds):
-                check = "aioraft is used correctly" if is_slip else "every assertion holds"
-                self._world.fail(check, f"{what} in {self.name} raised {it!r}", it)
+        for leaf in leaf_exceptions(error):
+            is_misuse = isinstance(leaf, UsageWarning) or (isinstance(leaf, RaftError) and leaf._lacks_object)
+            if is_misuse or isinstance(leaf, kinds):
+                check = "aioraft is used correctly" if is_misuse else "every assertion holds"
+                self._world.fail(check, f"{what} in {self.name} raised {leaf!r}", leaf)
 
     def sleep(self, seconds: float) -> None:
         """Stand in for `time.sleep`. On a thread, that only delays the result."""
@@ -159,7 +162,7 @@ class Loop(asyncio.BaseEventLoop):
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
         handle = asyncio.Handle(callback, args, self, context)
-        if callback is _judge_task:  # at once: the process may be killed before its next turn
+        if callback is _check_finished_task:  # at once: the process may be killed before its next turn
             callback(*args)
         else:
             self.ready.append(handle)
@@ -182,7 +185,7 @@ class Loop(asyncio.BaseEventLoop):
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         task = _Task(next(self._world.numbers), coro, loop=self, **options)
         if self.pid:  # the test's own tasks may be expected to fail
-            task.add_done_callback(_judge_task)
+            task.add_done_callback(_check_finished_task)
         return task
 
     def add_reader(self, fd: Any, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
@@ -234,18 +237,18 @@ class Loop(asyncio.BaseEventLoop):
     subprocess_shell = subprocess_exec
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """A call that fails unawaited is no mistake on a bad day. Any other unhandled exception is."""
+        """Fail the run for an unhandled exception, except for a `RaftError` that was never awaited: faults cause those."""
         error = context.get("exception")
         if self.is_running() and error is not None and ("handle" in context or not isinstance(error, RaftError)):
             self._world.fail("no exception goes unhandled", f"{self.name}: {context['message']}: {error!r}", error)
 
 
-def _judge_task(task: Any) -> None:
+def _check_finished_task(task: Any) -> None:
     if (error := task._exception) is not None:  # `exception()` would mark it as handled
-        task.get_loop().judge_failure("a task", error)
+        task.get_loop().fail_if_bug("a task", error)
 
 
-def leaves(error: BaseException) -> list[BaseException]:
+def leaf_exceptions(error: BaseException) -> list[BaseException]:
     if not isinstance(error, BaseExceptionGroup):
         return [error]
-    return [leaf for it in cast("BaseExceptionGroup[BaseException]", error).exceptions for leaf in leaves(it)]
+    return [leaf for it in cast("BaseExceptionGroup[BaseException]", error).exceptions for leaf in leaf_exceptions(it)]

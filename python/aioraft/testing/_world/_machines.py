@@ -1,4 +1,4 @@
-"""`Machine` and `Process`."""
+"""`Machine` and `Process`: the simulated hosts of a `World` and their processes, and how they start, fail and exit."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from ..._binding._errors import ApplyError, ConfigError, FatalError, RaftError, 
 from ..._binding._hooks import takes_arguments
 from ...objects._evolution._describe._migrations import TypeChanged
 from .._folders import SimulatedFolder
-from ._loop import Loop, leaves
+from ._loop import Loop, leaf_exceptions
 from ._scheduler import Scheduler
 from ._servers import Server
 
 Main: TypeAlias = "Callable[[Process], Awaitable[object]] | Callable[[], Awaitable[object]]"
 
-_COMPACTION_PAUSE_S: Final = 2.0, 10.0
+_COMPACTION_INTERVAL_S: Final = 2.0, 10.0
 _RESTART_S: Final = 1.0
 _GRACE_S: Final = 60.0
 """From SIGTERM to SIGKILL."""
@@ -41,7 +41,7 @@ def build_name(main: Main) -> str:
 
 
 @dataclasses.dataclass
-class Site:
+class RunContext:
     """What the machines of one run share."""
 
     scheduler: Scheduler
@@ -51,22 +51,23 @@ class Site:
     restarts_after: tuple[type[BaseException], ...]
     seeds: list[str] = dataclasses.field(default_factory=list[str])
     processes: dict[int, Process] = dataclasses.field(default_factory=dict[int, "Process"])
-    """All that have started, by their ids."""
+    """All processes that have started, by their IDs."""
     is_work_over: bool = False
+    """Whether the workload has ended, so that `Process.rounds` starts no further round."""
 
 
 class Machine:
     """A machine in a `World`. It has a disk and can host one node. Its methods are for `World.play` scripts."""
 
-    def __init__(self, site: Site, main: Main, *, is_client: bool = False) -> None:
+    def __init__(self, context: RunContext, main: Main, *, is_client: bool = False) -> None:
         """Private: see `World.machines`."""
-        self._site, self._scheduler = site, site.scheduler
-        number, address = site.scheduler.machines.add()
+        self._context, self._scheduler = context, context.scheduler
+        number, address = context.scheduler.machines.add()
         self.number = number
         """The machine number, starting at 1. The initial members use these numbers as their IDs."""
         self.address = address
         """The address on which its node listens."""
-        self.data_dir = os.path.join(site.folder, str(number))
+        self.data_dir = os.path.join(context.folder, str(number))
         """Its node's data directory. Other files in it are real files, and survive every crash. Only a state machine's
         directory reverts to its last `make_durable` on power failure.
         """
@@ -102,7 +103,7 @@ class Machine:
     def start(self, main: Main | None = None) -> None:
         """Start the processes that are missing, with another build if one is given."""
         self.main, self._is_on = main or self.main, True
-        while len(self.processes) < self._site.workers:
+        while len(self.processes) < self._context.workers:
             self.processes.append(Process(self))
 
     async def stop(self, *, leave: bool = False) -> None:
@@ -114,7 +115,7 @@ class Machine:
 
     def cut_power(self) -> None:
         """Kill all processes without notifying the peers. The disk may lose unsynced writes."""
-        self._scheduler.tell(f"{self} loses power")
+        self._scheduler.record_event(f"{self} loses power")
         self._is_on = False
         for process in list(self.processes):
             process._end(loses_power=True)
@@ -123,7 +124,7 @@ class Machine:
         """Replace the disk with an empty one. The machine loses power if it is running."""
         if self.processes:
             self.cut_power()
-        self._scheduler.tell(f"{self} gets an empty disk")
+        self._scheduler.record_event(f"{self} gets an empty disk")
         shutil.rmtree(self.data_dir)
         os.mkdir(self.data_dir)
 
@@ -131,7 +132,7 @@ class Machine:
         """Suspend the whole machine, as during a virtual machine migration. Its clocks keep running."""
         seconds = as_seconds(seconds)
         self._paused_until_ns = until_ns = max(self._paused_until_ns, self._scheduler.after_ns(seconds))
-        self._scheduler.tell(f"{self} is suspended for {seconds:.1f} s")
+        self._scheduler.record_event(f"{self} is suspended for {seconds:.1f} s")
         self._scheduler.machines.pause(self.number, until_ns)
         for process in self.processes:
             for loop in self._scheduler.loops_of(process.pid):
@@ -149,10 +150,10 @@ class Process:
 
     def __init__(self, machine: Machine) -> None:
         """Private: see `Machine.start`."""
-        self._site, self._scheduler = site, scheduler = machine._site, machine._scheduler
+        self._context, self._scheduler = context, scheduler = machine._context, machine._scheduler
         self.machine = machine
         """The machine on which it runs."""
-        self.pid = len(site.processes) + 1
+        self.pid = len(context.processes) + 1
         """The process ID, unique within this run."""
         self.random = random.Random(scheduler.random.getrandbits(64))
         """The process's random number generator, determined by the seed."""
@@ -169,8 +170,8 @@ class Process:
         self._is_stopping = False
         self._is_retired = False
         self._ended = scheduler.director.create_future()
-        site.processes[self.pid] = self
-        scheduler.tell(f"{self} starts {build_name(machine.main)}")
+        context.processes[self.pid] = self
+        scheduler.record_event(f"{self} starts {build_name(machine.main)}")
         self._task = self._loop.create_task(self._run(machine.main), context=contextvars.Context())
         self._task.add_done_callback(lambda _: self._end())
 
@@ -180,7 +181,7 @@ class Process:
     @property
     def seeds(self) -> list[str]:
         """The addresses of the cluster's initial members, also usable with `aioraft.connect`."""
-        return list(self._site.seeds)
+        return list(self._context.seeds)
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -236,11 +237,11 @@ class Process:
         """Block its event loop, like a long computation. The node's threads and the `from_env` loop keep running."""
         seconds = as_seconds(seconds)
         self._loop.blocked_until_ns = max(self._loop.blocked_until_ns, self._scheduler.after_ns(seconds))
-        self._scheduler.tell(f"the event loop of {self} is blocked for {seconds:.1f} s")
+        self._scheduler.record_event(f"the event loop of {self} is blocked for {seconds:.1f} s")
 
     def kill(self) -> None:
         """Kill the process, as SIGKILL does."""
-        self._scheduler.tell(f"{self} is killed")
+        self._scheduler.record_event(f"{self} is killed")
         self._end()
 
     async def stop(self) -> None:
@@ -252,7 +253,7 @@ class Process:
     def _terminate(self) -> None:
         if not self._is_stopping and not self._ended.done():
             self._is_stopping = True
-            self._scheduler.tell(f"{self} is asked to stop")
+            self._scheduler.record_event(f"{self} is asked to stop")
             cancel = asyncio.Handle(self._task.cancel, (), self._loop)
             self._loop.ready.append(self._loop.signal_handlers.get(signal.SIGTERM, cancel))
 
@@ -265,7 +266,7 @@ class Process:
 
         if not self._is_retired:
             self._is_retired = True
-            self._scheduler.tell(f"{self} is replaced: its build is too old for the version upgrade")
+            self._scheduler.record_event(f"{self} is replaced: its build is too old for the version upgrade")
             self._scheduler.director.call_soon(replace)
 
     async def _run(self, main: Any) -> None:
@@ -276,7 +277,7 @@ class Process:
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:
-            self._judge(error)
+            self._handle_main_error(error)
         else:
             if not self._is_stopping:
                 advice = "let it wait, as with `await node.wait_stopped()`"
@@ -286,24 +287,27 @@ class Process:
                 task.cancel()
             await asyncio.wait(others)
 
-    def _judge(self, error: BaseException) -> None:
-        """A call that fails on a bad day may end a process, and a supervisor then starts the next."""
+    def _handle_main_error(self, error: BaseException) -> None:
+        """Fail the run if the exception from `main` shows a bug. Otherwise restart the process, as a supervisor would.
+
+        It is no bug if a call fails because of a fault, and that ends the process.
+        """
         if self._ended.done() or (self._is_stopping and isinstance(error, asyncio.CancelledError | SystemExit)):
             return
         if self._is_retired:
             return
-        errors, node = leaves(error), self._node()
+        errors, node = leaf_exceptions(error), self._node()
         if node and node._running and isinstance(removal := node._running.stopped, RemovedError):
             # Its sessions in groups end with it, and their errors do not say why.
-            errors = [removal if isinstance(it, FatalError) else it for it in errors]
-        for it in errors:
-            is_mistake = isinstance(it, ApplyError | ConfigError | FatalError | WrongLoopError)
+            errors = [removal if isinstance(leaf, FatalError) else leaf for leaf in errors]
+        for leaf in errors:
+            is_bug = isinstance(leaf, ApplyError | ConfigError | FatalError | WrongLoopError)
             # An old build stops at a migrated snapshot. That fails the test only if no newer build follows.
-            is_mistake &= not (isinstance(it, FatalError) and isinstance(it.__cause__, TypeChanged))
-            if (is_mistake or not isinstance(it, RaftError)) and not isinstance(it, self._site.restarts_after):
-                return self._scheduler.fail("no process fails", f"{self} raised {it!r}", it)
-        self._scheduler.tell(f"{self} ends with {type(errors[0]).__name__}: {errors[0]!s:.160}")
-        is_removed = any(isinstance(it, RemovedError) for it in errors)
+            is_bug &= not (isinstance(leaf, FatalError) and isinstance(leaf.__cause__, TypeChanged))
+            if (is_bug or not isinstance(leaf, RaftError)) and not isinstance(leaf, self._context.restarts_after):
+                return self._scheduler.fail("no process fails", f"{self} raised {leaf!r}", leaf)
+        self._scheduler.record_event(f"{self} ends with {type(errors[0]).__name__}: {errors[0]!s:.160}")
+        is_removed = any(isinstance(leaf, RemovedError) for leaf in errors)
 
         def restart_soon(_: object) -> None:
             self._scheduler.director.call_later(_RESTART_S, lambda: self.machine._restart(is_removed=is_removed))
@@ -315,18 +319,19 @@ class Process:
     def _open_state_folder(self, folder: StateFolder) -> None:
         self._state_folder = folder
         if self.machine._state_files is None or not any(folder.path.iterdir()):
-            self.machine._state_files = SimulatedFolder(folder.path, pathlib.Path(self._site.folder))
-        self._compacting = asyncio.create_task(self._compact_now_and_then(folder))
+            self.machine._state_files = SimulatedFolder(folder.path, pathlib.Path(self._context.folder))
+        self._compacting = asyncio.create_task(self._compact_periodically(folder))
 
-    async def _compact_now_and_then(self, folder: StateFolder) -> None:
-        """A run is too short for the usual snapshots, so the node would never call `make_durable`."""
+    async def _compact_periodically(self, folder: StateFolder) -> None:
+        """Take snapshots. A run is too short for the usual ones, so the node would never call `make_durable`."""
         while folder.is_open:
-            await asyncio.sleep(self.random.uniform(*_COMPACTION_PAUSE_S))
-            if folder.is_open and (node := self.node) is not None and not self._site.is_work_over:
+            await asyncio.sleep(self.random.uniform(*_COMPACTION_INTERVAL_S))
+            if folder.is_open and (node := self.node) is not None and not self._context.is_work_over:
                 with contextlib.suppress(RaftError):
                     await node.snapshot()
 
     def _end(self, *, loses_power: bool = False) -> None:
+        """End the process at once, and release its files as the operating system would."""
         if not self._ended.done():
             self._ended.set_result(None)
             self.machine.processes.remove(self)
@@ -342,6 +347,8 @@ class Process:
 
 
 class _Rounds(AsyncIterator[int]):
+    """The iterator of `Process.rounds`. The checks after the faults read it to find rounds that hang."""
+
     def __init__(self, process: Process, pause_s: float) -> None:
         self._process, self._pause_s, self._number = process, pause_s, 0
         self.worker: asyncio.Task[Any] | None = None
@@ -351,7 +358,7 @@ class _Rounds(AsyncIterator[int]):
     async def __anext__(self) -> int:
         self.worker, self.has_finished_one = None, self._number > 0
         await asyncio.sleep(self._process.random.uniform(0, 2 * self._pause_s))
-        if self._process._site.is_work_over:
+        if self._process._context.is_work_over:
             await asyncio.sleep(1e9)
         self.worker, self._number = asyncio.current_task(), self._number + 1
         return self._number

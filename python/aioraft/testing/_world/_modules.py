@@ -18,7 +18,7 @@ _STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
 
 
 @dataclasses.dataclass
-class _Copy:
+class _ProcessModules:
     path: list[str]
     modules: dict[str, ModuleType] = dataclasses.field(default_factory=dict[str, ModuleType])
 
@@ -29,8 +29,8 @@ class Modules:
     def __init__(self, packages: Collection[str], shared: Collection[str]) -> None:
         """`packages` are copied even if they are installed, and the `shared` modules never."""
         self._packages, self._shared = packages, {"__main__", *shared}
-        self._current = _Copy(sys.path)
-        self._copies = {0: self._current}
+        self._current = _ProcessModules(sys.path)
+        self._by_pid = {0: self._current}
         self._imported = list(sys.modules)
         """The names that were imported since the last `enter`."""
 
@@ -49,41 +49,43 @@ class Modules:
 
     def enter(self, pid: int) -> None:
         """Switch to the modules of this process. The test's number is 0."""
-        if (copy := self._copies.get(pid)) is self._current:
+        if (entry := self._by_pid.get(pid)) is self._current:
             return
-        if copy is None:
-            copy = self._copies[pid] = _Copy(list(self._copies[0].path))
+        if entry is None:
+            entry = self._by_pid[pid] = _ProcessModules(list(self._by_pid[0].path))
         names = [*self._current.modules, *filter(self._is_copied, self._imported)]
         self._current.modules = {name: sys.modules.pop(name) for name in names if name in sys.modules}
         self._imported.clear()
-        sys.modules.update(copy.modules)
-        self._current, sys.path = copy, copy.path
+        sys.modules.update(entry.modules)
+        self._current, sys.path = entry, entry.path
 
     def find_spec(self, name: str, path: object = None, target: object = None, /) -> None:
-        """Note an import, and leave it to the other finders of `sys.meta_path`."""
+        """Record an import, and leave it to the other finders of `sys.meta_path`."""
         self._imported.append(name)
 
     def _release(self) -> None:
-        """Caches, such as FastAPI's, keep functions of each copy. Their variables would keep all nodes of all seeds.
+        """Delete the global variables of the processes' modules.
 
+        Caches, such as FastAPI's, keep functions of each copy. Their variables would keep all nodes of all seeds.
         Code and the standard library's values stay, for the methods of the models that the test has read.
         """
-        del self._copies[0]
-        for names in [vars(module) for copy in self._copies.values() for module in copy.modules.values()]:
+        del self._by_pid[0]
+        for names in [vars(module) for entry in self._by_pid.values() for module in entry.modules.values()]:
             kinds: dict[str, type[object]] = {name: type(it) for name, it in names.items() if not name.startswith("__")}
             for name, kind in kinds.items():
                 if not issubclass(kind, type) and kind.__module__.partition(".")[0] not in sys.stdlib_module_names:
                     del names[name]
-        self._copies.clear()
+        self._by_pid.clear()
 
     def _is_copied(self, name: str) -> bool:
+        """Whether each process gets its own copy of this module."""
         package, module = name.partition(".")[0], sys.modules.get(name)
         if package == "aioraft" or name in self._shared or type(module) is not ModuleType:
             return False
         file: str | None = vars(module).get("__file__")
         if file is not None and not file.endswith(".py"):  # an extension module can be loaded only once
             return False
-        places: Iterable[str] = [file] if file else vars(module).get("__path__", ())
+        paths: Iterable[str] = [file] if file else vars(module).get("__path__", ())
         return package in self._packages or not all(
-            it.startswith(_STANDARD_LIBRARY) or is_installed(it) for it in places
+            it.startswith(_STANDARD_LIBRARY) or is_installed(it) for it in paths
         )

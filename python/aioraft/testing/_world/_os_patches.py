@@ -1,4 +1,7 @@
-"""What a simulated process finds in place of the operating system. Other threads keep the real one."""
+"""Replaces the operating system for simulated processes: clocks, randomness, files, threads and sockets.
+
+Only the simulation's thread is affected. Other threads keep the real functions.
+"""
 
 from __future__ import annotations
 
@@ -35,15 +38,15 @@ from .._builtin_patches import redirected
 from .._clocks import Clocks
 from ._application import Application
 from ._loop import THREAD_MAX_S, Loop
-from ._machines import Process, Site
+from ._machines import Process, RunContext
 from ._scheduler import Scheduler
 
 _BASE_BYTES: Final = 32 << 20
 
 _CLOCKS: Final = Clocks()
-"""One for all runs: a `datetime.now` that is looked up in one run may be called in the next."""
+"""One `Clocks` for all runs: a `datetime.now` that is looked up in one run may be called in the next."""
 
-_WAYS_OUT: Final = (
+_FORBIDDEN_CALLS: Final = (
     (threading.Thread, "start", "starts a thread"),
     (socket.socket, "__init__", "opens a socket"),
     (_socket, "getaddrinfo", "looks up a name for a socket"),
@@ -75,18 +78,18 @@ class _SimulatedRuntime:
 
     has_threads = has_sockets = has_real_clock = False
 
-    def __init__(self, site: Site) -> None:
-        self._site, self._scheduler = site, site.scheduler
-        self.random = site.scheduler.random
+    def __init__(self, context: RunContext) -> None:
+        self._context, self._scheduler = context, context.scheduler
+        self.random = context.scheduler.random
         self._own_files: set[int] = set()
 
     def _process(self) -> Process:
-        if (process := self._site.processes.get(self.pid())) is None:
+        if (process := self._context.processes.get(self.pid())) is None:
             raise ConfigError("the test itself has no machine for a node: start that in main, or use aioraft.connect")
         return process
 
     def _files(self) -> set[int]:
-        """Those that the present process has open, or the test itself."""
+        """Return the open file descriptors of the current process, or of the test itself."""
         return self._process()._files if self.pid() else self._own_files
 
     def monotonic(self) -> float:
@@ -119,14 +122,14 @@ class _SimulatedRuntime:
         return f"machine-{self._scheduler.current.machine}"
 
     def environment(self) -> dict[str, str]:
-        seeds = ",".join(self._site.seeds)
+        seeds = ",".join(self._context.seeds)
         if not self.pid() or self._process().machine.is_client:
-            return self._site.environment | {CONNECT: seeds}
+            return self._context.environment | {CONNECT: seeds}
         settings = self._process().settings | {"seeds": seeds}
-        placing = {f"{VARIABLE_PREFIX}NODE_{k.upper()}": str(it) for k, it in settings.items()}
+        node_variables = {f"{VARIABLE_PREFIX}NODE_{k.upper()}": str(it) for k, it in settings.items()}
         if isinstance((machine := self._process().machine).main, Application):
-            placing[f"{VARIABLE_PREFIX}HTTP_URL"] = f"http://{machine.address}"
-        return self._site.environment | placing
+            node_variables[f"{VARIABLE_PREFIX}HTTP_URL"] = f"http://{machine.address}"
+        return self._context.environment | node_variables
 
     def open_file(self, path: str, flags: int, mode: int) -> int:
         self._files().add(file := os.open(path, flags, mode))
@@ -157,7 +160,7 @@ class _SimulatedRuntime:
         pass
 
     def note_failure(self, what: str, error: BaseException) -> None:
-        self._scheduler.current.judge_failure(what, error)
+        self._scheduler.current.fail_if_bug(what, error)
 
     def note_ended_task(self, name: str, error: BaseException | None) -> None:
         if self.pid():
@@ -192,16 +195,17 @@ class _SimulatedRuntime:
 
 
 class _ApplicationClock:
-    """Reading it takes no time: otherwise a log record would change the run."""
+    """The clock that application code reads. A reading takes no virtual time, or a log record would change the run."""
 
-    def __init__(self, site: Site) -> None:
-        self._scheduler = site.scheduler
+    def __init__(self, context: RunContext) -> None:
+        self._scheduler = context.scheduler
 
     def read_ns(self, *, is_wall: bool) -> int:
         return self._scheduler.now_ns + is_wall * self._scheduler.wall_offset_ns
 
 
 def on_this_thread(owner: object, name: str, substitute: Callable[..., object]) -> Any:
+    """Return a context manager that replaces `owner.name` with `substitute`, for calls on this thread only."""
     function, thread = getattr(owner, name), threading.get_ident()
 
     def wrap(real: Callable[..., object]) -> Callable[..., object]:
@@ -216,9 +220,9 @@ def on_this_thread(owner: object, name: str, substitute: Callable[..., object]) 
 
 
 @contextlib.contextmanager
-def simulated(site: Site, seed: int, held_clocks: Iterable[BuiltinFunctionType] = ()) -> Generator[None]:
+def simulated(context: RunContext, seed: int, held_clocks: Iterable[BuiltinFunctionType] = ()) -> Generator[None]:
     """Put the code on this thread into the simulation. Afterwards, end all its processes."""
-    scheduler, substitute = site.scheduler, _SimulatedRuntime(site)
+    scheduler, substitute = context.scheduler, _SimulatedRuntime(context)
 
     def refusal(what: str) -> Callable[..., object]:
         return lambda *_, **__: scheduler.refuse(what)
@@ -234,16 +238,16 @@ def simulated(site: Site, seed: int, held_clocks: Iterable[BuiltinFunctionType] 
         stack.callback(asyncio._set_running_loop, None)
         names = [name for name in dir(substitute) if not name.startswith("_")]
         stack.enter_context(mock.patch.dict(vars(runtime), {name: getattr(substitute, name) for name in names}))
-        stack.enter_context(_CLOCKS.everywhere(_ApplicationClock(site), held_clocks))
+        stack.enter_context(_CLOCKS.everywhere(_ApplicationClock(context), held_clocks))
         entropy = random.Random(f"entropy {seed}").randbytes
         stack.enter_context(on_this_thread(os, "urandom", entropy))
-        for owner, name, what in _WAYS_OUT:
+        for owner, name, what in _FORBIDDEN_CALLS:
             stack.enter_context(on_this_thread(owner, name, refusal(what)))
         # Otherwise the processes would replace the test's own handlers, and a killed one would never restore them.
         for name in "signal", "getsignal":
             stack.enter_context(on_this_thread(signal, name, mock.Mock(return_value=signal.SIG_DFL)))
         _run_threads_inline(scheduler, stack)
-        stack.callback(_dispose, site)
+        stack.callback(_dispose, context)
         yield
 
 
@@ -276,16 +280,16 @@ def _run_threads_inline(scheduler: Scheduler, stack: contextlib.ExitStack) -> No
             stack.enter_context(on_this_thread(from_thread, name, refuse))
 
 
-def _dispose(site: Site) -> None:
-    """Tasks of killed processes end in the middle of their work. What they would complain of is of no interest."""
+def _dispose(context: RunContext) -> None:
+    """End all processes. Their tasks end in the middle of their work, so warnings and log records are suppressed."""
     with contextlib.ExitStack() as stack:
         stack.enter_context(warnings.catch_warnings(action="ignore"))
         stack.enter_context(on_this_thread(sys, "unraisablehook", id))
         stack.callback(logging.disable, logging.root.manager.disable)
         logging.disable()
-        for process in site.processes.values():
+        for process in context.processes.values():
             process._end()
-        site.scheduler.dispose()
-        site.processes.clear()
+        context.scheduler.dispose()
+        context.processes.clear()
         Recorder.forget_ended_loops()
         gc.collect(1)

@@ -12,9 +12,9 @@ from typing import Final
 
 from ...objects._evolution._describe._migrations import TypeChanged
 from ._application import Application
-from ._machines import Machine, Main, Process, Site, build_name
+from ._machines import Machine, Main, Process, RunContext, build_name
 from ._sql_migrations import SQLMigrations
-from ._verdict import waiting_place
+from ._verdict import format_await_stack
 
 _POLL_S: Final = 0.25
 _RETRY_S: Final = 2.0
@@ -25,15 +25,18 @@ _EXITS_MAX: Final = 5
 _CONNECT_S: Final = 2.0
 """A build has no migrations if it declares none while its `Database` has a leader for this long."""
 _EXPECTED_CONNECT_S: Final = 20.0
-"""The same, if the previous build had migrations. Always waiting this long would delay deployments past the faults."""
+"""Replaces `_CONNECT_S` if the previous build had migrations.
+
+Always waiting this long would delay deployments past the faults.
+"""
 
 _CHECK: Final = "every deployed build becomes ready"
 
 
 class Readiness:
-    def __init__(self, site: Site, machines: Sequence[Machine]) -> None:
-        self._scheduler = site.scheduler
-        self._workers = site.workers
+    def __init__(self, context: RunContext, machines: Sequence[Machine]) -> None:
+        self._scheduler = context.scheduler
+        self._workers = context.workers
         self._machines = machines
         self._build = machines[0].main
         self._deployed_s = 0.0
@@ -41,11 +44,11 @@ class Readiness:
         self._available_s = 0.0
         self._connect_s = _CONNECT_S
         self._is_initial = True
-        """A test may begin with a broken build, and deploy the fix."""
-        self.migrations = SQLMigrations(site, self._build)
+        """Whether no build has been deployed yet. A test may begin with a broken build, and deploy the fix."""
+        self.migrations = SQLMigrations(context, self._build)
 
     def follow(self, build: Main, *, must_start: bool) -> None:
-        """Call this before the first machine gets the build."""
+        """Begin to track `build`. Call this before the first machine gets it."""
         self._build = build
         self._deployed_s = self._scheduler.director.time()
         self._awaits_startup = must_start
@@ -54,7 +57,7 @@ class Readiness:
         self._is_initial = False
         self.migrations.follow(build)
 
-    def note_startup(self) -> None:
+    def check_startup(self) -> None:
         if any(map(_has_started, self._processes())):
             self._awaits_startup = False
 
@@ -80,11 +83,11 @@ class Readiness:
         if cause is not None:
             self._scheduler.fail(_CHECK, f"{summary}: {type(cause).__name__}: {cause}", cause)
         elif self._awaits_startup:
-            place = "".join(waiting_place(process._task) for process in self._processes()[:1])
-            self._scheduler.fail(_CHECK, f"{summary}: no process has finished its startup{place}")
+            stack = "".join(format_await_stack(process._task) for process in self._processes()[:1])
+            self._scheduler.fail(_CHECK, f"{summary}: no process has finished its startup{stack}")
 
     def _may_continue(self) -> bool:
-        self.note_startup()
+        self.check_startup()
         if self._is_too_old():
             return True
         if self._awaits_startup:

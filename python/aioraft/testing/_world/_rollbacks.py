@@ -14,18 +14,18 @@ from ..._binding._replica._replica import Replica
 from ..._binding._replica._upgrades import Upgrades
 from ..._binding._wire._versions import VersionReport
 from ..._core import Entry
-from ._machines import Machine, Main, Site
+from ._machines import Machine, Main, RunContext
 from ._os_patches import on_this_thread
 
 
 def group_kind(replica: Replica) -> str | None:
-    """Return None for the cluster's own log."""
+    """Return the kind of the replica's group, or None for the main log."""
     return None if replica._group is None else replica._group.kind
 
 
 class Rollbacks:
-    def __init__(self, site: Site, machines: Sequence[Machine]) -> None:
-        self._site, self._scheduler = site, site.scheduler
+    def __init__(self, context: RunContext, machines: Sequence[Machine]) -> None:
+        self._context, self._scheduler = context, context.scheduler
         self._members = [machine for machine in machines if not machine.is_client]
         self._initial_build = self._upgrading_build = machines[0].main
         self._known: dict[int, dict[str | None, int]] = {}
@@ -35,11 +35,12 @@ class Rollbacks:
 
     @contextlib.contextmanager
     def watched(self) -> Generator[None]:
+        """During the body, record the versions that each build supports, and each version upgrade."""
         real_init, real_report, real_upgrade = Replica.__init__, Replica._report_version, Upgrades.run
 
         def init(replica: Replica, *args: Any, **keywords: Any) -> None:
             real_init(replica, *args, **keywords)
-            if (process := self._site.processes.get(self._scheduler.current.pid)) is not None:
+            if (process := self._context.processes.get(self._scheduler.current.pid)) is not None:
                 self._versions(process._main)[group_kind(replica)] = replica.known_version
                 self._retire_outdated_builds()
 
@@ -79,7 +80,7 @@ class Rollbacks:
         # Going below the initial build's version is no rollback, but a mistake that must fail the test.
         if version > self._required.get(kind, self._versions(self._initial_build).get(kind, 1)):
             self._required[kind] = version
-            self._upgrading_build = self._site.processes[self._scheduler.current.pid]._main
+            self._upgrading_build = self._context.processes[self._scheduler.current.pid]._main
             self._retire_outdated_builds()
 
     def _retire_outdated_builds(self) -> None:

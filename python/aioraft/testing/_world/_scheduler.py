@@ -1,4 +1,7 @@
-"""`Scheduler`: virtual time. It alternates between the simulator's events and the turns of the processes' loops."""
+"""`Scheduler`: virtual time. It alternates between the simulator's events and the turns of the processes' loops.
+
+A *turn* is one iteration of an event loop. The *director* is the loop that runs the test's own script.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from ..._core import Machines
 from ._loop import NEVER, Loop
-from ._trace import Story
+from ._trace import Trace
 
 _TURN_NS: Final = 20_000
 """What a turn takes on average. All processes share one processor."""
@@ -38,10 +41,10 @@ class Scheduler:
         """The offsets lead from `now_ns` to the clocks of the current machine."""
         self.numbers: Iterator[int] = itertools.count(1)
         self.readers: dict[int, tuple[Loop, asyncio.Handle]] = {}
-        self.story = Story()
+        self.trace = Trace()
         self.failure: Failure | None = None
         self.on_enter: Callable[[int], object] = id
-        """Gets the process whose turn begins."""
+        """Called with the ID of the process whose turn begins."""
         self._pids = itertools.count()
         self._loops: list[Loop] = []
         self._living: list[Loop] = []
@@ -91,13 +94,13 @@ class Scheduler:
             raise ValueError(f"{seconds} seconds: it must be a number from 0 to 1e9")
         return self.now_ns + round(seconds * 1e9)
 
-    def tell(self, event: str) -> None:
+    def record_event(self, event: str) -> None:
         if self.failure is None:
-            self.story.add_event(self.now_ns, event)
+            self.trace.add_event(self.now_ns, event)
 
     def fail(self, check: str, details: str, cause: BaseException | None = None) -> None:
         """End the run after this turn. Only the first failure counts."""
-        self.tell("the test fails")
+        self.record_event("the test fails")
         self.failure = self.failure or Failure(check, details, cause)
 
     def refuse(self, what: str) -> NoReturn:
@@ -117,6 +120,7 @@ class Scheduler:
                 reader[0].ready.append(reader[1])
 
     def enter(self, loop: Loop) -> None:
+        """Make `loop` the current one, with the clocks of its machine and the modules of its process."""
         steady_ns, wall_ns = self.machines.enter(loop.machine, loop.pid, self.now_ns)
         self.steady_offset_ns, self.wall_offset_ns = steady_ns - self.now_ns, wall_ns - self.now_ns
         self.current = loop

@@ -61,8 +61,8 @@ class WebResponse:
 
 
 class Server(abc.ABC):
-    def __init__(self, app: Any, judge: Callable[[BaseException], None]) -> None:
-        self._app, self._judge = app, judge
+    def __init__(self, app: Any, on_error: Callable[[BaseException], None]) -> None:
+        self._app, self._on_error = app, on_error
         self.last_error: BaseException | None = None
         """The last exception that a handler has let through."""
 
@@ -72,19 +72,22 @@ class Server(abc.ABC):
 
     @abc.abstractmethod
     async def answer(self, request: Request) -> WebResponse:
-        """If this is cancelled, the client has disconnected, and the handler goes on."""
+        """Handle one request. If this is cancelled, the client has disconnected, and the handler goes on."""
 
-    def _note(self, error: BaseException) -> None:
+    def _report_error(self, error: BaseException) -> None:
         self.last_error = error
-        self._judge(error)
+        self._on_error(error)
 
 
-def server_for(name: str, app: object, judge: Callable[[BaseException], None]) -> Server:
-    """`judge` gets each exception that a handler lets through."""
+def server_for(name: str, app: object, on_error: Callable[[BaseException], None]) -> Server:
+    """Return a server for an aiohttp or ASGI application.
+
+    `on_error` gets each exception that a handler lets through.
+    """
     if (web := sys.modules.get("aiohttp.web")) is not None and isinstance(app, web.Application):
-        return _AiohttpServer(app, judge)
+        return _AiohttpServer(app, on_error)
     if takes_arguments(app, 3):
-        return _AsgiServer(app, judge)
+        return _AsgiServer(app, on_error)
     raise TypeError(
         f"{name} gives {describe_type(app)}: name an aiohttp or ASGI application, or a function without arguments "
         "that returns one"
@@ -102,7 +105,9 @@ class _AiohttpServer(Server):
     async def running(self) -> AsyncGenerator[None]:
         from aiohttp import web
 
-        runner = web.AppRunner(self._app, access_log=None, logger=_ErrorLog(self._note), shutdown_timeout=_DRAIN_S)
+        runner = web.AppRunner(
+            self._app, access_log=None, logger=_ErrorLog(self._report_error), shutdown_timeout=_DRAIN_S
+        )
         try:
             await runner.setup()
             self._accept = cast("Callable[[], asyncio.Protocol]", runner.server)
@@ -130,13 +135,13 @@ class _AiohttpServer(Server):
 class _ErrorLog(logging.Logger):
     """aiohttp reports the exception of a handler only to its logger."""
 
-    def __init__(self, note: Callable[[BaseException], None]) -> None:
+    def __init__(self, report_error: Callable[[BaseException], None]) -> None:
         super().__init__("aiohttp.server", logging.WARNING)
-        self._note = note
+        self._report_error = report_error
 
     def exception(self, *_: object, exc_info: object = None, **__: object) -> None:
         if isinstance(exc_info, BaseException):
-            self._note(exc_info)
+            self._report_error(exc_info)
 
 
 class _Connection(asyncio.Transport):
@@ -148,7 +153,7 @@ class _Connection(asyncio.Transport):
         self.closed = asyncio.Event()
 
     def makefile(self, _: str) -> io.BytesIO:
-        """As a socket's, for `http.client`."""
+        """Return the written bytes as a file. `http.client` calls this method of a socket."""
         return io.BytesIO(self._written)
 
     def write(self, data: Any) -> None:
@@ -171,8 +176,8 @@ class _Connection(asyncio.Transport):
 
 
 class _AsgiServer(Server):
-    def __init__(self, app: Any, judge: Callable[[BaseException], None]) -> None:
-        super().__init__(app, judge)
+    def __init__(self, app: Any, on_error: Callable[[BaseException], None]) -> None:
+        super().__init__(app, on_error)
         self._state: dict[str, object] = {}
         self._handlers: set[asyncio.Task[None]] = set()
 
@@ -226,7 +231,7 @@ class _AsgiServer(Server):
             try:
                 await self._app(self._scope(request), receive, send)
             except Exception as error:
-                self._note(error)
+                self._report_error(error)
             ended.set()
 
         self._handlers.add(handler := asyncio.create_task(handle()))

@@ -1,6 +1,6 @@
 """`SnapshotExchange`: checks that builds of different versions restore each other's snapshots until the upgrade.
 
-A run rarely sends such a snapshot to an old node, and would not notice every loss. So it collects samples, and passes
+A run rarely sends such a snapshot to an old node, and would not detect every loss. So it collects samples, and passes
 each to a scratch instance of the other build and back. That happens after the run, which it therefore cannot affect.
 
 Both directions count. The new build's samples have what its `apply` has stored. The old build's samples expose a
@@ -23,7 +23,7 @@ from ..._binding._state_machine import StateMachine, has_folder, has_snapshot, r
 from ..._core import Capture, DriverHandle
 from .._replicas import BYTES_TYPES, chunks_of, state_bytes, state_method
 from .._state_text import format_difference, format_value
-from ._machines import Site
+from ._machines import RunContext
 from ._os_patches import on_this_thread
 from ._rollbacks import group_kind
 from ._scheduler import Failure
@@ -46,7 +46,7 @@ _Snapshot: TypeAlias = bytes | tuple[bytes, ...]
 class _Build:
     template: Template
     samples: dict[int, collections.deque[_Snapshot]]
-    """By the version that was in effect."""
+    """Its snapshots, by the state machine version that was in effect."""
 
 
 class _Restored(NamedTuple):
@@ -58,16 +58,16 @@ class _Restored(NamedTuple):
     is_canonical: bool
     """Whether equal states are known to have an equal `state`."""
     attributes: str | None
-    """None if the state is in files."""
+    """The instance's attributes as text. None if the state is in files."""
 
 
 class SnapshotExchange:
-    def __init__(self, site: Site) -> None:
-        self._site, self._scheduler = site, site.scheduler
+    def __init__(self, context: RunContext) -> None:
+        self._context, self._scheduler = context, context.scheduler
         self._builds: dict[str | None, dict[int, _Build]] = {}
-        """By the kind of group, and the `id` of the build's `main`."""
+        """The builds, by the kind of group and the `id` of the build's `main`."""
         self._build_of_machine: dict[int, _Build] = {}
-        """By `id`, because a state machine may be unhashable."""
+        """The build of each state machine, by its `id`, because a state machine may be unhashable."""
 
     @contextlib.contextmanager
     def watched(self) -> Generator[None]:
@@ -107,7 +107,7 @@ class SnapshotExchange:
         self._scheduler.failure = failure or earlier
 
     def _add_replica(self, replica: Replica) -> None:
-        machine, process = replica.applier.own, self._site.processes.get(self._scheduler.current.pid)
+        machine, process = replica.applier.own, self._context.processes.get(self._scheduler.current.pid)
         if machine is None or process is None or not has_snapshot(machine):
             return
         builds = self._builds.setdefault(group_kind(replica), {})
@@ -134,7 +134,7 @@ class SnapshotExchange:
                     if (failure := _check_pair(writer, reader, subject)) is not None:
                         return failure
                 except NotIsolated as reason:
-                    self._scheduler.tell(f"the snapshots of {writer.template.name} are not checked: {reason}")
+                    self._scheduler.record_event(f"the snapshots of {writer.template.name} are not checked: {reason}")
         return None
 
 
@@ -184,7 +184,10 @@ def _has_changed(expected: _Restored, found: _Restored) -> bool:
 
 
 def _restore_own(template: Template, snapshot: _Snapshot) -> _Restored:
-    """If this fails, the other build is not to blame: the clone may lack something that `main` sets up later."""
+    """Restore a build's own snapshot, or raise `NotIsolated`.
+
+    If this fails, the other build is not to blame: the clone may lack something that `main` sets up later.
+    """
     try:
         return _restore(template, snapshot)
     except Exception as error:

@@ -8,7 +8,7 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from ..._binding._errors import ConfigError, RaftError
-from ._machines import Main, Process, Site
+from ._machines import Main, Process, RunContext
 from ._os_patches import on_this_thread
 
 if TYPE_CHECKING:
@@ -20,8 +20,8 @@ _PROBE_S: Final = 1.0
 class SQLMigrations:
     """Follows one build at a time. A build may have several lists of migrations, which are the keys here."""
 
-    def __init__(self, site: Site, build: Main) -> None:
-        self._site = site
+    def __init__(self, context: RunContext, build: Main) -> None:
+        self._context = context
         self._build = build
         self._database_class: type | None = None
         self._connections: dict[tuple[Process, object], Connection] = {}
@@ -65,7 +65,7 @@ class SQLMigrations:
 
     def _owner(self, connection: Connection) -> Process | None:
         """Return the current process, unless it runs another build or the connection has no migrations."""
-        process = self._site.processes.get(self._site.scheduler.current.pid)
+        process = self._context.processes.get(self._context.scheduler.current.pid)
         if process is None or process._main is not self._build or not connection._migrations.migrations:
             return None
         return process
@@ -82,7 +82,7 @@ class SQLMigrations:
         """Whether any node has opened a `Database` so far."""
         if self._database_class is None:
             return False
-        folders = (process._state_folder for process in self._site.processes.values())
+        folders = (process._state_folder for process in self._context.processes.values())
         return any(folder is not None and isinstance(folder.machine, self._database_class) for folder in folders)
 
     def are_declared(self) -> bool:

@@ -79,7 +79,7 @@ class Template:
             stack.callback(scheduler.on_enter, scheduler.current.pid)
             machine: StateMachine[Any] = _Unpickler(self._pickled.getvalue(), self._shared).load()
             if has_folder(machine):
-                folder = stack.enter_context(tempfile.TemporaryDirectory(dir=self._process._site.folder))
+                folder = stack.enter_context(tempfile.TemporaryDirectory(dir=self._process._context.folder))
                 machine.open_folder(pathlib.Path(folder))
                 stack.callback(machine.close_folder)
             else:
@@ -87,7 +87,7 @@ class Template:
             yield machine
 
     def _forbid_file_changes(self, stack: contextlib.ExitStack) -> None:
-        """A clone has the same paths as the original."""
+        """Make file operations raise `NotIsolated`, because a clone has the same paths as the original."""
 
         def refuse(*_: object, **__: object) -> NoReturn:
             raise NotIsolated(f"{self.name} uses files, and does not have folder=True")

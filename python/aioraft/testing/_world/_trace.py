@@ -1,4 +1,4 @@
-"""`Story`: what a failure tells of its run."""
+"""`Trace`: records the events of a run, which its report or its failure message lists."""
 
 from __future__ import annotations
 
@@ -8,25 +8,26 @@ from typing import Final
 _CALLS_PER_EVENT: Final = 3
 
 
-class Story:
+class Trace:
     def __init__(self) -> None:
-        self._passages: list[list[str]] = []
-        """Each ends with an event: a fault, a start or an end."""
+        self._sections: list[list[str]] = []
+        """The lines for each event (a fault, a start or an exit): the last calls before it, and then the event itself.
+        """
         self._calls = collections.deque[str](maxlen=_CALLS_PER_EVENT)
 
     def add_event(self, now_ns: int, event: str) -> None:
-        self._passages.append([*self._calls, _line(now_ns, event)])
+        self._sections.append([*self._calls, _line(now_ns, event)])
         self._calls.clear()
 
     def add_call(self, now_ns: int, call: str) -> None:
         self._calls.append(_line(now_ns, f"    {call}"))
 
     def events(self) -> list[str]:
-        return [it[-1] for it in self._passages]
+        return [section[-1] for section in self._sections]
 
     def lines(self) -> list[str]:
         """Return the events, with the application's last calls before each."""
-        return [line for it in self._passages for line in it]
+        return [line for section in self._sections for line in section]
 
 
 def _line(now_ns: int, text: str) -> str:

@@ -1,4 +1,7 @@
-"""What must hold after the last fault. None of these checks proposes anything: an entry could hide a stuck protocol."""
+"""The checks that a cluster recovers after the last fault.
+
+None of them proposes anything, because an entry could hide a stuck protocol.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from ...objects._queues._state import QueueState
 from ...objects._replica._objects import Objects
 from .._digests import replicas_by_log
 from .._replicas import describe_difference
-from ._machines import Machine, Process, Site
+from ._machines import Machine, Process, RunContext
 
 LIMIT_S: Final = 120.0
 """How long each step of the recovery may take."""
@@ -25,25 +28,25 @@ _CALM_S: Final = 3.0
 _STEADY_S: Final = 30.0
 """A machine has recovered once no process has failed on it for this long."""
 _FAILURES_MIN: Final = 3
-"""Fewer may be late effects of the faults."""
+"""How many exits count as repeated failure. Fewer may be late effects of the faults."""
 
 
 class ViolationError(Exception):
-    """Has the property that does not hold, and the details."""
+    """A check has failed. Its arguments are the property that does not hold, and the details."""
 
 
-async def settle(site: Site, machines: Sequence[Machine]) -> None:
-    """Wait until all nodes run, all rounds of work have ended, and the copies of each log are equal."""
-    began_s = site.scheduler.director.time()
+async def settle(context: RunContext, machines: Sequence[Machine]) -> None:
+    """Wait until all nodes run, all rounds of work have ended, and the replicas of each log are equal."""
+    began_s = context.scheduler.director.time()
     try:
         await _until("every node runs again", lambda: _missing_nodes(machines))
     except ViolationError:
-        _refuse_repeated_failures(machines, began_s)
+        _fail_on_repeated_failures(machines, began_s)
         raise
     await asyncio.sleep(_CALM_S)
-    if not site.is_work_over:
-        _refuse_repeated_failures(await _wait_for_recovery(machines), began_s)
-    site.is_work_over = True
+    if not context.is_work_over:
+        _fail_on_repeated_failures(await _wait_for_recovery(machines), began_s)
+    context.is_work_over = True
     await _until("no call hangs", lambda: _unfinished_rounds(machines))
     equal: set[str] = set()
     await _until(
@@ -52,15 +55,18 @@ async def settle(site: Site, machines: Sequence[Machine]) -> None:
 
 
 async def wait_for_jobs(machines: Sequence[Machine], lease_s: float) -> None:
-    """The job of a dead worker comes back only after its lease. A queue that stays busy is no mistake."""
+    """Wait a limited time for jobs in progress, because a dead worker's job comes back only after its lease.
+
+    A queue that stays busy is no failure.
+    """
     for _ in range(round(min(2 * lease_s, LIMIT_S) / _CALM_S)):
-        if not any(_has_begun_jobs(copy) for copies in _copies(machines).values() for copy in copies):
+        if not any(_has_begun_jobs(replica) for replicas in _replicas(machines).values() for replica in replicas):
             return
         await asyncio.sleep(_CALM_S)
 
 
-def _has_begun_jobs(copy: Replica) -> bool:
-    targets = copy.machine.targets.values() if isinstance(copy.machine, Objects) else ()
+def _has_begun_jobs(replica: Replica) -> bool:
+    targets = replica.machine.targets.values() if isinstance(replica.machine, Objects) else ()
     return any(isinstance(it, QueueState) and (it._leases or it._returns) for it in targets)
 
 
@@ -71,19 +77,21 @@ async def stop_all(machines: Sequence[Machine]) -> None:
         process._terminate()
     await _until(
         "a process ends when it is asked to",
-        lambda: (f"{it} waits at{waiting_place(it._task)}" for it in _processes(machines)),
+        lambda: (f"{it} waits at{format_await_stack(it._task)}" for it in _processes(machines)),
     )
 
 
-def waiting_place(task: asyncio.Task[Any]) -> str:
-    place, awaited = "", [task.get_coro()]
+def format_await_stack(task: asyncio.Task[Any]) -> str:
+    """Return the chain of coroutines in which `task` waits, one line for each."""
+    stack, awaited = "", [task.get_coro()]
     while (frame := getattr(awaited[-1], "cr_frame", None)) is not None:
-        place += f"\n  {frame.f_code.co_filename}:{frame.f_lineno} in {frame.f_code.co_name}"
+        stack += f"\n  {frame.f_code.co_filename}:{frame.f_lineno} in {frame.f_code.co_name}"
         awaited.append(getattr(awaited[-1], "cr_await"))  # noqa: B009
-    return place
+    return stack
 
 
 async def _until(check: str, problems: Callable[[], Iterator[str]]) -> None:
+    """Wait until `problems` yields nothing. After `LIMIT_S`, raise a `ViolationError` for `check`."""
     for _ in range(round(LIMIT_S / _POLL_S)):
         if next(problems(), None) is None:
             return
@@ -107,7 +115,7 @@ async def _wait_for_recovery(machines: Sequence[Machine]) -> Sequence[Machine]:
     return machines
 
 
-def _refuse_repeated_failures(machines: Sequence[Machine], since_s: float) -> None:
+def _fail_on_repeated_failures(machines: Sequence[Machine], since_s: float) -> None:
     half_way_s = (since_s + asyncio.get_running_loop().time()) / 2
     for machine in machines:
         errors = [error for at_s, error in machine._failures if at_s > since_s]
@@ -126,7 +134,7 @@ def _missing_nodes(machines: Sequence[Machine]) -> Iterator[str]:
     for machine in machines:
         if machine._is_on and not machine.is_client:
             if machine.node is None:
-                yield f"{machine} has no node" + "".join(waiting_place(it._task) for it in machine.processes[:1])
+                yield f"{machine} has no node" + "".join(format_await_stack(it._task) for it in machine.processes[:1])
             elif machine.node.status().leader is None:
                 yield f"the node on {machine} has no leader"
 
@@ -135,20 +143,25 @@ def _unfinished_rounds(machines: Sequence[Machine]) -> Iterator[str]:
     for process in _processes(machines):
         for rounds in process._rounds:
             if rounds.worker is not None and not rounds.worker.done():
-                yield f"a round of {process} waits at{waiting_place(rounds.worker)}"
+                yield f"a round of {process} waits at{format_await_stack(rounds.worker)}"
 
 
-def _copies(machines: Sequence[Machine]) -> dict[str, list[Replica]]:
+def _replicas(machines: Sequence[Machine]) -> dict[str, list[Replica]]:
     return replicas_by_log(machine.node for machine in machines if machine.node is not None)
 
 
 def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
-    """`equal` collects the logs that were equal at some moment. Busy ones need not all be so at the same one."""
-    for log, (first, *others) in _copies(machines).items():
+    """Yield a description of each difference between the replicas of a log.
+
+    `equal` collects the logs whose replicas have been equal once. Busy logs need not all be equal at the same time.
+    """
+    for log, (first, *others) in _replicas(machines).items():
         for other in () if log in equal else others:
             where = f"on node {first.node.id} and node {other.node.id}"
-            if first.context.driver.applied != other.context.driver.applied:
-                yield f"{log} is applied through {first.context.driver.applied} and {other.context.driver.applied} {where}"
+            first_applied = first.context.driver.applied
+            other_applied = other.context.driver.applied
+            if first_applied != other_applied:
+                yield f"{log} is applied through {first_applied} and {other_applied} {where}"
             ours, theirs = _digests(first), _digests(other)
             for part in sorted(ours.keys() & theirs.keys()):
                 if ours[part][0] == theirs[part][0] and ours[part][1] != theirs[part][1]:
@@ -160,6 +173,6 @@ def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
         equal.add(log)
 
 
-def _digests(copy: Replica) -> Digests:
-    state = copy.machine
+def _digests(replica: Replica) -> Digests:
+    state = replica.machine
     return state.digests_for_check()[0] if isinstance(state, Objects) else digests_of(state, None)

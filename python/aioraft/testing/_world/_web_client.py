@@ -1,4 +1,4 @@
-"""`WebClient`."""
+"""`WebClient`: sends requests to the web application of a `World`, as a load balancer would."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from ._scheduler import Scheduler
 from ._servers import Request, WebResponse
 
 _TIMEOUT_S: Final = 60.0
-_REPEATS: Final = (307, 308)
+_FOLLOWED_REDIRECTS: Final = (307, 308)
 _REDIRECTS_MAX: Final = 10
 _LATENCY_MAX_S: Final = 0.005
-_PAUSE_S: Final = 0.25
-"""Between looks for a server, and after a failure: a loop of retries would otherwise take most of a run's real time."""
+_BACKOFF_S: Final = 0.25
+"""The wait while no process serves, and after a failure. Retries would otherwise take most of a run's real time."""
 
 _Observer: TypeAlias = Callable[[int, str, BaseException | None], None]
 
@@ -49,7 +49,7 @@ class WebClient:
             response = await self._send(request, machines)
             url = urllib.parse.urlsplit(response.headers.get("location", ""))
             machines = [it for it in self._machines if url.netloc in ("", request.headers["host"], it.address)]
-            if response.status not in _REPEATS or not url.path.startswith("/") or not machines:
+            if response.status not in _FOLLOWED_REDIRECTS or not url.path.startswith("/") or not machines:
                 return response
             request = request._replace(target=urllib.parse.urlunsplit(("", "", url.path, url.query, "")))
         return await self._send(request, machines)
@@ -60,18 +60,18 @@ class WebClient:
         try:
             async with asyncio.timeout(_TIMEOUT_S):
                 while (process := self._choose(machines)) is None or (server := process._server) is None:  # noqa: ASYNC110
-                    await asyncio.sleep(_PAUSE_S)
+                    await asyncio.sleep(_BACKOFF_S)
                 response: WebResponse = await process.call(_answer, process, request)
         except ProcessLookupError:
             response = WebResponse(502, b"the process has ended before its answer\n")
         except TimeoutError:
             response = WebResponse(504, b"no process has answered in time\n")
         event = f"{request.method} {request.target} to {process or 'the application'} gets status {response.status}"
-        if self._observe is not None and response.status not in _REPEATS:
+        if self._observe is not None and response.status not in _FOLLOWED_REDIRECTS:
             self._observe(response.status, event, server.last_error if server and response.status == 500 else None)
         if response.status >= 500:
-            self._scheduler.tell(event)
-            await asyncio.sleep(_PAUSE_S)
+            self._scheduler.record_event(event)
+            await asyncio.sleep(_BACKOFF_S)
         return response
 
     async def get(self, path: str, **options: Unpack[_Options]) -> WebResponse:

@@ -1,4 +1,4 @@
-"""`World`."""
+"""`World`: sets up one simulated run of an application, executes it, and reports the result."""
 
 from __future__ import annotations
 
@@ -18,24 +18,24 @@ from ..._binding._hooks import takes_arguments
 from ..._binding._runtime import runtime
 from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock
-from ._application import App, Application, own_modules
+from ._application import App, Application, isolated_modules
 from ._call_faults import CALL_FAULTS
 from ._calls import Calls
-from ._faults import FAULTS, BadDay, cut_off
-from ._http_workload import Visitor, Visits, advice_for
-from ._machines import Machine, Main, Site
+from ._faults import FAULTS, FaultInjector, cut_off
+from ._http_workload import Visitor, HttpWorkload, advice_for
+from ._machines import Machine, Main, RunContext
 from ._os_patches import simulated
 from ._readiness import Readiness
 from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
 from ._snapshot_exchange import SnapshotExchange
-from ._verdict import LIMIT_S, ViolationError, settle, stop_all, wait_for_jobs, waiting_place
+from ._verdict import LIMIT_S, ViolationError, settle, stop_all, wait_for_jobs, format_await_stack
 from ._web_client import WebClient
 
-_STORY_LINES: Final = 60
+_TRACE_LINES: Final = 60
 _COUNT_MAX: Final = 64
 _TRANSCRIPT_VARIABLE: Final = "RAFT_WORLD_TRANSCRIPT"
-"""Names a file for every packet and entry of a run. Two such files show where two runs of one seed part."""
+"""Names a file for every packet and entry of a run. Two such files show where two runs of one seed diverge."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -116,7 +116,10 @@ class World:
         self.machines: list[Machine] = []
         """During a run: the initial members, then the clients, then the spares."""
         self._main, self._workers, self._environment = main, workers, dict(environment or {})
-        self._founders, self._clients, self._spares = processes, clients, spares
+        self._founders = processes
+        """The number of initial members."""
+        self._clients = clients
+        self._spares = spares
         self._restarts_after: tuple[type[BaseException], ...] = (RemovedError, *restarts_after)
         self._repeat_command = f"World({seed}, ...)"
         self._faults: Mapping[str, int] = {}
@@ -164,13 +167,13 @@ class World:
 
         async def script() -> None:
             spares = self.machines[self._founders + self._clients :]
-            day = BadDay(self._site.scheduler, self.machines, spares, self._rollbacks, self.__readiness)
-            visits = None if visitor is None else Visits(self._site.scheduler, self.machines, visitor)
+            injector = FaultInjector(self._site.scheduler, self.machines, spares, self._rollbacks, self.__readiness)
+            workload = None if visitor is None else HttpWorkload(self._site.scheduler, self.machines, visitor)
             self._calls.faults.begin(self.seed, seconds, kinds)
-            await day.run(seconds, kinds & FAULTS.keys(), builds)
-            self._faults = day.counts + self._calls.faults.counts
-            if visits is not None:
-                await visits.finish()
+            await injector.run(seconds, kinds & FAULTS.keys(), builds)
+            self._faults = injector.counts + self._calls.faults.counts
+            if workload is not None:
+                await workload.finish()
             await self.settle()
             if check is not None:
                 await wait_for_jobs(self.machines, self._calls.faults.longest_lease_s or LIMIT_S)
@@ -209,10 +212,10 @@ class World:
         return self._applications.setdefault(given, Application(argument, given))
 
     @property
-    def _site(self) -> Site:
+    def _site(self) -> RunContext:
         if not self.machines:
             raise RuntimeError("this world is not running: call this in the script of play()")
-        return self.machines[0]._site
+        return self.machines[0]._context
 
     async def _check(self, check: Any) -> None:
         name = getattr(check, "__name__", "check")
@@ -222,7 +225,7 @@ class World:
                 result = check()
                 return await result if inspect.isawaitable(result) else result
             for machine in [it for it in self.machines if it.node is not None]:
-                _judge_result(name, await machine.call(check), f" on {machine}")
+                _check_result(name, await machine.call(check), f" on {machine}")
             return None
 
         try:
@@ -233,6 +236,7 @@ class World:
             raise
 
     async def _direct(self, script: Callable[[], Awaitable[object]], timeout: float) -> None:
+        """Start the machines, run the script, and stop them. This is the main task of the test's own event loop."""
         for machine in self.machines[: self._founders + self._clients]:
             machine.start()
         try:
@@ -249,42 +253,44 @@ class World:
         with simulation_lock, tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
             scheduler = Scheduler(self.seed, record=_TRANSCRIPT_VARIABLE in os.environ)
             stack.callback(self._close, scheduler)
-            site = Site(scheduler, os.path.realpath(folder), self._workers, self._environment, self._restarts_after)
+            context = RunContext(
+                scheduler, os.path.realpath(folder), self._workers, self._environment, self._restarts_after
+            )
             roles = [False] * self._founders + [True] * self._clients + [False] * self._spares
-            self.machines = [Machine(site, self._main, is_client=is_client) for is_client in roles]
-            site.seeds = [it.address for it in self.machines[: self._founders]]
+            self.machines = [Machine(context, self._main, is_client=is_client) for is_client in roles]
+            context.seeds = [it.address for it in self.machines[: self._founders]]
             if self._applications:
-                modules = stack.enter_context(own_modules(list(self._applications.values()), self._environment))
+                modules = stack.enter_context(isolated_modules(list(self._applications.values()), self._environment))
                 scheduler.on_enter = modules.enter
-            self._calls, self._rollbacks = Calls(site), Rollbacks(site, self.machines)
-            self.__readiness = Readiness(site, self.machines)
-            with simulated(site, self.seed, held_datetime_methods()), self._calls.watched():
+            self._calls, self._rollbacks = Calls(context), Rollbacks(context, self.machines)
+            self.__readiness = Readiness(context, self.machines)
+            with simulated(context, self.seed, held_datetime_methods()), self._calls.watched():
                 with contextlib.ExitStack() as watchers:
                     if deploys:
                         watchers.enter_context(self.__readiness.migrations.watched())
                         watchers.enter_context(self._rollbacks.watched())
-                        watchers.enter_context(SnapshotExchange(site).watched())
+                        watchers.enter_context(SnapshotExchange(context).watched())
                     scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
-                failure, story, seconds = scheduler.failure, scheduler.story.events(), scheduler.now_ns / 1e9
-                trace, applied, leaders, restored = scheduler.machines.summary()
+                failure, events, seconds = scheduler.failure, scheduler.trace.events(), scheduler.now_ns / 1e9
+                digest, applied, leaders, restored = scheduler.machines.summary()
                 # What these refer to must be freed inside the simulation.
                 del self._calls, self._rollbacks, self.__readiness
                 if failure is None:
                     directing.result()
         if failure is not None:
-            story = scheduler.story.lines()
-            told = "\n".join(story[-_STORY_LINES:])
+            events = scheduler.trace.lines()
+            last_lines = "\n".join(events[-_TRACE_LINES:])
             raise SimulationError(
                 failure.check,
                 seed=self.seed,
                 entry=None,
-                details=f"{failure.details}\nPreceding events, in virtual time:\n{told}",
+                details=f"{failure.details}\nPreceding events, in virtual time:\n{last_lines}",
                 again=self._repeat_command,
-                tell=lambda: story if len(story) > _STORY_LINES else [],
+                tell=lambda: events if len(events) > _TRACE_LINES else [],
             ) from failure.cause
         took = runtime.monotonic() - began
         return WorldReport(
-            self.seed, seconds, took, applied, leaders, restored, dict(self._faults), story, f"{trace:016x}"
+            self.seed, seconds, took, applied, leaders, restored, dict(self._faults), events, f"{digest:016x}"
         )
 
     def _close(self, scheduler: Scheduler) -> None:
@@ -295,17 +301,18 @@ class World:
 
 
 async def _within(name: str, function: Callable[[], Any], seconds: float) -> None:
+    """Run the test's script or check. Raise `ViolationError` if it fails, or takes longer than `seconds`."""
     task: asyncio.Task[object] = asyncio.create_task(function())
     if not (await asyncio.wait([task], timeout=seconds))[0]:
-        raise ViolationError("no call hangs", f"After {seconds:g} s, {name} waits at{waiting_place(task)}")
+        raise ViolationError("no call hangs", f"After {seconds:g} s, {name} waits at{format_await_stack(task)}")
     if isinstance(error := task.exception(), ViolationError):
         raise error
     if error is not None:
         raise ViolationError(name, f"{type(error).__name__}: {error}") from error
-    _judge_result(name, task.result())
+    _check_result(name, task.result())
 
 
-def _judge_result(name: str, result: object, where: str = "") -> None:
+def _check_result(name: str, result: object, where: str = "") -> None:
     if result is False:
         raise ViolationError(name, f"It returned False{where}")
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
