@@ -66,7 +66,7 @@ _AnyHandler: TypeAlias = Callable[P, Awaitable[web.StreamResponse]]
 """A handler function, a method of a handler class, or a method of a `web.View`."""
 
 _FORWARDER: Final[web.AppKey[Forwarder]] = web.AppKey("aioraft.proxy", Forwarder)
-_LEAVING: Final[web.AppKey[list[GracefulShutdown]]] = web.AppKey("aioraft.leaving", list)
+_SHUTDOWN_HANDLERS: Final[web.AppKey[list[GracefulShutdown]]] = web.AppKey("aioraft.leaving", list)
 _ANSWERS_ERRORS: Final[web.AppKey[bool]] = web.AppKey("aioraft.answers_errors", bool)
 
 
@@ -116,7 +116,7 @@ def setup(
     app[node_key] = node
     if _FORWARDER not in app:
         app[_FORWARDER] = Forwarder()
-        app[_LEAVING] = []
+        app[_SHUTDOWN_HANDLERS] = []
     if answers_errors and _ANSWERS_ERRORS not in app:
         app[_ANSWERS_ERRORS] = True
         answer_errors(app)
@@ -244,12 +244,12 @@ async def _stream(
 
 def _shutdown_handler(app: web.Application) -> GracefulShutdown:
     """Return the handler of this application's signals, which is made for its first node."""
-    if not app[_LEAVING]:
+    if not app[_SHUTDOWN_HANDLERS]:
         leaving = GracefulShutdown(_exit)
         for signal_number in SIGNALS:
             signals.add_handler(asyncio.get_running_loop(), signal_number, leaving.on_signal)
-        app[_LEAVING].append(leaving)
-    return app[_LEAVING][0]
+        app[_SHUTDOWN_HANDLERS].append(leaving)
+    return app[_SHUTDOWN_HANDLERS][0]
 
 
 def _exit(_: int) -> None:
@@ -266,7 +266,7 @@ def _is_run_by_aiohttp(app: web.Application) -> bool:
         return (
             is_run_app
             and is_main
-            and (bool(app[_LEAVING]) or signal.getsignal(signal.SIGINT) is signal.default_int_handler)
+            and (bool(app[_SHUTDOWN_HANDLERS]) or signal.getsignal(signal.SIGINT) is signal.default_int_handler)
         )
     return is_run_app and callable(signal.getsignal(signal.SIGTERM))
 

@@ -58,7 +58,7 @@ class Storage(AbstractStorage):
         with outside_of_transactions():
             stored = None if cookie is None else await self._sessions.get(self._key_of(cookie))
         if stored is None:
-            return await self.new_session()  # with a new cookie: a visitor must not choose one
+            return await self.new_session()  # with a new cookie: a client must not choose one
         try:
             data = self._decoder(stored)
         except ValueError:

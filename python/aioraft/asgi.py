@@ -42,8 +42,11 @@ Send: TypeAlias = Callable[[Message], Awaitable[None]]
 Application: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 _dashboard_ports: Final = weakref.WeakValueDictionary[tuple[int, int], DashboardPort]()
-"""By the node's `id()` and the port, for `lifespan`: a mounted application gets no lifespan events of its own. If a
-factory makes the application several times, the newest one counts."""
+"""The dashboard ports that `lifespan` starts, by the node's `id()` and the port.
+
+A mounted application gets no lifespan events of its own. If a factory makes the application several times, the newest
+one counts.
+"""
 
 
 def lifespan(
@@ -168,7 +171,10 @@ class _ErrorMiddleware:
             await self._with_cors(Answer(refused.status, refused.text.encode(), headers))(scope, receive, send)
 
     def _with_cors(self, answer: Answer) -> Application:
-        """The error has passed the CORS middleware, without whose headers a browser hides the answer from its page."""
+        """Return an application that sends `answer` with the application's CORS headers.
+
+        The error has left the CORS middleware, without whose headers a browser hides the response from its page.
+        """
 
         async def respond(_: Scope, receive: Receive, send: Send) -> None:
             await _send_response(answer, receive, send)
@@ -176,9 +182,9 @@ class _ErrorMiddleware:
         cors = sys.modules.get("starlette.middleware.cors")
         for layer in _layers(self._app):
             if cors is not None and isinstance(layer, cors.CORSMiddleware):
-                twin = copy.copy(layer)
-                twin.app = respond
-                return cast("Application", twin)
+                clone = copy.copy(layer)
+                clone.app = respond
+                return cast("Application", clone)
         return respond
 
 
@@ -221,7 +227,7 @@ async def _read_body(receive: Receive) -> AsyncIterator[bytes]:
     while has_more:
         message = await receive()
         yield message.get("body", b"")
-        has_more = message.get("more_body", False)  # False also if the client has disconnected
+        has_more = message.get("more_body", False)  # also False if the client has disconnected
 
 
 async def _send_response(answer: Answer, receive: Receive, send: Send) -> None:

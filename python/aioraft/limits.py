@@ -106,7 +106,10 @@ class _Keys:
         return RaftError
 
     def _key(self, key: str) -> str:
-        """A visitor may choose a part of the key. Escaped, it has no NUL, and so is no part of another's window."""
+        """Return the key in the `Dict`.
+
+        A client may choose a part of `key`. Escaped, it has no NUL, and so is no part of another key's window.
+        """
         return self._prefix + key.encode("unicode_escape").decode()
 
 

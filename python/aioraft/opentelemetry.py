@@ -30,12 +30,15 @@ except ImportError:
 __all__ = ["instrument", "processing", "uninstrument"]
 
 _SYSTEM: Final = "aioraft"
-_SENDS: Final = frozenset({"Queue.put", "Queue.submit", "Topic.publish"})
-_OF_LEASES: Final = frozenset({"Queue.take", "Queue.renew", "Queue.done", "Queue.give_back", "Queue.attempts"})
+_SEND_OPERATIONS: Final = frozenset({"Queue.put", "Queue.submit", "Topic.publish"})
+_LEASE_OPERATIONS: Final = frozenset({"Queue.take", "Queue.renew", "Queue.done", "Queue.give_back", "Queue.attempts"})
 """`consume` makes these calls between its handlers. They begin no trace."""
 
 _W3C: Final = TraceContextTextMapPropagator()
-"""Not the application's propagator: its baggage may be secret, and would reach disks and backups."""
+"""The propagator for jobs and messages.
+
+The application's own may have secret baggage, which would reach disks and backups.
+"""
 _STATE_CHARS_MAX: Final = 512
 
 
@@ -59,9 +62,9 @@ class _Spans(Tracer):
         self._tracer = tracer
 
     def call(self, operation: str, target: str = "") -> Scope:
-        if operation in _SENDS:
+        if operation in _SEND_OPERATIONS:
             return self._span(f"send {target}", SpanKind.PRODUCER, _messaging("send", target))
-        if operation in _OF_LEASES and not trace.get_current_span().get_span_context().is_valid:
+        if operation in _LEASE_OPERATIONS and not trace.get_current_span().get_span_context().is_valid:
             return super().call(operation)
         collection = {"db.collection.name": target} if target else {}
         return self._span(f"{operation} {target}", SpanKind.CLIENT, _database(operation) | collection)
@@ -107,7 +110,7 @@ class _Spans(Tracer):
         *,
         has_children: bool = True,
     ) -> Generator[None, None, None]:
-        """The SDK would record the message of an exception, which often quotes a value."""
+        """Run the body in a span. Unlike the SDK, this omits an exception's message, which often quotes a value."""
         span = self._tracer.start_span(name.strip(), parent, kind, attributes)
         token = contexts.attach(trace.set_span_in_context(span if has_children else trace.INVALID_SPAN, parent))
         is_abandoned = False

@@ -205,7 +205,7 @@ def _groups_gauge(name: str, text: str, value: Callable[[GroupHealth], float]) -
 
 
 def _own_machine(status: Status) -> MachineStatus | None:
-    """A client's status describes its host's state machine, which the host exports itself."""
+    """Return the state machine's status, or None for a client: that describes its host, which exports it itself."""
     return None if status.role == "client" else status.machine
 
 

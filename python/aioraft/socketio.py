@@ -41,7 +41,10 @@ _log: Final = logging.getLogger("aioraft.objects")
 
 _RETRY_S: Final = 1.0
 _FIRST_WAIT_S: Final = 3.0
-"""Longer than an election. After that there is an outage, in which clients still get their own server's events."""
+"""How long the first client waits for the subscription.
+
+This is longer than an election. After it there is an outage, in which clients still get their own server's events.
+"""
 
 
 def _warn_if_unbounded(topic: objects.Topic[str]) -> None:
@@ -56,7 +59,10 @@ def _warn_if_unbounded(topic: objects.Topic[str]) -> None:
 
 @contextlib.contextmanager
 def _publishing() -> Generator[None]:
-    """The library expects no error: one would end the task that emits, or keep a client that has left in its rooms."""
+    """Log the errors of a publish, and do not raise them.
+
+    python-socketio expects no error: one would end the task that emits, or keep a client that has left in its rooms.
+    """
     try:
         with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
             yield
@@ -65,11 +71,13 @@ def _publishing() -> Generator[None]:
 
 
 class _Cursor:
+    """A server's position in the topic, from which it subscribes again after an error."""
+
     position: str | None = None
 
     @contextlib.contextmanager
     def despite_errors(self) -> Generator[None]:
-        """The library would listen again without a pause."""
+        """Log and suppress the errors of a subscription. python-socketio would listen again without a backoff."""
         try:
             yield
         except NodeClosedError:  # it may be started again

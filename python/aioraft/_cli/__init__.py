@@ -1,15 +1,26 @@
 """The command line tool `aioraft`, which manages data directories and clusters.
 
-Each module lists its commands in `COMMANDS`, and is imported when one of them is called. `_command_index` says which module
-has which command.
+Each module lists its commands in `COMMANDS`, and is imported when one of them is called.
 
-| module | what |
+| module | job |
 |---|---|
-| `_cluster`, `_data`, `_disk`, `_lock_commands`, `_server`, `_sqlite` | the commands, by their subjects |
-| `_bench`, `_completion` | the commands of these names |
-| `_command`, `_parser`, `_output`, `_files` | what a command is and how it ends; arguments; tables and notices; files |
-| `_connect`, `_client` | how a command reaches a cluster as an operator; as a client |
-| `_local_discovery` | finds the node of the application in the current folder |
+| `_cluster` | the commands that show and change a running cluster |
+| `_data` | the commands that read and write replicated objects |
+| `_disk` | the commands for data directories and backups |
+| `_lock_commands` | `aioraft lock` and `elect` |
+| `_server` | `aioraft serve` |
+| `_sqlite` | the commands for a replicated SQLite database |
+| `_bench` | `aioraft bench` |
+| `_completion` | `aioraft completion` |
+| `_command_index` | maps each command to its module |
+| `_command` | defines `Subcommand`, `CommandError` and the exit statuses |
+| `_parser` | parses arguments |
+| `_output` | writes tables, JSON and warnings |
+| `_files` | temporary files, pipes and progress lines |
+| `_logged_sql` | extracts the redacted SQL of a log entry |
+| `_connect` | the connection options, and admin requests to a node |
+| `_client` | connects to a cluster as a client |
+| `_local_discovery` | finds the node of the application in the current directory |
 
 A command writes its result to standard output, as a table or, with `--json`, for scripts. If it fails, it raises a
 `CommandError`: one sentence for standard error, and an exit status that says what kind of error it is.

@@ -1,7 +1,7 @@
 """`aioraft bench`: measures a cluster with the user's configuration, on the user's disk.
 
 Each node is a child process, which runs `run_node`. The child gets its settings as JSON in its argument, and exchanges
-lines of JSON with the parent. It ends when its standard input is closed, so also when the parent is killed.
+lines of JSON with the parent. It ends when its standard input is closed, even if the parent is killed.
 """
 
 from __future__ import annotations
@@ -69,8 +69,8 @@ COMMANDS = (_BENCH,)
 
 
 def _report_sections(report: BenchReport) -> Iterator[tuple[str, list[str]]]:
-    schema = f"{report['in_flight']} in flight, {report['value_bytes']} bytes each, for {report['seconds']:g} s"
-    yield "load", [f"{plural(report['nodes'], 'node')}, {schema}"]
+    load = f"{report['in_flight']} in flight, {report['value_bytes']} bytes each, for {report['seconds']:g} s"
+    yield "load", [f"{plural(report['nodes'], 'node')}, {load}"]
     yield (
         "disk",
         [f"append + fdatasync takes {report['fdatasync_ms']['p50']:.2f} ms (median of an otherwise idle disk)"],

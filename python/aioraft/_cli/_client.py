@@ -1,4 +1,4 @@
-"""How a command uses a cluster as its client. Commands for operators do not import this, and so start faster."""
+"""Connects a command to a cluster as a client. Commands for operators do not import this, and so start faster."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ async def open_log(
 
 
 async def has_group(client: Client, group: tuple[str, str]) -> bool:
-    """Raises CommandError if the node cannot tell."""
+    """Return whether the group exists. Raises CommandError if the node's release cannot look it up."""
     try:
         return bool(await client._session.ask(HasGroup(*group), bool, client.config.read_timeout, stale=False))
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""What a command is (`Subcommand`), and how it ends."""
+"""Defines `Subcommand`, and how a command ends: `CommandError` and `ExitStatus`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which module has which command."""
+"""Maps each command to its module, so that a call of `aioraft` imports only the module that it needs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a command reaches a cluster: its options for that, and operators' requests."""
+"""The options that say how to reach a cluster, and `call_cluster`, which sends an operator's request to it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _STATUS_BY_ERROR_KIND = {
 }
 
 
-class _Extend(argparse.Action):
+class _ExtendAction(argparse.Action):
     """Collects the values of a repeated option. They replace the default instead of extending it."""
 
     def __call__(
@@ -50,16 +50,17 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
     nodes = (os.environ.get("AIORAFT_NODE") or None) if needs_node else None
     cluster = "default"
     if needs_node and nodes is None and isinstance(parser, Parser) and not parser.is_given("--node"):
-        from ._local_discovery import nearby_node  # most calls name their node
+        from ._local_discovery import find_local_node  # most calls name their node
 
-        if (nearby := nearby_node()) is not None:
-            nodes, cluster = nearby.address if role == "admin" else f"unix:{nearby.socket}", nearby.cluster
+        if (local_node := find_local_node()) is not None:
+            nodes = local_node.address if role == "admin" else f"unix:{local_node.socket}"
+            cluster = local_node.cluster
     parser.add_argument(
         "--node",
         metavar="HOST:PORT",
         dest="nodes",
         type=addresses,
-        action=_Extend,
+        action=_ExtendAction,
         required=needs_node and nodes is None,
         default=nodes,
         help="node address; separate several with commas or repeat --node to try them in order (default: the "
@@ -104,7 +105,7 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, timeout: float, json:
 def call_cluster(arguments: argparse.Namespace, call: Callable[[_core.AdminClient, float], T], *, changes: bool) -> T:
     """Call the first node that can be reached, or the leader that it names. Raises CommandError.
 
-    `changes` is true if the call changes something. Such a call is not repeated on another node if the first node may
+    `changes` is true if the call changes something. Such a call is not retried on another node if the first node may
     have carried it out.
     """
     failures: list[str] = []

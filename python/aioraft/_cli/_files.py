@@ -17,7 +17,7 @@ from aioraft._binding._errors import format_bytes
 from ._command import CommandError, ExitStatus
 
 PIPE: Final = "-"
-"""In the place of a file: standard input, or standard output."""
+"""The file name that stands for standard input or standard output."""
 
 _PROGRESS_INTERVAL_S: Final = 1.0
 
@@ -47,7 +47,7 @@ def temporary_path(command: str) -> Generator[str, None, None]:
 
     with signals_as_exceptions():
         try:
-            # An interrupted download may still write for a moment.
+            # An interrupted download may still write briefly.
             folder = tempfile.TemporaryDirectory(prefix=f"aioraft-{command}-", ignore_cleanup_errors=True)
         except OSError as error:
             raise CommandError(

@@ -11,22 +11,22 @@ from aioraft._binding._cluster._endpoint_file import DEFAULT_DIR, LOCK_FILE, End
 from aioraft._binding._cluster._env_settings import node_variable, unquote
 
 
-def nearby_node() -> EndpointFile | None:
-    """Return None unless exactly one runs: a command must not guess."""
+def find_local_node() -> EndpointFile | None:
+    """Return the endpoint of the local node. None unless exactly one runs: a command must not guess."""
     if given := unquote(node_variable(os.environ, "data_dir") or ""):
         for key in ("id", "name"):
             given = given.replace(f"{{{key}}}", unquote(node_variable(os.environ, key) or ""))
         return _only_running([given])
-    return _only_running([DEFAULT_DIR, *glob.glob(f"*{os.sep}"), *_of_processes_here()])
+    return _only_running([DEFAULT_DIR, *glob.glob(f"*{os.sep}"), *_data_dirs_of_local_workers()])
 
 
 def _only_running(folders: Iterable[str]) -> EndpointFile | None:
     distinct = set(map(os.path.realpath, folders))
-    found = [notice for it in distinct if (notice := EndpointFile.read(it)) and notice.is_current(it)]
+    found = [endpoint for path in distinct if (endpoint := EndpointFile.read(path)) and endpoint.is_current(path)]
     return found[0] if len(found) == 1 else None
 
 
-def _of_processes_here() -> Iterator[str]:
+def _data_dirs_of_local_workers() -> Iterator[str]:
     """On Linux, yield the data directories of the workers whose current folder is this one."""
     for process in glob.glob("/proc/[0-9]*"):
         with contextlib.suppress(OSError):

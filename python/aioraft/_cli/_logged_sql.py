@@ -15,11 +15,11 @@ class LoggedSQL(TypedDict):
     migration: str | None
     """The name of the migration, if the write is one."""
     statements: list[str]
-    """Each is shortened, and has no parameters, literals, comments or double-quoted strings."""
+    """Each statement is shortened, and has no parameters, literals, comments or double-quoted strings."""
 
 
 def has_sqlite() -> bool:
-    """Python can be built without it."""
+    """Whether the sqlite3 module is available. Python can be built without it."""
     return importlib.util.find_spec("_sqlite3") is not None
 
 

@@ -1,4 +1,4 @@
-"""Formats and writes results and notices."""
+"""Formats a command's results as tables or JSON, and writes its warnings and errors to standard error."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ def sections(parts: Iterable[tuple[str, Sequence[str]]]) -> list[str]:
     ]
 
 
-def is_confirmed(question: str, expected: str) -> bool:
+def is_confirmed(prompt: str, expected: str) -> bool:
     try:
-        return input(question) == expected
+        return input(prompt) == expected
     except EOFError:
         sys.stdout.write("\n")
         return False
@@ -60,13 +60,13 @@ def local_time(unix_s: float | None) -> str:
 
 def exact_time(unix_ns: int) -> str:
     """Return a time in this machine's zone, as options such as `--at` take it. It is rounded up to a microsecond, so
-    that the moment of an entry's time includes that entry.
+    that a backup as of an entry's printed time includes that entry.
     """
     import datetime  # most commands do not need it
 
     seconds, microseconds = divmod(-(-unix_ns // 1000), 1_000_000)
-    moment = datetime.datetime.fromtimestamp(seconds, datetime.UTC).replace(microsecond=microseconds)
-    return moment.astimezone().isoformat(timespec="microseconds")
+    instant = datetime.datetime.fromtimestamp(seconds, datetime.UTC).replace(microsecond=microseconds)
+    return instant.astimezone().isoformat(timespec="microseconds")
 
 
 def printable(text: str) -> str:

@@ -46,7 +46,7 @@ def seconds(text: str, most: float = _SECONDS_MAX, *, may_be_zero: bool = False)
     """Parse a number of seconds, or a number with its unit."""
     duration = parse_duration(text)
     if duration is not None:
-        warn_if_milliseconds(text, duration)  # for a `timedelta` it only notes that later checks are not to warn
+        warn_if_milliseconds(text, duration)  # for a `timedelta` it only records that later checks are not to warn
     try:
         value = float(text) if duration is None else duration.total_seconds()
     except ValueError:
@@ -67,26 +67,26 @@ def wall_time_ns(text: str) -> int:
     iso = re.sub(r"\s*UTC\Z", "Z", text.strip().upper())
     example = datetime.datetime.now().astimezone().isoformat(timespec="minutes")
     try:
-        moment = datetime.datetime.fromisoformat(iso)
+        instant = datetime.datetime.fromisoformat(iso)
     except ValueError:
         raise argparse.ArgumentTypeError(f"{text!r} is not a date, a time and a zone, such as {example}") from None
     if not _TIME.fullmatch(iso):
         raise argparse.ArgumentTypeError(
             f"{text!r} must have only a date, hours and minutes on a 24-hour clock, and a zone, as in {example}"
         )
-    if not 1971 <= moment.year < 2500:  # the core counts nanoseconds in 64 bits
+    if not 1971 <= instant.year < 2500:  # the Rust code counts nanoseconds in 64 bits
         raise argparse.ArgumentTypeError(f"{text!r} is not between the years 1971 and 2499")
-    offset = moment.utcoffset()
+    offset = instant.utcoffset()
     if offset is None:
         raise argparse.ArgumentTypeError(
-            f"{text!r} has no time zone: write {moment.astimezone().isoformat()} for local time, or "
-            f"{moment.isoformat()}Z for UTC"
+            f"{text!r} has no time zone: write {instant.astimezone().isoformat()} for local time, or "
+            f"{instant.isoformat()}Z for UTC"
         )
     if offset / datetime.timedelta(hours=1) not in _ZONE_OFFSETS_H:
         raise argparse.ArgumentTypeError(
             f"{text!r} does not end with a time zone offset: give one time, not a range, as in {example}"
         )
-    return (moment - datetime.datetime.fromtimestamp(0, datetime.UTC)) // datetime.timedelta(microseconds=1) * 1000
+    return (instant - datetime.datetime.fromtimestamp(0, datetime.UTC)) // datetime.timedelta(microseconds=1) * 1000
 
 
 _WIDTH_MAX: Final = 80

@@ -1,9 +1,13 @@
 """`aioraft-patroni` and the like: Patroni's own commands, using aioraft where their configuration says `raft:`.
 
 docs/advanced/patroni.md says how to use them. Patroni imports the module `patroni.dcs.raft`; these commands replace it
-by this package's module `raft`, a client of the Raft cluster. This machine's node runs in a process of its own. The
-module `_node` has the node's program, settings and replicated keys, and the code that restarts its process. `_password`
-derives certificates from the password in the configuration's section `raft:`.
+by this package's module `raft`. This machine's node runs in a process of its own.
+
+| module | job |
+|---|---|
+| `raft` | Patroni's configuration store, as a client of the Raft cluster |
+| `_node` | the node's program, settings and replicated keys, and the code that restarts its process |
+| `_password` | derives certificates from the password in the configuration's section `raft:` |
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ def patroni() -> Any:
 
 def _patroni_main(configfile: str) -> None:
     """Replaces Patroni's `patroni_main`. As process 1, Patroni runs that in a child of `multiprocessing`. Unless the
-    child is forked, it imports everything anew, and would get Patroni's own store.
+    child is forked, it imports everything again, and would get Patroni's own store.
     """
     program = _import_patched("patroni.__main__")
     getattr(program, "own_patroni_main", program.patroni_main)(configfile)

@@ -155,7 +155,7 @@ class Settings:
         """Return the TLS settings: with the given certificates, or with ones derived from the password. None without
         either.
 
-        Raises `ConfigError`, also if cryptography is not installed.
+        Raises `ConfigError`, for example if cryptography is not installed.
         """
         if self.ca is not None:
             return TLS(ca=self.ca, cert=self.cert, key=self.key)
@@ -176,7 +176,7 @@ class Settings:
 
 
 _RESTART_DELAY_S: Final = 1.0
-"""The pause before the node's process is started again."""
+"""The backoff before the node's process is started again."""
 _CLOSE_TIMEOUT_S: Final = 10.0
 """How long a node may take to close. If it leads, it first transfers leadership."""
 

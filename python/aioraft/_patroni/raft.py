@@ -103,14 +103,14 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
         except ConfigError as error:
             raise PatroniFatalException(str(error)) from error
         self._keys = self._client.object(_BlockingKeys, OBJECT)
-        self._companion = None if self._ctl or self.settings.own is None else NodeSupervisor(self.settings)
+        self._node_supervisor = None if self._ctl or self.settings.own is None else NodeSupervisor(self.settings)
         if not self._ctl:
             threading.Thread(target=self._watch_keys, name="aioraft-watch", daemon=True).start()
 
     def close(self) -> None:
         self._client.close()
-        if self._companion is not None:
-            self._companion.close()
+        if self._node_supervisor is not None:
+            self._node_supervisor.close()
 
     # Settings
 
@@ -361,10 +361,10 @@ class Controller(AbstractPatroniDaemon):  # type: ignore[misc]  # Patroni has no
             settings.tls(is_node=True)
         except ConfigError as error:
             sys.exit(str(error))
-        self._companion = NodeSupervisor(settings)
+        self._node_supervisor = NodeSupervisor(settings)
 
     def _run_cycle(self) -> None:
         time.sleep(1)  # SIGTERM interrupts this
 
     def _shutdown(self) -> None:
-        self._companion.close()
+        self._node_supervisor.close()

@@ -1,8 +1,21 @@
 """The admin application of a node, for any web framework: `aioraft.aiohttp` and `aioraft.asgi` adapt it.
 
-`_admin` checks whether an HTTP request is allowed (`_origins`), and passes it on: to `_commands`, `_lists`, `_report`,
-`_recorder`, or `_files` for the dashboard in `page/`. `_messages` has requests and answers. `_error_responses` makes the
-answers for errors that the application's handlers do not catch. `_shutdown` shuts down a web server and its node in the
-right order. `_relay` passes requests to the worker that runs the node. `_contents` shows the application's data.
-`_tasks` runs its `tasks=`. `_aiohttp_proxy` forwards requests to the leader, and is the only module that needs aiohttp.
+| module | job |
+|---|---|
+| `_admin` | checks whether a request is allowed, and routes it |
+| `_messages` | requests and responses, independent of the framework |
+| `_origins` | decides which web pages may read the responses (CORS) |
+| `_commands` | runs the POST requests that need the token |
+| `_lists` | serves the locks, groups and metrics |
+| `_contents` | serves the application's objects, queues and timers |
+| `_report` | builds a node's status, and decides whether it is ready |
+| `_recorder` | keeps the recent history of a node's status, and streams it |
+| `_files` | serves the dashboard's files in `page/` |
+| `_relay` | passes requests to the worker that runs the node |
+| `_dashboard_port` | listens on the dashboard's own loopback port |
+| `_http` | the minimal HTTP server for that port |
+| `_error_responses` | turns errors that the application's handlers do not catch into responses |
+| `_shutdown` | starts a node with a web server, and shuts both down in the right order |
+| `_tasks` | runs the application's `tasks=` |
+| `_aiohttp_proxy` | forwards requests to the leader; the only module that needs aiohttp |
 """

@@ -9,16 +9,18 @@ import contextlib
 import copy
 import dataclasses
 import functools
+import ipaddress
 import logging
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from .._binding._cluster._calls import Calls
 from .._binding._cluster._workers import Worker
+from .._binding._config import is_loopback
 from .._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError, safe_repr
 from .._binding._runtime._cross_loop_calls import on_loop
 from .._binding._runtime._sync_adapter import SyncCalls, post_to, unwrapped
-from ._client_address import is_local, may_be_stranger
 from ._commands import COMMANDS, answer_command, check_token, has_token
 from ._contents import answer_objects
 from ._dashboard_port import DashboardPort
@@ -32,7 +34,7 @@ from ._report import report, why_not_ready
 
 _log: Final = logging.getLogger("aioraft.web")
 
-_OF_NODE: Final = ("", "status", "locks", "groups", "objects", "events")
+_RELAYED_PATHS: Final = ("", "status", "locks", "groups", "objects", "events")
 """The paths that are read from the worker that runs the node. The probes are about each process itself."""
 _RELAY_S: Final = 2.0
 _START_S: Final = 2.0
@@ -42,6 +44,8 @@ _NOT_LOCAL: Final = "open this at 127.0.0.1 on the server's machine, for example
 _ONLY_PROBES: Final = (
     "only healthz and readyz are served here: open the dashboard_port on the server's machine, or send the token"
 )
+
+_PROXY_HEADERS: Final = ("forwarded", "x-forwarded-", "x-real-ip", "via")
 
 
 class Admin:
@@ -87,23 +91,27 @@ class Admin:
         return self._calls._node_or_self()
 
     async def answer(self, request: Request) -> Answer:
-        """Answer a request to the place where this is mounted. Call this in the web server's loop."""
+        """Answer a request to the path where this is mounted. Call this in the web server's loop."""
         if self.own_port is None:
-            return await self._answer_visitor(request, is_trusted=is_local(request), refusal=_NOT_LOCAL)
+            return await self._check_access_and_answer(request, is_trusted=_is_local(request), refusal=_NOT_LOCAL)
         # Nothing in a request proves that no proxy has sent it.
-        return await self._answer_visitor(request, is_trusted=False, refusal=_ONLY_PROBES)
+        return await self._check_access_and_answer(request, is_trusted=False, refusal=_ONLY_PROBES)
 
     async def _answer_on_own_port(self, request: Request) -> Answer:
-        """A page of another site can reach this port too, through a host name that resolves to 127.0.0.1."""
-        return await self._answer_visitor(request, is_trusted=is_local(request), refusal=_NOT_LOCAL)
+        """Answer a request to `dashboard_port`.
 
-    async def _answer_visitor(self, request: Request, *, is_trusted: bool, refusal: str) -> Answer:
+        It is still checked: a page of another site can reach this port too, through a host name that resolves to
+        127.0.0.1.
+        """
+        return await self._check_access_and_answer(request, is_trusted=_is_local(request), refusal=_NOT_LOCAL)
+
+    async def _check_access_and_answer(self, request: Request, *, is_trusted: bool, refusal: str) -> Answer:
         is_probe = request.path in ("healthz", "readyz")
         is_known = is_trusted or (self._token is not None and has_token(request.headers, self._token))
         is_barred = self._open_to == "loopback" and not is_known
         if is_barred and not is_probe:
             return text_answer(403, refusal)
-        if self._open_to is None and not (is_known or is_probe) and may_be_stranger(request):
+        if self._open_to is None and not (is_known or is_probe) and _may_be_external(request):
             self._open_to = "anywhere"
             _log.warning(
                 "the dashboard was reached through a proxy or from a public address, and shows every visitor the "
@@ -118,7 +126,10 @@ class Admin:
         return text_answer(503, "unavailable") if is_barred and answer.status == 503 else answer
 
     async def _answer_across_loops(self, node: SyncCalls, request: Request) -> Answer:
-        """The request's body is read in the server's loop, and the answer is made in the node's."""
+        """Answer for a blocking node.
+
+        The request's body is read in the server's loop, and the answer is made in the node's.
+        """
         if request.path != "healthz":
             with contextlib.suppress(RaftError, TimeoutError):  # the answer says that it has not started
                 async with asyncio.timeout(_START_S):
@@ -138,7 +149,7 @@ class Admin:
 
     async def _answer(self, request: Request) -> Answer:
         is_command = request.path in COMMANDS and self._token is not None and has_token(request.headers, self._token)
-        if is_command or request.path in _OF_NODE:
+        if is_command or request.path in _RELAYED_PATHS:
             return await self._relay(request, None if is_command else _RELAY_S) or await self._answer_here(request)
         return await self._answer_here(request)
 
@@ -152,15 +163,19 @@ class Admin:
         return await relay(path, request, settings, timeout, lambda: Recorder.of(self._given)._has_ended)
 
     async def _answer_other_worker(self, request: Request, settings: list[Any]) -> Answer:
-        """A program may have several admin applications, so the `settings` are those of the one that was asked."""
+        """Answer a request that another worker has relayed.
+
+        A program may have several admin applications, so the `settings` are those of the one that received the request.
+        """
         if request.path == "metrics":
             if self._node is self._calls:
                 return text_answer(503, "no node is running")
             return await answer_metrics(self._node, "")
-        asked = copy.copy(self)
-        asked._token, asked._origins = settings[0], frozenset(settings[1])
-        asked._shows_values = settings[2:3] == [True]
-        return await asked._answer_here(request)
+        with_settings = copy.copy(self)
+        with_settings._token = settings[0]
+        with_settings._origins = frozenset(settings[1])
+        with_settings._shows_values = settings[2:3] == [True]
+        return await with_settings._answer_here(request)
 
     async def _answer_here(self, request: Request) -> Answer:
         if request.path in COMMANDS:
@@ -218,7 +233,10 @@ class Admin:
                 return text_answer(404, f"the paths are {known}, and the dashboard is at {request.mount}")
 
     def _events(self) -> AsyncIterator[bytes]:
-        """The recorder runs on the worker's loop, and another worker's request on that of the node."""
+        """Return the stream of `/events`.
+
+        The recorder runs on the worker's loop, and another worker's request on that of the node.
+        """
 
         async def recorded() -> AsyncIterator[bytes]:
             async for event in Recorder.of(self._given).events():
@@ -252,3 +270,24 @@ def _check_origin(url: str) -> str:
     if found is None:
         raise ConfigError(f"origins has {safe_repr(url)}: an origin is 'https://host' or 'https://host:port'")
     return found
+
+
+def _is_local(request: Request) -> bool:
+    """Whether the request was made on this machine.
+
+    Another host name reveals a proxy, or a foreign page (DNS rebinding).
+    """
+    host = re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]")
+    return is_loopback(request.peer) and (host == "localhost" or is_loopback(host)) and not _is_forwarded(request)
+
+
+def _may_be_external(request: Request) -> bool:
+    """Whether the request came through a proxy, or from a public address."""
+    try:
+        return _is_forwarded(request) or ipaddress.ip_address(request.peer).is_global
+    except ValueError:
+        return False
+
+
+def _is_forwarded(request: Request) -> bool:
+    return any(name.startswith(_PROXY_HEADERS) for name in request.headers)

@@ -49,7 +49,7 @@ _IDLE_TIMEOUT_MAX_S: Final = 0.25
 """Far below the default keep-alive timeouts of servers, such as gunicorn's two seconds."""
 _CONNECT_TIMEOUT_S: Final = 2.0
 _SILENCE_S: Final = 5.0
-"""How long the forwarder waits for data from a former leader that this node is no longer connected to. If that process
+"""How long the forwarder waits for data from an old leader that this node is no longer connected to. If that process
 is frozen, its machine keeps the HTTP connection open."""
 _CHECK_INTERVAL_S: Final = 0.5
 
@@ -96,7 +96,7 @@ class Forwarder:
             headers.popall("Content-Encoding", None)
             headers.popall("Content-Length", None)
         headers[_FORWARDED_HEADER] = "1"
-        delivery = _Delivery(is_repeatable=request.method in _SAFE_METHODS and body is None)
+        delivery = _Delivery(is_retryable=request.method in _SAFE_METHODS and body is None)
         response: web.StreamResponse | None = None
         try:
             async with (
@@ -136,7 +136,7 @@ class Forwarder:
 class _Delivery:
     """The state of one forwarded request, across aiohttp's attempts to send it."""
 
-    is_repeatable: bool
+    is_retryable: bool
     is_sent: bool = False
 
 
@@ -172,7 +172,7 @@ async def _before_sending(_session: ClientSession, context: SimpleNamespace, _pa
     commit it twice. Despite its name, `on_request_headers_sent` runs before the first byte of each attempt is written.
     """
     delivery: _Delivery = context.trace_request_ctx["delivery"]
-    if delivery.is_sent and not delivery.is_repeatable:
+    if delivery.is_sent and not delivery.is_retryable:
         raise ClientConnectionError("the connection broke, and the request must not be sent again")
     delivery.is_sent = True
 
@@ -231,7 +231,7 @@ def _is_decompressed(request: web.Request) -> bool:
     """Whether the web server has decompressed the body, as aiohttp does by default."""
     if hasattr(StreamReader, "total_compressed_bytes"):
         return request.body_exists and request.content.total_compressed_bytes is not None
-    # We also support aiohttp before 3.13, where nothing public tells.
+    # We also support aiohttp before 3.13, where no public attribute shows it.
     settings = getattr(getattr(request.protocol, "_manager", None), "_kwargs", {})
     is_known = getattr(request._message, "compression", None) is not None
     return is_known and bool(settings.get("auto_decompress", True))

@@ -1,5 +1,5 @@
-"""The answers about the application's data. Names and figures are as open as the status; keys, values and errors need
-the token.
+"""Serves the application's objects, queues and timers in the admin application. Names and figures are as open as the
+status; keys, values and errors need the token.
 
 A node with only a state machine never loads the objects. So this module imports them only once it has found some.
 """
@@ -44,11 +44,12 @@ async def answer_objects(node: Calls[Any], search: str, *, shows_values: bool) -
 
 
 def _urgency(queue: ListedObject) -> tuple[int, ...]:
+    """Return a sort key: the main log's queues first, then those with the most failed and waiting jobs."""
     return () if (jobs := queue["jobs"]) is None else (bool(queue["group"]), -jobs["failed"], -jobs["waiting"])
 
 
 async def read_rows(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
-    """Return a `Page`, from the node's own copy if it has one."""
+    """Return a `Page` of an object's rows, from the node's own replica if it has one."""
     if type(limit := arguments.get("limit", 25)) is not int or not 0 < limit < 2**31:
         raise ConfigError(f"limit = {safe_repr(limit)}: it must be a number of rows")
     target, part, prefix, start = (_text(arguments, it) for it in ("object", "part", "prefix", "start"))

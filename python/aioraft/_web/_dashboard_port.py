@@ -1,7 +1,7 @@
 """`DashboardPort`: serves the dashboard on a loopback port of its own, to which the service's proxy does not lead.
 
-On the service's port, no header tells a local visitor from one behind a proxy: nginx by default sends none, and names
-127.0.0.1 as the host.
+On the service's port, no header distinguishes a local client from one behind a proxy: nginx by default sends none, and
+names 127.0.0.1 as the host.
 
 All workers of a machine ask for the same port. One listens, and passes requests on to the worker that runs the node, as
 any other would. The rest wait, and one of them listens when it has ended. So the port also answers while no node runs.
@@ -33,7 +33,7 @@ from ._messages import Answer, Request
 _HOST: Final = "127.0.0.1"
 _RETRY_S: Final = 0.5
 _FAILURES_UNTIL_WARNING: Final = 3
-"""A killed worker loses its lock a moment before its port."""
+"""How many attempts to listen fail before a warning: a killed worker loses its lock just before its port."""
 
 _log: Final = logging.getLogger("aioraft.web")
 
@@ -42,10 +42,12 @@ _listeners: Final = weakref.WeakSet[socket.socket]()
 
 class DashboardPort:
     def __init__(self, node: Calls[Any] | SyncCalls, port: int, answer: Callable[[Request], Awaitable[Answer]]) -> None:
-        """Raises `ConfigError`."""
+        """Raises `ConfigError` for an invalid port. Nothing listens before `start`."""
         if not is_whole(port, 1, 65535):
             raise ConfigError(f"dashboard_port = {safe_repr(port)}: it must be a port from 1 to 65535, such as 9400")
-        self.node, self.port, self._answer = node, port, answer
+        self.node = node
+        self.port = port
+        self._answer = answer
         self._failures = 0
         self._connections: set[asyncio.Task[None]] = set()
 
@@ -68,12 +70,12 @@ class DashboardPort:
     async def _try_to_listen(self, stack: contextlib.AsyncExitStack) -> bool:
         """On success, `stack` ends the listening."""
         with contextlib.ExitStack() as attempt:
-            if not self._take_turn(attempt):
+            if not self._take_port_lock(attempt):
                 return False
             try:
                 listener = attempt.enter_context(socket.create_server((_HOST, self.port)))
             except OSError as error:
-                self._note_failure(error)
+                self._count_failure(error)
                 return False
             _listeners.add(listener)
             server = await asyncio.start_server(self._accept, sock=listener)
@@ -82,7 +84,7 @@ class DashboardPort:
         _log.info("the dashboard is at http://%s:%d/", _HOST, self.port)
         return True
 
-    def _take_turn(self, attempt: contextlib.ExitStack) -> bool:
+    def _take_port_lock(self, attempt: contextlib.ExitStack) -> bool:
         """Return False if another worker of the same node has the port, which is no reason for a warning."""
         worker = unwrapped(self.node)
         if not isinstance(worker, Worker) or worker._environment.data_dir is None:
@@ -95,7 +97,7 @@ class DashboardPort:
         except OSError:  # the port itself admits only one listener
             return True
 
-    def _note_failure(self, error: OSError) -> None:
+    def _count_failure(self, error: OSError) -> None:
         self._failures += 1
         if self._failures == _FAILURES_UNTIL_WARNING:
             _log.warning(
@@ -113,7 +115,10 @@ class DashboardPort:
         task.add_done_callback(lambda _: writer.transport.abort())  # `close` would wait for a client that never reads
 
     async def _end_connections(self) -> None:
-        """An open dashboard has an endless stream, which must not delay the end of the process."""
+        """Cancel all connections.
+
+        An open dashboard has an endless stream, which must not delay the end of the process.
+        """
         for task in self._connections:
             task.cancel()
         if self._connections:
@@ -126,7 +131,7 @@ async def _cancel(task: asyncio.Task[None]) -> None:
 
 
 def _close_inherited_listeners() -> None:
-    """A forked child would keep the port after its parent has ended, and answer no request."""
+    """Close the listeners in a forked child, which would keep the port after its parent has ended, and never answer."""
     for listener in list(_listeners):
         listener.close()
 

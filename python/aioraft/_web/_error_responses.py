@@ -83,10 +83,10 @@ class Refusal:
     headers: dict[str, str]
 
 
-def _leaves(error: BaseException) -> list[BaseException]:
+def _leaf_exceptions(error: BaseException) -> list[BaseException]:
     if not isinstance(error, BaseExceptionGroup):
         return [error]
-    return [leaf for it in cast("BaseExceptionGroup[BaseException]", error).exceptions for leaf in _leaves(it)]
+    return [leaf for it in cast("BaseExceptionGroup[BaseException]", error).exceptions for leaf in _leaf_exceptions(it)]
 
 
 def describe_unknown_field(error: UnknownFieldError) -> str:
@@ -101,7 +101,8 @@ def refusal_for(raised: BaseException) -> Refusal | None:
     """Return the answer for an error that no handler has caught, and log the error. None if the web server must handle
     it, as it must if a task group has also raised an error without a status.
     """
-    leaves, known = _leaves(raised), tuple(kind for kind, _, _ in STATUSES)
+    leaves = _leaf_exceptions(raised)
+    known = tuple(kind for kind, _, _ in STATUSES)
     errors = [it for it in leaves if isinstance(it, RaftError) and (it._lacks_object or isinstance(it, known))]
     if len(errors) < len(leaves):
         return None

@@ -1,4 +1,4 @@
-"""The answers with the dashboard's files, which are in `page/`."""
+"""Serves the dashboard's static files, which are in `page/`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The answers with a node's locks, groups and metrics."""
+"""Serves a node's locks, groups and metrics in the admin application."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Request` and `Answer`, which are independent of the web framework."""
+"""`Request` and `Answer`: the HTTP messages of the admin application, independent of the web framework."""
 
 from __future__ import annotations
 

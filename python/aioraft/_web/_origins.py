@@ -1,4 +1,4 @@
-"""Which pages may read the answers.
+"""Decides which web pages may read the responses of the admin application.
 
 The dashboard of one node also reads from the other nodes, so that it continues when its own node is gone. A browser
 permits this only if the other nodes agree (CORS). They allow the origins that the members have as "http" and

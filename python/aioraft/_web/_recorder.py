@@ -76,13 +76,13 @@ class Recorder:
 
     @classmethod
     def forget_if_ended(cls, node: Calls[Any] | SyncCalls) -> None:
-        """As `forget`, for a node that outlives an application, which may have ended the streams of events."""
+        """Call `forget` if the streams of events have ended. This is for a node that outlives its application."""
         if (recorder := cls._all.get(node)) is not None and recorder._has_ended:
             cls.forget(node)
 
     @classmethod
     def forget_ended_loops(cls) -> None:
-        """A task that never ends would keep its node in `_all`."""
+        """Forget the recorders whose loops are closed. Their tasks never end, and would keep their nodes in `_all`."""
         for node, recorder in list(cls._all.items()):
             if recorder._task is not None and recorder._task.get_loop().is_closed():
                 cls.forget(node)
@@ -184,7 +184,7 @@ def _own_metrics(node: Calls[Any]) -> Metrics:
 
 
 def _until_full_second_s() -> float:
-    """Return the time until the next sample. All nodes take it at the same moment, so that their samples can be
+    """Return the time until the next sample. All nodes take it at the same time, so that their samples can be
     compared.
     """
     left_s = _INTERVAL_S - time.time() % _INTERVAL_S

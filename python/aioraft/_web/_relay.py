@@ -106,7 +106,7 @@ async def relay(
 
 
 def _is_own_socket(path: str) -> bool:
-    """In a shared folder, another user's socket would get the token."""
+    """Whether `path` is a socket of this user. In a shared directory, another user's socket would get the token."""
     try:
         found = os.lstat(path)
     except OSError:

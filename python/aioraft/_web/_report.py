@@ -15,7 +15,7 @@ from .._binding._errors import RaftError, ReadTimeoutError
 from .._binding._log._claims import LockHolder, holder_from_driver
 from .._binding._wire._status import PeerStatus, Status, describe_disconnected_peers, impairments_of, why_no_leader
 
-# By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
+# By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, even
 # when it has to say why the node is not ready.
 _READY_TIMEOUT_S: Final = 0.5
 _COMPARISON_POLLS: Final = 15
@@ -92,7 +92,10 @@ async def all_holders(node: Calls[Any], limit: int) -> tuple[list[tuple[str | No
 
 
 def holder_as_dict(group: str | None, holder: LockHolder) -> dict[str, Any]:
-    """`holder_text` is for JavaScript, which rounds integers above 2^53: several clients could get the same id."""
+    """Return a lock holder for JSON.
+
+    `holder_text` is for JavaScript, which rounds integers above 2^53: several clients could get the same id.
+    """
     return {**dataclasses.asdict(holder), "group": group, "holder_text": str(holder.holder)}
 
 
@@ -113,7 +116,10 @@ async def why_not_ready(node: Calls[Any]) -> str | None:
 
 
 async def _why_diverged(node: Calls[Any]) -> str | None:
-    """Rule H7. If `apply` has raised while the node caught up, its first probes briefly wait for the comparison."""
+    """Return why a possible divergence makes the node unready, or None (rule H7).
+
+    If `apply` has raised while the node caught up, its first probes briefly wait for the comparison of replicas.
+    """
     for _ in range(_COMPARISON_POLLS):
         reason, is_undecided = await node._probe_readiness(_READY_TIMEOUT_S)
         if reason is not None or not is_undecided:

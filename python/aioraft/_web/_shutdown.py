@@ -30,7 +30,7 @@ from ._recorder import Recorder
 SIGNALS: Final = signals.STOPPING
 _PORT_TIMEOUT_S: Final = 25.0
 """How long a node waits for a port in use. gunicorn kills workers that have not started within 30 s."""
-_PORT_PAUSE_S: Final = 0.25
+_PORT_RETRY_S: Final = 0.25
 _START_GRACE_S: Final = 3.0
 """How long a start may continue after the first signal. If it completes, the server ends cleanly."""
 _log: Final = logging.getLogger("aioraft.node")
@@ -106,13 +106,15 @@ async def interruptible() -> AsyncGenerator[None]:
     """Cancel the body `_START_GRACE_S` after SIGTERM or Ctrl-C, or at a second signal, and raise `NodeClosedError`. The
     server's own handler gets the signals too.
 
-    Servers such as uvicorn only note a signal, and act on it once the application has started. But a start can wait for
-    ever, for a cluster that does not run.
+    Servers such as uvicorn only record a signal, and act on it once the application has started. But a start can wait
+    for ever, for a cluster that does not run.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    loop, limit, is_waiting = asyncio.get_running_loop(), asyncio.timeout(None), True
+    loop = asyncio.get_running_loop()
+    limit = asyncio.timeout(None)
+    is_waiting = True
 
     def cancel() -> None:
         if is_waiting and not limit.expired():
@@ -148,7 +150,7 @@ async def start_node(node: Calls[Any] | SyncCalls, stack: contextlib.AsyncExitSt
     """Run `node` until `stack` closes. End the process with status 1 if the node's disk fails or is full.
 
     After such a failure only a new process, which a supervisor starts, can open the data directory again. The same
-    holds for a removed node that would join anew, but cannot replace the application's state machine.
+    holds for a removed node that would rejoin, but cannot replace the application's state machine.
 
     A node that runs already stays its owner's, which decides all that.
     """
@@ -173,8 +175,10 @@ async def start_node(node: Calls[Any] | SyncCalls, stack: contextlib.AsyncExitSt
 
 
 def _expect_disconnects(client: Client, disk_watch: asyncio.Task[None]) -> None:
-    """After a failed startup, the server cancels all tasks without closing the client first. That includes the task
-    that runs a worker's node, so the loss of its connections deserves no warning.
+    """Prepare the client's drivers for closing, if the server has cancelled `disk_watch`.
+
+    After a failed startup, the server cancels all tasks without closing the client first. That includes the task that
+    runs a worker's node, so the loss of its connections deserves no warning.
     """
     if disk_watch.cancelled():
         for route in client._routes():
@@ -188,7 +192,7 @@ def _runs_already(given: Calls[Any] | SyncCalls) -> bool:
 
 
 async def _start_when_port_is_free(node: Calls[Any] | SyncCalls, stack: contextlib.AsyncExitStack) -> None:
-    """Start `node`. If its port is in use, wait for it: when gunicorn reloads an application, the former process still
+    """Start `node`. If its port is in use, wait for it: when gunicorn reloads an application, the old process still
     answers its last requests.
     """
     loop = asyncio.get_running_loop()
@@ -208,7 +212,7 @@ async def _start_when_port_is_free(node: Calls[Any] | SyncCalls, stack: contextl
             if not has_warned:
                 _log.warning("the node is waiting up to %g s for its port: %s", _PORT_TIMEOUT_S, error)
             has_warned = True
-            await asyncio.sleep(_PORT_PAUSE_S)
+            await asyncio.sleep(_PORT_RETRY_S)
         else:
             return
 
@@ -277,35 +281,40 @@ def handle_signals_first(node: Calls[Any] | SyncCalls, linger: float = 0.0) -> C
         _is_listening, getattr(previous_handlers.get(signal.SIGTERM), "__self__", None)
     )
     loop = asyncio.get_running_loop()
-    reminder: threading.Timer | None = None
-    is_passed_on, limit_s = False, linger + unwrapped(node).config.close_timeout + 1
+    fallback_timer: threading.Timer | None = None
+    is_passed_on = False
+    limit_s = linger + unwrapped(node).config.close_timeout + 1
 
     def pass_on(number: int, frame: FrameType | None = None) -> None:
         nonlocal is_passed_on
         is_passed_on = True
-        if reminder is not None:
-            reminder.cancel()
+        if fallback_timer is not None:
+            fallback_timer.cancel()
         previous_handlers[number](number, frame)
 
     leaving = GracefulShutdown(lambda number: None if is_passed_on else pass_on(number))
     leaving.add(node, linger)
 
     def on_signal(number: int, frame: FrameType | None) -> None:
-        """The loop may be blocked. So a second signal is passed on without it, and a thread sends one in the end."""
-        nonlocal reminder
+        """Begin the graceful shutdown.
+
+        The loop may be blocked, so a second signal is passed on without it, and a timer thread sends one after
+        `limit_s`.
+        """
+        nonlocal fallback_timer
         if not loop.is_closed():
             loop.call_soon_threadsafe(leaving.on_signal, number)
-        if reminder is not None or loop.is_closed():
+        if fallback_timer is not None or loop.is_closed():
             pass_on(number, frame)
         else:
-            reminder = threading.Timer(limit_s, signals.send_to_main_thread, [number])
-            reminder.daemon = True
+            fallback_timer = threading.Timer(limit_s, signals.send_to_main_thread, [number])
+            fallback_timer.daemon = True
             with contextlib.suppress(RuntimeError):  # without a thread, only a blocked loop needs a second signal
-                reminder.start()
+                fallback_timer.start()
 
     def undo() -> None:
-        if reminder is not None:
-            reminder.cancel()
+        if fallback_timer is not None:
+            fallback_timer.cancel()
         recorder.has_signal_handlers = False
         for number, handler in previous_handlers.items():
             if signal.getsignal(number) is on_signal:

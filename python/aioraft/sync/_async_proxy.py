@@ -1,4 +1,4 @@
-"""`ReachedProxy`: how asynchronous code, such as a web application, uses a blocking node."""
+"""`AsyncAccessProxy`: lets asynchronous code, such as a web application, use a blocking node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ._wrapping import Proxy
 T = TypeVar("T")
 
 
-class ReachedProxy(Proxy, SyncCalls):
+class AsyncAccessProxy(Proxy, SyncCalls):
     """The proxy of a node, client or group. `aioraft._binding._runtime._sync_adapter` describes these methods."""
 
     async def _await(self, action: Callable[[Any], Awaitable[T]], *, connects: bool) -> T:

@@ -68,8 +68,10 @@ def run_loop(
     if inspect.iscoroutinefunction(handler):
         raise ConfigError("aioraft.sync requires a synchronous function: define it without `async` and `await`")
     runner = proxy._per_process.runner()
-    thread, threads = runner.thread, _Threads(proxy, runner, handler)
-    was_closed, caller = thread.is_over, threading.get_ident()
+    thread = runner.thread
+    threads = _HandlerThreads(proxy, runner, handler)
+    was_closed = thread.is_over
+    caller = threading.get_ident()
 
     async def run(target: Any) -> None:
         if not is_sigterm_deferred():
@@ -89,7 +91,7 @@ def run_loop(
             raise
 
 
-class _Threads:
+class _HandlerThreads:
     """Runs a handler on as many threads as there are calls at once. They are reused, because frameworks keep a database
     connection for each. Unlike those of an executor they are daemons, so an endless handler does not block the exit.
     """
@@ -108,8 +110,10 @@ class _Threads:
         self._idle = 0
 
     async def __call__(self, argument: Any) -> object:
-        """A thread cannot be cancelled. So a cancellation shows as a flag, `lost` or `RunningJob.cancelled`, and the
-        lock or lease is kept until the handler has returned. If it has not seen that flag, it has finished its work.
+        """Run the handler on a thread, and return its result.
+
+        A thread cannot be cancelled. So a cancellation shows as a flag, `lost` or `RunningJob.cancelled`, and the lock
+        or lease is kept until the handler has returned. If it has not seen that flag, it has finished its work.
         """
         if self._idle:
             self._idle -= 1
@@ -128,7 +132,8 @@ class _Threads:
             except asyncio.CancelledError as error:
                 if self._loop_thread.is_over:
                     raise
-                cancelled, held.is_wanted_back = cancelled or error, True
+                cancelled = cancelled or error
+                held.is_wanted_back = True
         self._idle += 1
         result, failure = outcome.result()
         has_stopped = held.has_asked_to_end and not (isinstance(held, HeldJob) and held.is_finished)

@@ -41,7 +41,7 @@ from ..objects._classes._replicated import Replicated, find_on, is_declared, mem
 from ..objects._tables._scan import Scan
 from ..objects._transactions._options import check_options
 from ..objects._transactions._run import Keyed, new_run
-from ._async_proxy import ReachedProxy
+from ._async_proxy import AsyncAccessProxy
 from ._background_start import explain_first_timeout, start_soon
 from ._handlers import run_loop
 from ._process import process_state
@@ -224,7 +224,7 @@ def _give_up(election: _lock.Election) -> None:
 # Clients and nodes
 
 
-class Calls(ReachedProxy, Generic[R]):
+class Calls(AsyncAccessProxy, Generic[R]):
     """The API shared by `Client` and `Node`, like `aioraft.Calls`. Instances are thread-safe."""
 
     def __init__(self, per_process: PerProcess) -> None:
@@ -515,7 +515,8 @@ class Worker(Client):
     ) -> None:
         """See `Node.from_env`."""
         declaration = _workers.Declaration(objects, state_machine, defaults)
-        blueprint, start = declaration.blueprint, weakref.WeakMethod(self._start_unused)
+        blueprint = declaration.blueprint
+        start = weakref.WeakMethod(self._start_unused)
         declaration.has_own_loop = True
         has_peers = declaration.environment().has_peers
 
@@ -539,7 +540,7 @@ class Worker(Client):
             declaration.master_pid = os.getpid()
             in_each_worker(begin_worker)
             self._per_process.runner().thread.on_start = lambda: before_unsafe_fork(self._per_process.disconnect)
-        elif declaration.environment().names_founder:  # the other founders wait for it, whatever this process does
+        elif declaration.environment().names_founder:  # the other initial members need it in any case
             start_soon(start)
         elif has_peers:
             start_soon(start, declaration.environment().data_dir)

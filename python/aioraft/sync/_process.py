@@ -45,7 +45,7 @@ _states: dict[int, _ProcessState] = {}
 
 
 def process_state() -> _ProcessState:
-    """Return the state of this process. Forks are noticed by the process id: uWSGI's run no handlers of Python."""
+    """Return the state of this process. Forks are detected by the process id: uWSGI's run no handlers of Python."""
     pid = os.getpid()
     state = _states.get(pid)
     if state is None:
@@ -56,7 +56,10 @@ def process_state() -> _ProcessState:
 
 
 def _reset_after_fork() -> None:
-    """A child can have the id of an ancestor that has ended, or of its parent in another PID namespace."""
+    """Forget all states in a forked child.
+
+    It can have the id of an ancestor that has ended, or of its parent in another PID namespace.
+    """
     _states.clear()
 
 

@@ -54,25 +54,26 @@ def before_unsafe_fork(function: Callable[[], None]) -> None:
     uWSGI forks while another thread may hold the GIL, and its workers wait at their exit for threads that they do not
     have. It has no hook before the fork, so this watches for the return from the outermost frame of Python.
     """
-    uwsgi, former = _uwsgi(), sys.getprofile()
+    uwsgi = _uwsgi()
+    previous = sys.getprofile()
 
     def watch(frame: FrameType, event: Any, argument: object) -> None:
         if event == "return" and frame.f_back is None:
-            sys.setprofile(former if callable(former) else None)
+            sys.setprofile(previous if callable(previous) else None)
             function()
-            if callable(former):
-                former(frame, event, argument)
+            if callable(previous):
+                previous(frame, event, argument)
 
     if uwsgi is not None and is_master() and (uwsgi.masterpid() or uwsgi.numproc > 1):
         sys.setprofile(watch)
 
 
 def _add_uwsgi_hook(name: str, function: Callable[[], None]) -> None:
-    former = getattr(_uwsgi(), name, lambda: None)
+    previous = getattr(_uwsgi(), name, lambda: None)
 
     def hook() -> None:
         try:
-            former()
+            previous()
         finally:
             function()
 
@@ -81,10 +82,10 @@ def _add_uwsgi_hook(name: str, function: Callable[[], None]) -> None:
 
 @functools.cache
 def close_with_server() -> None:
-    """Close all nodes and clients also if a server ends this process without `atexit`.
+    """Close all nodes and clients even if a server ends this process without `atexit`.
 
     After its graceful shutdown, uvicorn removes all handlers of SIGTERM, and raises that signal again. It runs no code
-    of the application in between, so only `signal.raise_signal` itself can tell.
+    of the application in between, so only a wrapper of `signal.raise_signal` can detect this.
     """
     if _uwsgi() is not None:
         _add_uwsgi_hook("atexit", close_all)

@@ -17,7 +17,9 @@ _CHECK_S: Final = 0.01
 
 
 def close_all() -> None:
-    """Unlike at `atexit`, locks stay held, also those of this thread: other threads or processes may work for it.
+    """Close all nodes and clients of this process, and wait a limited time for that.
+
+    Unlike at `atexit`, locks stay held, even those of this thread: other threads or processes may work for it.
 
     The caller ends the process. That must not wait for a slow hand-over until another one may have a lock (rule L1).
     """
@@ -28,14 +30,17 @@ def close_all() -> None:
 
 
 def close_at_sigterm() -> None:
-    """Any thread may call this."""
+    """Arrange for `close_all` to run before SIGTERM ends this process. Any thread may call this."""
     with process_state().creation_lock, contextlib.suppress(OSError, RuntimeError):  # no file or thread is left
         if not _is_daemon() and (reader := defer_sigterm(_CLOSE_S)) is not None:
             runtime.start_thread("aioraft-close", _close_after, reader)
 
 
 def _is_daemon() -> bool:
-    """Such a child of multiprocessing, as in a pool, is ended by SIGTERM, and its parent waits for that."""
+    """Whether this is a daemon child of multiprocessing, as in a pool.
+
+    SIGTERM ends it, and its parent waits for that.
+    """
     process = sys.modules.get("multiprocessing.process")
     return process is not None and bool(process.current_process().daemon)
 

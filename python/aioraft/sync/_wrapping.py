@@ -105,7 +105,7 @@ class Runner:
         """After an attempt to connect has timed out, the cluster counts as unreachable until this time."""
 
     def check_connection(self) -> None:
-        """On any thread: raise if the cluster counts as unreachable. The next attempt then runs with nobody waiting."""
+        """Raise if the cluster counts as unreachable, and reconnect in the background. Any thread may call this."""
         if not self.is_open and runtime.monotonic() < self._unreachable_until:
             self.thread.post(self._try_again)
             raise ProposalTimeoutError("this client failed to connect and is retrying, so the call was not made")
@@ -113,7 +113,7 @@ class Runner:
     def run(self, proxy: Proxy, action: Callable[[Any], Any]) -> Any:
         """Call `action` with the target of `proxy`. This method and those below run on the loop's thread."""
         if self._on_use is not None:
-            self._note_use()
+            self._call_on_use()
             return self._run_first(proxy, action)
         return action(proxy._target(self)) if self.is_open else self._open_and_run(proxy, action)
 
@@ -125,8 +125,9 @@ class Runner:
                 self._explain(self.service, error)
             raise
 
-    def _note_use(self) -> None:
-        on_use, self._on_use = self._on_use, None
+    def _call_on_use(self) -> None:
+        on_use = self._on_use
+        self._on_use = None
         if on_use is not None:
             on_use()
 
@@ -137,7 +138,7 @@ class Runner:
 
     async def start(self) -> None:
         """Start the node, or the client unless it has connected already."""
-        self._note_use()
+        self._call_on_use()
         await (self._open() if self._is_client else self.service.start())
 
     async def _open(self) -> None:
@@ -297,7 +298,10 @@ class Steps(Proxy, Iterator[T]):
 
 
 def _ends_at_close(steps: object) -> bool:
-    """Our endless iterations do. A scan, or an iterator of the application, would seem complete."""
+    """Whether closing the node ends this iterator without an error. aioraft's endless iterators do.
+
+    A scan, or an iterator of the application, would seem complete.
+    """
     return type(steps).__module__.partition(".")[0] == "aioraft" and not isinstance(steps, Scan)
 
 
@@ -306,12 +310,12 @@ class ContextManagerProxy(Proxy, Generic[T]):
 
     def __init__(self, per_process: PerProcess, find: Callable[[Any], Any]) -> None:
         super().__init__(per_process, find)
-        self._bodies: list[_Body] = []  # the running `with` bodies of all threads
+        self._bodies: list[_WithBody] = []  # the running `with` bodies of all threads
 
     def __enter__(self) -> T:
         """Wait until the body may begin, for example until a lock is free."""
         runner = self._per_process.runner()
-        body = _Body(runner)
+        body = _WithBody(runner)
         try:
             runner.thread.call(runner.run, self, body.enter)
             self._bodies.append(body)
@@ -323,7 +327,7 @@ class ContextManagerProxy(Proxy, Generic[T]):
             raise
 
     def _leave(self, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> bool:
-        body: _Body | None = None
+        body: _WithBody | None = None
         try:
             body = self._current_body()
             if body.runner is not self._per_process.runner():
@@ -346,13 +350,13 @@ class ContextManagerProxy(Proxy, Generic[T]):
         thread_id, runner = threading.get_ident(), self._per_process.runner()  # a forked child is not inside
         return any(body.thread_id == thread_id and body.runner is runner for body in tuple(self._bodies))
 
-    def _current_body(self) -> _Body:
+    def _current_body(self) -> _WithBody:
         """Return this thread's body, or else the newest one: a thread may close another thread's exit stack."""
         bodies, thread_id = tuple(self._bodies), threading.get_ident()  # a copy, because other threads may leave theirs
         return next((body for body in reversed(bodies) if body.thread_id == thread_id), bodies[-1])
 
 
-class _Body:
+class _WithBody:
     """A task that stays inside an `async with` while the body runs on another thread."""
 
     def __init__(self, runner: Runner) -> None:
@@ -534,7 +538,7 @@ class LoopThread:
         self._closing = asyncio.Event()
         self._calls: set[_PendingCall] = set()
         self._inbox: CallQueue  # the calls that the loop has not started yet; set by `_adopt_loop`
-        self._start_lock = threading.RLock()  # held only for a moment; reentrant for signal handlers
+        self._start_lock = threading.RLock()  # held only briefly; reentrant for signal handlers
         self._is_closed = False
         self.is_over = False
         """Whether the loop has ended, or runs only to cancel the remaining tasks."""
@@ -578,7 +582,10 @@ class LoopThread:
         return call.result()
 
     async def acall(self, function: Callable[..., Any], *args: Any) -> Any:
-        """As `call`, for a task of another event loop. If that is cancelled, the call has ended when this raises."""
+        """Call `function` as `call` does, from a task of another event loop.
+
+        If that task is cancelled, the call has ended when this raises.
+        """
         if tracing.is_on:
             function = functools.partial(_in_context, tracing.tracer.carry(), function)
         call = _AwaitedCall(self._calls, function, args)

@@ -3,11 +3,23 @@
 
 The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` create them: see `aioraft.testing.plugin`.
 
-Internally, `_cluster`, `_simulation` and `_world` define these classes. `_replicas` checks that simulated replicas
-agree, using `_state_text`. `_clocks` and `_set_order` let them differ as on several machines, and `_snapshot_round_trip` checks their
-snapshots. `_durable_replicas` restart from their `_folders`. `_digests` compares the replicas of a `Cluster` when it
-closes. `_state_factory` creates the state of each node. `_time` advances time, and waits for timers and consumers through
-`_time_listeners`. `_builtin_patches` redirects functions such as `time.time` and `datetime.now`.
+| private module | job |
+|---|---|
+| `_cluster` | defines `Cluster` |
+| `_digests` | compares the replicas of a `Cluster` when it closes |
+| `_time` | advances cluster time |
+| `_time_listeners` | waits for the timers and queue consumers that this makes due |
+| `_state_factory` | creates the state machine of each node |
+| `_simulation` | defines `Simulation` |
+| `_replicas` | checks that simulated replicas agree |
+| `_durable_replicas` | restarts simulated replicas from their files |
+| `_folders` | simulates what a crash leaves of those files |
+| `_snapshot_round_trip` | checks that `restore` reproduces a snapshot's state |
+| `_state_text` | formats results and states, to compare them and to show differences |
+| `_clocks` | gives each simulated node its own clock |
+| `_set_order` | reorders sets, as they would differ between hosts |
+| `_builtin_patches` | redirects functions such as `time.time` and `datetime.now` |
+| `_world` | defines `World` |
 """
 
 TYPE_CHECKING = False  # type checkers treat it as True

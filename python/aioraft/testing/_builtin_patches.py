@@ -21,13 +21,13 @@ from typing import Any, Final
 _METH_VARARGS_KEYWORDS: Final = 3
 
 
-class _Definition(ctypes.Structure):
+class _MethodDefinition(ctypes.Structure):
     """CPython's `PyMethodDef`."""
 
     _fields_ = (("name", ctypes.c_char_p), ("code", ctypes.c_void_p), ("flags", ctypes.c_int), ("doc", ctypes.c_char_p))
 
 
-class _Body(ctypes.Structure):
+class _FunctionObject(ctypes.Structure):
     """CPython's `PyCFunctionObject`, after the header that all objects have."""
 
     _fields_ = tuple((name, ctypes.c_void_p) for name in ("definition", "owner", "module", "weakrefs", "vectorcall"))
@@ -41,7 +41,7 @@ _new_function: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_void_p, ctyp
 @contextlib.contextmanager
 def redirected(function: BuiltinFunctionType, wrap: Callable[[Any], Callable[..., object]]) -> Generator[None]:
     """Let calls of `function` go to `wrap(real)`, where `real` does what `function` did."""
-    body = _body(function)[0]
+    body = _function_object(function)[0]
     if type(function).__basicsize__ != object.__basicsize__ + ctypes.sizeof(body) or body.owner != id(
         function.__self__
     ):
@@ -73,21 +73,27 @@ def with_attributes(kind: type, substitutes: Mapping[str, object]) -> Generator[
 
 
 @functools.cache  # a definition must outlive its functions
-def _calling_its_owner(name: str) -> _Definition:
-    """Unlike a callback of ctypes, this passes exceptions on."""
+def _calling_its_owner(name: str) -> _MethodDefinition:
+    """Return a method definition that calls the function's `__self__`.
+
+    Unlike a ctypes callback, it passes exceptions on.
+    """
     call = ctypes.cast(ctypes.pythonapi.PyObject_Call, ctypes.c_void_p).value
-    return _Definition(name.encode(), call, _METH_VARARGS_KEYWORDS, None)
+    return _MethodDefinition(name.encode(), call, _METH_VARARGS_KEYWORDS, None)
 
 
-def _body(function: object) -> ctypes.Array[_Body]:
-    return (_Body * 1).from_address(id(function) + object.__basicsize__)
+def _function_object(function: object) -> ctypes.Array[_FunctionObject]:
+    return (_FunctionObject * 1).from_address(id(function) + object.__basicsize__)
 
 
 def _swap(first: object, second: object) -> None:
-    """An exchange keeps all reference counts right."""
-    ones, others = _body(first), _body(second)
-    one, other = _Body.from_buffer_copy(ones), _Body.from_buffer_copy(others)
-    one.weakrefs, other.weakrefs = others[0].weakrefs, ones[0].weakrefs
+    """Exchange the contents of two builtin functions. An exchange keeps all reference counts right."""
+    ones = _function_object(first)
+    others = _function_object(second)
+    one = _FunctionObject.from_buffer_copy(ones)
+    other = _FunctionObject.from_buffer_copy(others)
+    one.weakrefs = others[0].weakrefs
+    other.weakrefs = ones[0].weakrefs
     _run_alone(functools.partial(ones.__setitem__, 0, other), functools.partial(others.__setitem__, 0, one))
 
 

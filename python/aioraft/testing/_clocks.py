@@ -66,10 +66,10 @@ class Clocks:
     def installed(self, *machines: object) -> Generator[None, None, None]:
         """Let the code of `machines` read the clock in `current`, or this machine's if that is None."""
         substitutes = {id(real): self._substitute(name, real) for name, real in REAL_FUNCTIONS.items()}
-        places = [(time.__dict__, name, real) for name, real in REAL_FUNCTIONS.items()]
-        places += [(names, *it) for names in _globals(machines) for it in names.items() if id(it[1]) in substitutes]
+        bindings = [(time.__dict__, name, real) for name, real in REAL_FUNCTIONS.items()]
+        bindings += [(names, *it) for names in _globals(machines) for it in names.items() if id(it[1]) in substitutes]
         with self._replacing(datetime.datetime) as stack:
-            for names, name, real in places:
+            for names, name, real in bindings:
                 stack.callback(names.update, {name: names[name]})
                 names[name] = substitutes[id(real)]
             yield
@@ -166,7 +166,7 @@ class Clocks:
 
 
 def held_datetime_methods() -> list[BuiltinFunctionType]:
-    """Search all objects for a `datetime.now` or `utcnow` that someone keeps. Each look-up has made a new object."""
+    """Search all objects for stored references to `datetime.now` or `utcnow`. Each look-up has made a new object."""
     kind = unfrozen(datetime, "datetime")
     found = gc.get_referrers(kind, *kind.__subclasses__())
     return [it for it in found if type(it) is BuiltinFunctionType and it.__name__ in ("now", "utcnow")]

@@ -1,4 +1,4 @@
-"""`Cluster`: several real nodes in one process."""
+"""`Cluster`: runs several real nodes in one process, and injects network faults and crashes, for tests."""
 
 from __future__ import annotations
 
@@ -230,7 +230,7 @@ class Cluster(Generic[R]):
         if not self._loop.is_closed() and not self._loop.is_running() and asyncio._get_running_loop() is None:
             self._loop.run_until_complete(self.aclose())
             return
-        # Without its loop a node cannot be closed normally. It ends within a moment, as if its process were killed.
+        # Without its loop a node cannot be closed normally. It ends very soon, as if its process were killed.
         for number in self._nodes:
             self._faults.crash(number)
         for port in self._ports:
@@ -273,6 +273,7 @@ class Cluster(Generic[R]):
         await self._time.advance(seconds, timeout)
 
     def _are_in_touch(self, one: int, other: int) -> bool:
+        """Whether messages pass between two nodes in both directions, and neither node's application is paused."""
         return self._cuts.isdisjoint([(one, other), (other, one)]) and {one, other}.isdisjoint(self._paused)
 
     # Fault injection

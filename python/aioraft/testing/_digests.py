@@ -19,6 +19,7 @@ _CATCH_UP_S: Final = 1.0
 
 
 def replicas_by_log(nodes: Iterable[Node[Any]]) -> dict[str, list[Replica]]:
+    """Return the replicas on these nodes, by the name of their log: the main log, and each group that runs."""
     logs: dict[str, list[Replica]] = {}
     for node in nodes:
         logs.setdefault("the cluster's log", []).append(node._copy("a comparison"))
@@ -28,17 +29,20 @@ def replicas_by_log(nodes: Iterable[Node[Any]]) -> dict[str, list[Replica]]:
     return logs
 
 
-async def wait_for_followers(nodes: Sequence[Node[Any]], are_in_touch: Callable[[int, int], bool]) -> None:
-    """A test often ends with a proposal, and only replicas that have applied the same entries can be compared."""
+async def wait_for_followers(nodes: Sequence[Node[Any]], are_connected: Callable[[int, int], bool]) -> None:
+    """Briefly wait for lagging replicas, so that they can be compared.
+
+    A test often ends with a proposal, and only replicas that have applied the same entries can be compared.
+    """
     with contextlib.suppress(TimeoutError, RaftError):
         async with asyncio.timeout(_CATCH_UP_S):
             for replicas in replicas_by_log(nodes).values():
                 if any(_has(replica, "state_digest") or _has(replica, "comparable_state") for replica in replicas):
-                    await _catch_up(replicas, are_in_touch)
+                    await _catch_up(replicas, are_connected)
 
 
 def warn_of_divergence(nodes: Sequence[Node[Any]]) -> None:
-    """Raises the warning if a filter makes it an error."""
+    """Warn if replicas at the same index have different digests. Raises the warning if a filter makes it an error."""
     for log, all_replicas in replicas_by_log(nodes).items():
         replicas = [replica for replica in all_replicas if _has(replica, "state_digest")]
         if len(replicas) < 2:
@@ -57,11 +61,11 @@ def _has(replica: Replica, method: str) -> bool:
     return replica.applier.own is not None and _overrides(replica.applier.own, method)
 
 
-async def _catch_up(replicas: Sequence[Replica], are_in_touch: Callable[[int, int], bool]) -> None:
+async def _catch_up(replicas: Sequence[Replica], are_connected: Callable[[int, int], bool]) -> None:
     while True:
         ahead = max(replicas, key=lambda replica: replica.started_driver().applied)
-        reached = [replica.started_driver() for replica in replicas if are_in_touch(ahead.node.id, replica.node.id)]
-        behind = [driver for driver in reached if driver.applied < ahead.started_driver().applied]
+        reachable = [replica.started_driver() for replica in replicas if are_connected(ahead.node.id, replica.node.id)]
+        behind = [driver for driver in reachable if driver.applied < ahead.started_driver().applied]
         if not behind:
             return
         await behind[0].wait_applied(behind[0].applied)

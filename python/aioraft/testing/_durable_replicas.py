@@ -1,4 +1,6 @@
-"""The replicas of a state machine that has a folder. They restart from that, after a kill or a power failure."""
+"""Restarts the simulated replicas of a state machine with `folder=True` from their files, after a kill or a power
+failure, and checks the state that they find.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ from .._binding._state_machine import StateMachine, has_make_durable, read_durab
 from .._core import Entry
 from ._folders import SimulatedFolder
 from ._replicas import (
-    FOUNDING_POSITION,
+    BOOTSTRAP_POSITION,
     AgreementChecker,
     Disagreement,
     SimulatedReplica,
@@ -33,24 +35,25 @@ _DURABILITY_CHECK: Final = "make_durable makes the state durable"
 
 
 class Disk:
-    """That of one node."""
+    """The simulated disk of one node."""
 
     def __init__(self, folder: SimulatedFolder) -> None:
         self.folder = folder
         self.machine: StateMachine[Any] | None = None
-        """The one that has the folder open."""
+        """The state machine that has the folder open."""
         self.compacted_count = 0
-        """So many entries were applied at the last `make_durable`. A real node would not have them any more."""
+        """How many entries were applied at the last `make_durable`. A real node would not have them any more."""
         self.promised: tuple[int, int] | None = None
-        """What `durable_applied` has returned then."""
+        """What `durable_applied` returned after the last `make_durable`."""
 
 
 class Disks(contextlib.ExitStack):
     """The folders in one simulated cluster. Its end closes all state machines, and deletes their files."""
 
-    def __init__(self, factory: Callable[[], StateMachine[Any]], judge: AgreementChecker) -> None:
+    def __init__(self, factory: Callable[[], StateMachine[Any]], checker: AgreementChecker) -> None:
         super().__init__()
-        self._factory, self._judge = factory, judge
+        self._factory = factory
+        self._checker = checker
         self._root = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(prefix="aioraft-")))
         self._disks: dict[int, Disk] = {}
         self._reference: Replayer | None = None
@@ -68,9 +71,10 @@ class Disks(contextlib.ExitStack):
         if node not in self._disks:
             self._disks[node] = Disk(SimulatedFolder(self._new_folder(), self._root))
         disk = self._disks[node]
-        former, disk.machine = disk.machine, None
-        if former is not None:
-            disk.folder.crash(former.close_folder, loses_power=loses_power)
+        previous = disk.machine
+        disk.machine = None
+        if previous is not None:
+            disk.folder.crash(previous.close_folder, loses_power=loses_power)
         machine.open_folder(disk.folder.path)
         disk.machine = machine
         stored = read_durable_applied(machine)
@@ -85,7 +89,7 @@ class Disks(contextlib.ExitStack):
         if stored is None and not disk.compacted_count:
             upgrade_to_known_version(machine)
         stored_count = self._count_through(stored, event)
-        if former is not None and (difference := self._difference(machine, stored_count)):
+        if previous is not None and (difference := self._difference(machine, stored_count)):
             raise Disagreement(
                 _POSITION_CHECK,
                 self._entry_before(stored_count),
@@ -106,16 +110,19 @@ class Disks(contextlib.ExitStack):
         return disk, stored_count
 
     def compare_at_end(self, replicas: Iterable[SimulatedReplica[Any]]) -> None:
-        """A large state was compared only after some entries."""
+        """Compare each replica's final state with a replay of the log.
+
+        A large state was compared only after some entries.
+        """
         for replica in sorted(replicas, key=lambda replica: replica.position):
             if not replica.is_mid_batch and (difference := self._difference(replica.machine, replica.position)):
                 details = f"At the end, the state of {replica.where} is\n{difference}"
                 raise Disagreement("replicas agree on the state", self._entry_before(replica.position), details)
 
     def _count_through(self, position: tuple[int, int] | None, event: str) -> int:
-        if position in (None, FOUNDING_POSITION):
+        if position in (None, BOOTSTRAP_POSITION):
             return 0
-        for count, record in enumerate(self._judge.log, start=1):
+        for count, record in enumerate(self._checker.log, start=1):
             if (record.entry.index, record.entry.term) == position:
                 return count
         details = f"{event}, which is not an entry that it applied: store entry.index and entry.term as they are."
@@ -127,16 +134,17 @@ class Disks(contextlib.ExitStack):
             return None
         if self._reference is None or self._reference.position > count:
             reference = upgrade_to_known_version(self.make_machine())
-            self._reference = Replayer(reference, self._judge.log, "a replica that replayed the log")
+            self._reference = Replayer(reference, self._checker.log, "a replica that replayed the log")
         self._reference.advance_to(count)
         entry = self._entry_before(count)
-        found, expected = state_bytes(machine, entry), state_bytes(self._reference.machine, entry)
+        found = state_bytes(machine, entry)
+        expected = state_bytes(self._reference.machine, entry)
         if found == expected:
             return None
         return f"  {format_difference(found, expected)}, and not\n  {format_difference(expected, found)}."
 
     def _entry_before(self, count: int) -> Entry | None:
-        return self._judge.log[count - 1].entry if count else None
+        return self._checker.log[count - 1].entry if count else None
 
     def _new_folder(self) -> pathlib.Path:
         return pathlib.Path(tempfile.mkdtemp(dir=self._root))
@@ -148,7 +156,10 @@ class Disks(contextlib.ExitStack):
 
 
 class DurableReplica(SimulatedReplica[R]):
-    """The simulated node delivers its whole log after each start. This skips the entries that the state has."""
+    """A replica that restarts from its files.
+
+    The simulated node delivers its whole log after each start, so this skips the entries that the state already has.
+    """
 
     def continue_on(self, disk: Disk, count: int, rng: random.Random) -> None:
         """Call this before the first entry, with the results of `Disks.restart`."""

@@ -18,13 +18,13 @@ class SimulatedFolder:
     def __init__(self, path: pathlib.Path, scratch: pathlib.Path) -> None:
         """`path` is empty. `scratch` is a folder on the same volume, for the copies."""
         self.path = path
-        self._copies = pathlib.Path(tempfile.mkdtemp(dir=scratch))
-        self._durable = self._copies / "durable"
+        self._saved_files = pathlib.Path(tempfile.mkdtemp(dir=scratch))
+        self._durable = self._saved_files / "durable"
         self._durable.mkdir()
-        self._sees_syncs = shows_unsynced(self._copies)
+        self._sees_syncs = shows_unsynced(self._saved_files)
 
     def note_durable(self) -> None:
-        """`make_durable` has returned. That does not count if it has left all changed files unsynced.
+        """Record that `make_durable` has returned, unless it has left all changed files unsynced.
 
         One synced file is enough, because a database also has files that need no sync.
         """
@@ -43,7 +43,7 @@ class SimulatedFolder:
             _replace(self.path, self._durable)
             return
         synced = [path for path in _files(self.path) if self._sees_syncs and not is_unsynced(path)]
-        left = _replace(self._copies / "killed", self.path)
+        left = _replace(self._saved_files / "killed", self.path)
         close()
         _replace(self.path, left)
         for path in synced:  # so that `note_durable` does not take these copies for writes without a sync

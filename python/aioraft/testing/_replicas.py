@@ -32,7 +32,7 @@ ENTRIES_PER_TIME_ENTRY: Final = 16
 deadline of a replicated object has passed."""
 
 
-FOUNDING_POSITION: Final = 1, 1
+BOOTSTRAP_POSITION: Final = 1, 1
 """The index and term that the upgrades get. No entry of the simulated log has them."""
 
 
@@ -51,7 +51,7 @@ def as_command(command: bytes, rng: random.Random, objects: Objects) -> bytes:
 
 
 def own_machine(machine: StateMachine[Any]) -> StateMachine[Any]:
-    """Return the application's state machine, also if it runs beside objects."""
+    """Return the application's state machine, even if it runs beside objects."""
     return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
 
 
@@ -59,7 +59,7 @@ def upgrade_to_known_version(machine: StateMachine[R]) -> StateMachine[R]:
     """Do what a new cluster does before its first command, and return `machine`."""
     for version in range(2, machine._aioraft_version + 1):
         call_upgrade(
-            own_machine(machine), Entry(*FOUNDING_POSITION, encode_upgrade(version), kind=UPGRADE, version=version)
+            own_machine(machine), Entry(*BOOTSTRAP_POSITION, encode_upgrade(version), kind=UPGRADE, version=version)
         )
     return machine
 
@@ -172,7 +172,7 @@ class SimulatedReplica(StateMachine[R]):
 
     def __init__(
         self,
-        judge: AgreementChecker,
+        checker: AgreementChecker,
         clocks: Clocks,
         machine: StateMachine[R],
         rng: random.Random,
@@ -188,7 +188,7 @@ class SimulatedReplica(StateMachine[R]):
         self.position = 0
         self.is_batch = has_batch(machine)
         self.can_be_compared = can_be_compared(machine)
-        self._judge = judge
+        self._checker = checker
         self._clocks = clocks
         self._clock = clock
         self._apply = machine.apply
@@ -241,7 +241,7 @@ class SimulatedReplica(StateMachine[R]):
             return None
         with self._clocks.at(self._clock):
             scheduled = as_scheduled(own_machine(self.machine).scheduled_command())
-        now = self._judge.log[self.position - 1].entry.timestamp
+        now = self._checker.log[self.position - 1].entry.timestamp
         return scheduled.command if scheduled is not None and scheduled.at <= now else None
 
     def _reorder_sets(self) -> None:
@@ -257,11 +257,11 @@ class SimulatedReplica(StateMachine[R]):
         """Called by `World` with the outcome of the next entry, as a node interprets it."""
         if isinstance(error, LostChange):
             raise Disagreement("no change is lost", self._pending[0], f"{error}.", error)
-        self._judge.check_outcome(self, self._pending.popleft(), format_result(value, error))
+        self._checker.check_outcome(self, self._pending.popleft(), format_result(value, error))
 
     def refuse(self, message: str, error: BaseException | None) -> None:
         """Called by `World` when the node stops instead of applying the next entry."""
-        self._judge.record_stop(self, self._pending[0], message, error)
+        self._checker.record_stop(self, self._pending[0], message, error)
 
     def state(self, entry: Entry) -> bytes:
         self._clocks.current = self._clock

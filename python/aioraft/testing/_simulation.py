@@ -1,4 +1,7 @@
-"""`Simulation`: a state machine in a simulated cluster, where a seed decides everything."""
+"""`Simulation`: a state machine in a simulated cluster, where a seed decides everything.
+
+In this module, `World` is the Rust simulator of `_core`, not `aioraft.testing.World`.
+"""
 
 from __future__ import annotations
 
@@ -248,7 +251,7 @@ class Simulation(Generic[R]):
                 log_digest.update("\n".join(log.lines).encode(errors="replace"))
                 if self._logs is not None:
                     self._logs.append(log)
-                for name, count in {**figures, "entries": len(log.entries), "stops": program.judge.stops}.items():
+                for name, count in {**figures, "entries": len(log.entries), "stops": program.checker.stops}.items():
                     if name in total:
                         total[name] += count
                 for kind, count in figures["faults"].items():
@@ -286,22 +289,22 @@ class Simulation(Generic[R]):
         except RaftError:
             # `World`, the simulator, raises this if a node is down at the end. If an exception in `apply` has stopped a
             # node, report that exception instead.
-            if program.judge.last_stop is None:
+            if program.checker.last_stop is None:
                 raise
-            raise self._error(program.judge.last_stop, program.seed) from program.judge.last_stop.cause
+            raise self._error(program.checker.last_stop, program.seed) from program.checker.last_stop.cause
         return figures
 
     def _error(self, disagreement: Disagreement, seed: int, *, is_over: bool = False) -> SimulationError:
         again = self._repeat_template.replace("SEED", str(seed))
         # Snapshots are checked after the cluster has ended, so its transcript does not explain the failure.
-        tell = list if is_over else functools.partial(self._transcript, disagreement, seed)
+        make_transcript = list if is_over else functools.partial(self._transcript, disagreement, seed)
         return SimulationError(
             disagreement.check,
             seed=seed,
             entry=disagreement.entry,
             details=disagreement.details,
             again=again,
-            tell=tell,
+            tell=make_transcript,
         )
 
     def _transcript(self, disagreement: Disagreement, seed: int) -> list[str]:
@@ -323,7 +326,7 @@ class _Program(Generic[R]):
 
     def __init__(self, seed: int, factory: Callable[[], StateMachine[R]], command: Command) -> None:
         self.seed = seed
-        self.judge = AgreementChecker()
+        self.checker = AgreementChecker()
         self.snapshots = 0
         self.has_snapshot = False
         self._objects: Objects | None = None
@@ -345,7 +348,7 @@ class _Program(Generic[R]):
         self._objects = machine if isinstance(machine, Objects) else None
         with contextlib.ExitStack() as stack:
             if has_folder(machine):
-                self._disks = stack.enter_context(Disks(self._factory, self.judge))
+                self._disks = stack.enter_context(Disks(self._factory, self.checker))
             elif is_durable(machine):
                 warn_of_usage(
                     f"{type(machine).__name__} has durable_applied() and no folder=True, so the simulation cannot "
@@ -389,7 +392,7 @@ class _Program(Generic[R]):
         self.has_snapshot = has_snapshot(machine)
         rng = random.Random(self._rng.getrandbits(64))
         kind = SimulatedReplica[R] if self._disks is None else DurableReplica[R]
-        replica = kind(self.judge, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
+        replica = kind(self.checker, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
         with self._clocks.at(clock):
             if self._disks is not None and isinstance(replica, DurableReplica):
                 replica.continue_on(*self._disks.restart(node, machine, loses_power=rng.random() < 0.5), rng)
@@ -405,7 +408,7 @@ class _Program(Generic[R]):
         )
 
     def cluster_log(self) -> ClusterLog:
-        log = self.judge.log
+        log = self.checker.log
         return ClusterLog(self.seed, [record.entry for record in log], list(map(_format_record, log)))
 
     def check_snapshots(self) -> None:
@@ -413,7 +416,7 @@ class _Program(Generic[R]):
             if self._disks is not None:
                 self._disks.compare_at_end(self._replicas.values())
             factory = self._factory if self._disks is None else self._disks.make_machine
-            self.snapshots = check_snapshots(factory, self.judge.log, self._rng)
+            self.snapshots = check_snapshots(factory, self.checker.log, self._rng)
 
 
 def _format_entry(entry: Entry) -> str:

@@ -19,6 +19,7 @@ GivenGroups: TypeAlias = Mapping[str, Callable[[], object] | tuple[Callable[[], 
 def state_factory(
     factory: Callable[[], StateMachine[R]] | None, objects: GivenObjects | None, *, has_node: bool = True
 ) -> Callable[[], StateMachine[R]]:
+    """Return a function that makes a new state machine from the test's `factory`, its `objects`, or both."""
     if factory is not None:
         check_factory(factory)
         if objects is None:

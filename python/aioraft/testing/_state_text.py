@@ -1,4 +1,4 @@
-"""Texts for results and states, by which replicas are compared, and errors show a difference."""
+"""Formats results and states as text, so that replicas can be compared, and errors can show a difference."""
 
 from __future__ import annotations
 

@@ -67,40 +67,40 @@ def _running(given: Any) -> tuple[Node[Any], asyncio.AbstractEventLoop]:
 
 
 async def _advance_there(node: Node[Any], seconds: Duration, timeout: Duration) -> None:
-    """The loop of a worker must run meanwhile too: it has the timers and consumers."""
+    """Advance time on the node's own loop. A worker's loop must run meanwhile too: it has the timers and consumers."""
     await node._on_own_loop(lambda: _advance(node, seconds, timeout))
 
 
 async def _advance(node: Node[Any], seconds: Duration, timeout: Duration) -> None:
-    home = node._loops
+    loops = node._loops
     if node._faults is None:  # it does not belong to a `Cluster`, so other members may be those of a real one
         if len(node.members()) == 1:
             await node.ready(timeout=timeout)  # its log may add some
         if len(node.members()) > 1:
             raise ConfigError(f"node {node.id} has other members: use aioraft.testing.Cluster, and its advance()")
-    if home.test_time is None:
-        home.test_time = ClusterTime(lambda: [node] if node._loops is home else [], lambda _, __: True)
-    await home.test_time.advance(seconds, timeout)
+    if loops.test_time is None:
+        loops.test_time = ClusterTime(lambda: [node] if node._loops is loops else [], lambda _, __: True)
+    await loops.test_time.advance(seconds, timeout)
 
 
 class ClusterTime:
     """The time of one cluster, whose nodes all run on one event loop."""
 
-    def __init__(self, nodes: Callable[[], Iterable[Node[Any]]], are_in_touch: Callable[[int, int], bool]) -> None:
+    def __init__(self, nodes: Callable[[], Iterable[Node[Any]]], are_connected: Callable[[int, int], bool]) -> None:
         self._nodes = nodes
-        self._are_in_touch = are_in_touch
+        self._are_connected = are_connected
         self._one_at_a_time = asyncio.Lock()
         self.skipped_ns = 0
         self.dead_sessions: dict[int, list[int]] = {}
-        """The sessions that crashed nodes had in groups of which they had no copy, by the ids of the groups."""
+        """The sessions that crashed nodes had in groups of which they had no replica, by the ids of the groups."""
 
-    def covers(self, home: Loops) -> bool:
-        """Whether `home` is a node or a client of this cluster. May be called from any thread."""
+    def covers(self, loops: Loops) -> bool:
+        """Whether `loops` belongs to a node or a client of this cluster. May be called from any thread."""
         nodes = list(self._nodes())
         if all(node._closing for node in nodes):  # a later test may have the same ports
             return False
         own = {_endpoint(address) for node in nodes for address in (node._address or "", f"unix:{node._client_socket}")}
-        return home.test_time is self or not own.isdisjoint(map(_endpoint, home.addresses))
+        return loops.test_time is self or not own.isdisjoint(map(_endpoint, loops.addresses))
 
     async def advance(self, seconds: Duration, timeout: Duration) -> None:
         seconds = check_seconds("seconds", seconds, least=0, most=1e9)
@@ -121,17 +121,17 @@ class ClusterTime:
 
     async def _advance(self, seconds: float) -> None:
         await self._catch_up(0)
-        followers = TimeListeners(self.covers, self._is_absent)
-        await followers.settle()  # a task that the test has just created begins at the former time
+        listeners = TimeListeners(self.covers, self._is_absent)
+        await listeners.settle()  # a task that the test has just created begins at the old time
         try:
-            await followers.lengthen_leases(seconds)
+            await listeners.lengthen_leases(seconds)
             await asyncio.gather(*(self._skip(group, seconds) for group in self._logs()))
             self.skipped_ns += round(seconds * 1e9)
         finally:
-            followers.restore_leases()
-        await followers.renew_leases()
-        await followers.wake()
-        await followers.settle()
+            listeners.restore_leases()
+        await listeners.renew_leases()
+        await listeners.wake()
+        await listeners.settle()
 
     def _live_nodes(self) -> list[Node[Any]]:
         return [node for node in self._nodes() if node._running is not None and node._running.stopped is None]
@@ -145,43 +145,50 @@ class ClusterTime:
                     found.add(group)
         return sorted(found)
 
-    def _copies(self, group: int) -> list[Replica]:
-        copies = (node._groups.copy_of(group) if group else node._copy("advance") for node in self._live_nodes())
+    def _replicas(self, group: int) -> list[Replica]:
+        replicas = (node._groups.copy_of(group) if group else node._copy("advance") for node in self._live_nodes())
         return [
-            copy
-            for copy in copies
-            if copy is not None and copy.budget is not None and copy.context.driver.stopped is None
+            replica
+            for replica in replicas
+            if replica is not None and replica.budget is not None and replica.context.driver.stopped is None
         ]
 
     def _leader(self, group: int) -> Replica | None:
-        """Return the leader of a log, if it is in touch with a majority."""
-        copies = self._copies(group)
-        for copy in sorted(copies, key=lambda copy: -copy.context.driver.leadership[1]):
-            if copy.context.driver.leadership[2] == copy.context.id:
-                voters = {number for number, member in copy.context.members().items() if member.votes}
-                if 2 * sum(
-                    it.context.id in voters and self._are_in_touch(copy.context.id, it.context.id) for it in copies
-                ) > len(voters):
-                    return copy
+        """Return the leader of a log, if it is connected to a majority."""
+        replicas = self._replicas(group)
+        for replica in sorted(replicas, key=lambda replica: -replica.context.driver.leadership[1]):
+            if replica.context.driver.leadership[2] == replica.context.id:
+                voters = {number for number, member in replica.context.members().items() if member.votes}
+                connected_voters = sum(
+                    other.context.id in voters and self._are_connected(replica.context.id, other.context.id)
+                    for other in replicas
+                )
+                if 2 * connected_voters > len(voters):
+                    return replica
         return None
 
-    def _is_absent(self, home: Loops, group: int) -> bool:
-        if home.test_time is not self:
+    def _is_absent(self, loops: Loops, group: int) -> bool:
+        """Whether the node of `loops` has stopped, or is not connected to this log's leader. False for a client."""
+        if loops.test_time is not self:
             return False  # a client
-        node = next((node for node in self._live_nodes() if node._loops is home), None)
+        node = next((node for node in self._live_nodes() if node._loops is loops), None)
         leader = self._leader(group)
-        return node is None or (leader is not None and not self._are_in_touch(leader.context.id, node.id))
+        return node is None or (leader is not None and not self._are_connected(leader.context.id, node.id))
 
     async def _catch_up(self, group: int) -> Replica:
-        """Wait until a log has a leader, and the copies in touch with it have applied all entries; return it."""
+        """Wait until a log has a leader, and the replicas connected to it have applied all entries; return it."""
         while (leader := self._leader(group)) is None:
-            # A resting group elects a leader only when it has a call.
+            # A hibernating group elects a leader only when it has a call.
             await asyncio.gather(
-                *(it.context.driver.read_barrier(0.02) for it in self._copies(group)), return_exceptions=True
+                *(it.context.driver.read_barrier(0.02) for it in self._replicas(group)), return_exceptions=True
             )
             await asyncio.sleep(POLL_S)
-        reached = [copy for copy in self._copies(group) if self._are_in_touch(leader.context.id, copy.context.id)]
-        await asyncio.gather(*(copy.context.driver.read_barrier(None) for copy in reached), return_exceptions=True)
+        reachable = [
+            replica for replica in self._replicas(group) if self._are_connected(leader.context.id, replica.context.id)
+        ]
+        await asyncio.gather(
+            *(replica.context.driver.read_barrier(None) for replica in reachable), return_exceptions=True
+        )
         return leader
 
     async def _skip(self, group: int, seconds: float) -> None:
@@ -204,12 +211,12 @@ class ClusterTime:
 
     async def _propose_skip(self, leader: Replica, group: int, seconds: float) -> None:
         live: list[int] = []
-        for copy in self._copies(group):
-            if self._are_in_touch(leader.context.id, copy.context.id):
-                live.append(copy.context.id)
-            elif copy.held is not None:  # rule L1: it must give up its locks before others get them
-                copy.held._leases.renewed_at -= seconds
-                copy.held._check()
+        for replica in self._replicas(group):
+            if self._are_connected(leader.context.id, replica.context.id):
+                live.append(replica.context.id)
+            elif replica.held is not None:  # rule L1: it must give up its locks before others get them
+                replica.held._leases.renewed_at -= seconds
+                replica.held._check()
         await _core.Claims(leader.context.driver).skip_time(
             round(seconds * 1e9), live, self.dead_sessions.get(group, [])
         )

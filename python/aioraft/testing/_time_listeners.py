@@ -1,4 +1,7 @@
-"""`TimeListeners`: the timers and consumers of a cluster under test, which must act when its time has moved."""
+"""`TimeListeners`: lets the timers and queue consumers of a cluster under test act when its time is advanced.
+
+A *listener* is such a `Timer` or `Consumer`. Each registers itself in `_skipped_time`.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _HANDLER_S: Final = 1.0
 
 class _Activity(NamedTuple):
     is_calling: bool = False
-    """Whether it waits for the cluster, or is about to."""
+    """Whether the listener waits for the cluster, or is about to."""
     is_handling: bool = False
     progress: int = 0
     """Changes with each tick or job."""
@@ -39,13 +42,14 @@ class TimeListeners:
     def _all(self, *, with_absent: bool = False) -> list[tuple[Timer | Consumer, asyncio.AbstractEventLoop]]:
         found: list[tuple[Timer | Consumer, asyncio.AbstractEventLoop]] = []
         for reference in followers.keyrefs():
-            if isinstance(follower := reference(), Timer | Consumer):
-                owner = follower._claims if isinstance(follower, Timer) else follower
-                log, loop = owner.log, owner.loop
+            if isinstance(listener := reference(), Timer | Consumer):
+                owner = listener._claims if isinstance(listener, Timer) else listener
+                log = owner.log
+                loop = owner.loop
                 if not isinstance(log, LogId) or log.home.is_closing or not loop.is_running():
                     continue
                 if self._covers(log.home) and (with_absent or not self._is_absent(*log)):
-                    found.append((follower, loop))
+                    found.append((listener, loop))
         return found
 
     async def lengthen_leases(self, seconds: float) -> None:
@@ -64,9 +68,9 @@ class TimeListeners:
             await on_loop(consumer.loop, _renew(consumer))
 
     async def wake(self) -> None:
-        for follower, loop in self._all(with_absent=True):
-            if isinstance(follower, Timer):
-                await on_loop(loop, _wake(follower))
+        for listener, loop in self._all(with_absent=True):
+            if isinstance(listener, Timer):
+                await on_loop(loop, _wake(listener))
 
     async def settle(self) -> None:
         """Wait until all ticks and jobs that are due have run."""
@@ -99,9 +103,9 @@ async def _wake(timer: Timer) -> None:
         timer._sleep.reschedule(0)
 
 
-async def _activity(follower: Timer | Consumer, timers: list[Timer]) -> _Activity:
+async def _activity(listener: Timer | Consumer, timers: list[Timer]) -> _Activity:
     try:
-        return await (_of_timer(follower, timers) if isinstance(follower, Timer) else _of_consumer(follower))
+        return await (_of_timer(listener, timers) if isinstance(listener, Timer) else _of_consumer(listener))
     except RaftError:  # its group has ended
         return _Activity()
 

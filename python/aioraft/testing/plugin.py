@@ -328,7 +328,7 @@ def raft_world(request: pytest.FixtureRequest, raft_seed: int) -> RaftWorld:
 
 # The second run of a simulation test, in a process with other string hashes
 #
-# Python seeds `hash` of strings anew in each process, but all replicas of a simulation share one process. So results
+# Python seeds `hash` of strings per process, but all replicas of a simulation share one process. So results
 # that depend on hashes are equal there, but would differ in a real cluster. The whole test runs again, because its
 # state machine may be defined inside it.
 

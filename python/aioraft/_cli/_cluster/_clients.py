@@ -16,7 +16,7 @@ from .._connect import add_node_arguments, call_cluster
 from .._output import columns, printable, write_result
 from ._locks import HOLDERS_MAX, HeldIn, fetch_group_holders
 from ._members import status_and_members
-from ._peer_status import ask_others
+from ._peer_status import query_peers
 
 _FAILURE = "did not report its clients"
 
@@ -27,9 +27,9 @@ class ListedClient(TypedDict):
     id: int
     """The id of its session; 0 in a group in which it has none, because it only reads or is idle."""
     group: str | None
-    """The group of this session, as "kind/name"; None for the cluster's own log. Each group has its own ids."""
+    """The group of this session, as "kind/name"; None for the main log. Each group has its own ids."""
     note: str
-    """The note of its locks: by default its machine and its process."""
+    """The `note` of its locks: by default its machine and its process."""
     holds: list[str]
     """The kind and name of each lock, election or timer."""
     node: int | None
@@ -49,7 +49,7 @@ class _NodeClients(NamedTuple):
     """The clients that one node knows."""
 
     sessions: list[tuple[str | None, tuple[int, int, tuple[str, int, int] | None]]]
-    """Each with its group."""
+    """The clients' sessions, each with its group."""
     is_truncated: bool
     error: str | None = None
     """Why the node did not answer, or did not answer for its groups."""
@@ -60,7 +60,7 @@ def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
         status, members = status_and_members(client, timeout)
         rows, is_truncated = client.locks(HOLDERS_MAX, "", timeout)
         query = functools.partial(_clients_of, has_groups=bool(status["groups"] and status["groups"]["known"]))
-        answers = {status["id"]: query(client, timeout)} | ask_others(
+        answers = {status["id"]: query(client, timeout)} | query_peers(
             arguments, members, status["id"], query, _FAILURE
         )[0]
         return answers, [(None, holder_from_driver(row)) for row in rows], is_truncated

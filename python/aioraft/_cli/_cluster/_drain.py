@@ -46,7 +46,10 @@ def _wait(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def _warn_of_last_history(arguments: argparse.Namespace) -> None:
-    """A machine that replaces this one gets a snapshot, and none of the entries before it."""
+    """Warn if no other member's retained log goes back as far as this node's.
+
+    A node that replaces this one gets a snapshot, and none of the entries before it.
+    """
     with contextlib.suppress(CommandError):  # the drain itself says why the node does not answer
         status = call_cluster(arguments, lambda client, timeout: client.status(timeout), changes=False)
         wanted_ns = time.time_ns() - (status["retention_ns"] or 0)

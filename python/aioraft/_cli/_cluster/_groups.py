@@ -15,7 +15,7 @@ from .._connect import add_node_arguments, call_cluster, parse_group
 from .._output import columns, printable, write_result
 from .._parser import count
 from ._members import Members, NodeStatus, status_and_members
-from ._peer_status import ask_others
+from ._peer_status import query_peers
 
 
 def _groups_arguments(parser: argparse.ArgumentParser) -> None:
@@ -62,9 +62,10 @@ def _show_groups(arguments: argparse.Namespace) -> ExitStatus:
         return query(client, timeout), *status_and_members(client, timeout)
 
     rows, status, members = call_cluster(arguments, query_first_node, changes=False)
-    others, errors = dict[int, list[GroupRow]](), list[str]()
-    if any(copy is None for *_, copy in rows) or ((health := status.get("group_health")) and health["failed"]):
-        others, errors = ask_others(arguments, members, status["id"], query, "did not report its groups")
+    others = dict[int, list[GroupRow]]()
+    errors = list[str]()
+    if any(replica is None for *_, replica in rows) or ((health := status.get("group_health")) and health["failed"]):
+        others, errors = query_peers(arguments, members, status["id"], query, "did not report its groups")
     groups = sorted(_merge_groups(status["id"], rows, others), key=_SORT_KEYS[arguments.sort])
     shown = groups[: arguments.limit]
     none = "there is no such group" if arguments.kind or arguments.name else "there are no groups"
@@ -76,11 +77,12 @@ def _show_groups(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def _merge_groups(asked: int, rows: list[GroupRow], others: dict[int, list[GroupRow]]) -> list[GroupInfo]:
-    """Return the groups of the node `asked`. Each has the figures of a failed copy, or else of the first copy."""
+    """Return the groups of the node `asked`. Each has the figures of a failed replica, or else of the first one."""
     groups_by_id = {row[0]: group_info_from_driver(row, asked) for row in rows}
     for node, its_rows in others.items():
         for row in its_rows:
-            known, other = groups_by_id.get(row[0]), group_info_from_driver(row, node)
+            known = groups_by_id.get(row[0])
+            other = group_info_from_driver(row, node)
             if known is not None and (known.node is None or (other.has_failed and not known.has_failed)):
                 groups_by_id[row[0]] = other
     return list(groups_by_id.values())

@@ -15,7 +15,7 @@ from aioraft._binding._system import signals
 
 @contextlib.contextmanager
 def unbuffered_keys() -> Generator[None]:
-    """Let the program read each key at once. Restore the terminal at the end, also when a signal ends the process."""
+    """Let the program read each key at once. Restore the terminal at the end, even if a signal ends the process."""
     with contextlib.ExitStack() as stack:
         for it in signals.STOPPING:
             stack.callback(signal.signal, it, signal.signal(it, lambda number, _: sys.exit(128 + number)))

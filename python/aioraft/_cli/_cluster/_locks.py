@@ -15,13 +15,13 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._output import columns, printable, write_result
 from ._members import Members, NodeStatus
-from ._peer_status import ask_others
+from ._peer_status import query_peers
 
 HOLDERS_MAX = 5000
 """How many holders to ask a node for. This is more than one answer can hold, so the node sends as many as fit."""
 
 HeldIn: TypeAlias = tuple[str | None, LockHolder]
-"""A group as "kind/name", or None for the cluster's own log, and the holder of a lock in it."""
+"""A group as "kind/name", or None for the main log, and the holder of a lock in it."""
 
 _GroupLocks: TypeAlias = tuple[list[tuple[str, int, tuple[str, int, int, int | None, int, str]]], bool, bool]
 
@@ -82,7 +82,8 @@ def fetch_group_holders(arguments: argparse.Namespace, text: str) -> tuple[list[
 
     def query_all(client: _core.AdminClient, timeout: float) -> tuple[dict[int, _GroupLocks], list[str]]:
         status = cast("NodeStatus", client.status(timeout))
-        node, counts = status["id"], status["groups"]
+        node = status["id"]
+        counts = status["groups"]
         if counts is None or not counts["known"]:
             return {}, []
         own: dict[int, _GroupLocks] = {}
@@ -93,7 +94,7 @@ def fetch_group_holders(arguments: argparse.Namespace, text: str) -> tuple[list[
             own_errors.append(f"node {node} {failure}: {error}")
         if own and counts["copies"] >= counts["known"]:
             return own, []
-        others, errors = ask_others(arguments, cast("Members", client.members(timeout)), node, query, failure)
+        others, errors = query_peers(arguments, cast("Members", client.members(timeout)), node, query, failure)
         return own | others, own_errors + errors
 
     answers, errors = call_cluster(arguments, query_all, changes=False)
@@ -101,7 +102,7 @@ def fetch_group_holders(arguments: argparse.Namespace, text: str) -> tuple[list[
     sources: dict[str, tuple[int, int]] = {}
     for node, (rows, _, _) in answers.items():
         for group, source, row in rows:
-            # What a node has heard from another one is older than that node's own answer. One copy speaks for a group.
+            # A report that a node relays is older than the source's own answer. Use one replica for each group.
             if (source == node or source not in answers) and sources.setdefault(group, (node, source)) == (
                 node,
                 source,

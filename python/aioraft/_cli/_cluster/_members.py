@@ -41,9 +41,9 @@ def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     health = status["group_health"]
     is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
     is_full = status["memory"] is not None and MemoryStatus(**status["memory"]).fill >= _FULL
-    copies_differ = status["difference"] is not None and not is_only_doubt(status["difference"])
+    has_diverged = status["difference"] is not None and not is_only_doubt(status["difference"])
     is_stuck = any(node["impairment"] in ("hung disk", "stalled") for node in (status, *status["peers"]))
-    has_problem = is_troubled or is_full or copies_differ or is_stuck
+    has_problem = is_troubled or is_full or has_diverged or is_stuck
     return ExitStatus.PROBLEM_FOUND if has_problem else ExitStatus.OK
 
 
@@ -57,7 +57,7 @@ def fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
     own = next((it["metadata"] for it in membership["members"] if it["id"] == status["id"]), dict[str, str]())
     return {
         **status,
-        # After a rollback, the former release clears only the departure.
+        # After a rollback, the previous release clears only the departure.
         "drain": own.get("aioraft.drain") if "aioraft.departure" in own else None,
         "voters": len(voters),
         "voters_connected": connected,
@@ -94,8 +94,8 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
         yield "drain", [f"this node is transferring its votes{leaves}; `aioraft drain --cancel` cancels the drain"]
     yield "voters", [*filter(None, [_voters_line(status), status["voters_trouble"]])]
     if (difference := status["difference"]) is not None:
-        verdict = "" if is_only_doubt(difference) else "the replicas have diverged: "
-        yield "difference", [verdict + difference]
+        prefix = "" if is_only_doubt(difference) else "the replicas have diverged: "
+        yield "difference", [prefix + difference]
     if status["failed_jobs"]:
         remedy = "`aioraft failed NAME` shows why, and `aioraft failed --retry-all` retries them all"
         yield "jobs", [f"{status['failed_jobs']} failed; `aioraft objects` lists their queues", remedy]
@@ -201,7 +201,9 @@ def _groups_line(counts: CountedGroups, health: HealthOfGroups | None) -> str:
 
 def _leader_suffix(status: StatusAnswer) -> str:
     leader = status["leader"]
-    return "" if leader == status["id"] else "; no leader is known" if leader is None else f"; node {leader} leads"
+    if leader == status["id"]:
+        return ""
+    return "; no leader is known" if leader is None else f"; node {leader} leads"
 
 
 def _peer_rows(status: StatusAnswer) -> Iterator[tuple[object, ...]]:
@@ -293,6 +295,7 @@ class CountedGroups(TypedDict):
 
     known: int
     copies: int
+    """How many of them have a replica on this node."""
     led: int
     leaderless: int
     failed: int
@@ -570,7 +573,7 @@ def _snapshot_arguments(parser: argparse.ArgumentParser) -> None:
 def _take_snapshot(arguments: argparse.Namespace) -> ExitStatus:
     def take(client: _core.AdminClient, timeout: float) -> tuple[int, int, list[tuple[str, AdminError]]]:
         index = client.snapshot(timeout, arguments.group)
-        groups = [] if arguments.group else _groups_with_copy(client, timeout)
+        groups = [] if arguments.group else _groups_with_replica(client, timeout)
         failures = list(filter(None, _snapshot_groups(client, groups, timeout)))
         return index, len(groups) - len(failures), failures
 
@@ -587,10 +590,10 @@ def _take_snapshot(arguments: argparse.Namespace) -> ExitStatus:
     return ExitStatus.OK
 
 
-def _groups_with_copy(client: _core.AdminClient, timeout: float) -> list[tuple[str, str]]:
-    """Return the groups of which the node has a copy (a replica)."""
+def _groups_with_replica(client: _core.AdminClient, timeout: float) -> list[tuple[str, str]]:
+    """Return the groups of which the node has a replica."""
     try:
-        return [(kind, name) for _, kind, name, _, copy in client.groups("", "", timeout) if copy is not None]
+        return [(kind, name) for _, kind, name, _, replica in client.groups("", "", timeout) if replica is not None]
     except AdminError as error:
         if error.kind == "unsupported":  # an earlier version, which has no groups
             return []

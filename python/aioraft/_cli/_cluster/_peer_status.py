@@ -1,4 +1,4 @@
-"""Asks the other members too, for what each node knows only of itself."""
+"""Sends a request to all peers of a node, for information that each node has only about itself."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ._members import Members
 T = TypeVar("T")
 
 
-def ask_others(
+def query_peers(
     arguments: argparse.Namespace,
     members: Members,
     asked: int,
@@ -29,14 +29,14 @@ def ask_others(
     from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
 
     connect = admin_client_factory(arguments)
-    others = [it for it in members["members"] if it["connected"] and it["id"] != asked]
-    with ThreadPoolExecutor(max(1, len(others))) as threads:
-        calls = {it["id"]: threads.submit(call, connect(it["address"]), arguments.timeout) for it in others}
+    peers = [member for member in members["members"] if member["connected"] and member["id"] != asked]
+    with ThreadPoolExecutor(max(1, len(peers))) as threads:
+        calls = {member["id"]: threads.submit(call, connect(member["address"]), arguments.timeout) for member in peers}
     answers: dict[int, T] = {}
     errors: list[str] = []
-    for node, ended in calls.items():
+    for node, future in calls.items():
         try:
-            answers[node] = ended.result()
+            answers[node] = future.result()
         except AdminError as error:
             errors.append(f"node {node} {failure}: {error}")
     return answers, errors

@@ -60,8 +60,8 @@ COMMANDS = (_TOP,)
 # Polling all nodes, and combining their answers
 
 INTERVAL_S: Final = 1.0
-_REFUSED_PAUSE_S: Final = 30.0
-"""The pause after a node has refused commands from this machine. It is long, because the node logs each attempt."""
+_REFUSED_BACKOFF_S: Final = 30.0
+"""The backoff after a node has refused commands from this machine. It is long, because the node logs each attempt."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -133,7 +133,7 @@ class Poller:
         while True:
             node = self._nodes[address] = self._poll(client, self._nodes[address])
             self._updated.set()
-            time.sleep(_REFUSED_PAUSE_S if node.refuses_commands else INTERVAL_S)
+            time.sleep(_REFUSED_BACKOFF_S if node.refuses_commands else INTERVAL_S)
 
     def _poll(self, client: AdminClient, previous: PolledNode) -> PolledNode:
         at = time.monotonic()
@@ -150,7 +150,7 @@ Severity: TypeAlias = Literal["good", "fair", "bad"]
 _SILENT_S: Final = 3.0
 """A node whose last answer is older than this counts as silent, even while a call to it is in progress."""
 _LAG_MAX: Final = 1000
-"""How many entries a node may lack before it is shown as behind: under load, the newest ones are still on their way."""
+"""How many entries a node may lack before it is shown as behind: under load, the newest ones are still in flight."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -190,7 +190,7 @@ class Overview:
     trouble: str | None = None
     """Why nothing can be committed."""
     groups: int = 0
-    """How many groups (further Raft logs on the same nodes) there are besides the cluster's own log."""
+    """How many groups (further Raft logs on the same nodes) there are besides the main log."""
     groups_leaderless: int = 0
     groups_trouble: str | None = None
     """Names the groups that have failed or have no leader."""
@@ -233,11 +233,12 @@ def overview(nodes: Sequence[PolledNode], now: float) -> Overview:
     voters = {number for number, it in members.items() if it["votes"]}
     running = sum(row.is_running for row in rows if row.id in voters)
     status = most_current.answers[-1].status
-    # The most current node may run an older version, which knows only its own copies.
+    # The most current node may run an older version, which knows only its own replicas.
     reports = (node.answers[-1].status["group_health"] for node in sorted(alive.values(), key=_recency, reverse=True))
     health = next(filter(None, reports), None)
     counts = health or status["groups"]
-    own_rate, group_rate = _commits_per_s(most_current.answers), health["commits_per_s"] if health else 0
+    own_rate = _commits_per_s(most_current.answers)
+    group_rate = health["commits_per_s"] if health else 0
     return Overview(
         name=status["cluster"],
         leader=status["leader"],
@@ -293,15 +294,17 @@ def _row(
     if node is None:
         return _silent_member_row(member, nodes, most_current, now)
     status = node.answers[-1].status
-    # The nodes are asked at different moments, so their indexes cannot be compared. Each of the two differences
+    # The nodes are polled at different times, so their indexes cannot be compared. Each of the two differences
     # therefore comes from one answer: the leader's, or this node's.
     lag = max(_missing_entries(status["id"], most_current.status) or 0, status["commit"] - status["python_applied"])
     health: str = "ok"
     severity: Severity = "good"
     if status["leader"] is None:
-        health, severity = "no leader", "bad"
+        health = "no leader"
+        severity = "bad"
     elif lag > _LAG_MAX:
-        health, severity = "behind", "fair"
+        health = "behind"
+        severity = "fair"
     return Row(
         id=status["id"],
         address=status["address"],
@@ -373,7 +376,7 @@ _STYLES: Final[dict[Severity, str]] = {"good": "", "fair": "yellow", "bad": "bol
 _BARS: Final = "▁▂▃▄▅▆▇█"
 _TITLES: Final = ("node", "role", "term", "commit", "applied", "lag", "fsync", "health")
 _LEFT_OUT_FIRST: Final = ("fsync", "commit", "term", "applied", "lag")
-"""Columns that are left out, in this order, if there is no room for all."""
+"""Columns that are left out, in this order, if not all fit."""
 _QUIT_KEYS: Final = ("q", "\x1b", "\x03", "")
 """Keys that end the program. Ctrl-C is read as a key, so that the terminal's mode is restored at the exit. A read
 returns "" when the terminal is closed."""
@@ -466,7 +469,7 @@ def _headline(cluster: Overview) -> str:
 
 
 def _table(rows: Sequence[Row], width: int, left_out: int = 0) -> list[str]:
-    """Return a line with the titles, and one for each row, with as many columns as there is room for."""
+    """Return a line with the titles, and one for each row, with as many columns as fit into `width`."""
     kept = [column for column, title in enumerate(_TITLES) if title not in _LEFT_OUT_FIRST[:left_out]]
     lines = columns([cells[column] for column in kept] for cells in (_TITLES, *map(_cells, rows)))
     if max(map(len, lines)) <= width or left_out == len(_LEFT_OUT_FIRST):

@@ -1,10 +1,21 @@
-"""The commands that read and write objects. The modules in this table only serve them.
+"""The commands that read and write replicated objects.
 
-| module | what |
+| module | job |
 |---|---|
-| `_json_lines`, `_kinds` | values as JSON; the ready-made classes |
+| `_keys` | `aioraft get`, `put`, `delete` and `watch` |
+| `_objects` | `aioraft objects` |
+| `_rows` | `aioraft show` and `failed` |
 | `_retry_all` | `aioraft failed --retry-all` |
-| `_backup_objects`, `_offline` | the objects in a backup; applies its tail without a node |
-| `_logged_commands` | the commands and keys in an entry |
-| `_export_values`, `_import_types` | the types in an exported file |
+| `_clear` | `aioraft clear` |
+| `_registry` | `aioraft switch` and `drop` |
+| `_log` | `aioraft log` |
+| `_logged_commands` | finds the commands and keys in a log entry |
+| `_export` | `aioraft export` |
+| `_backup_objects` | reads the objects in a backup |
+| `_offline` | applies the log entries in a backup without a node |
+| `_export_values` | decodes stored values, and describes their schemas |
+| `_import` | `aioraft import` |
+| `_import_types` | converts exported values to the nodes' current types |
+| `_json_lines` | parses an export file |
+| `_kinds` | describes each ready-made class for export, import and `aioraft serve` |
 """

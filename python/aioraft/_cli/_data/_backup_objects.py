@@ -1,4 +1,7 @@
-"""`BackupObjects`: the ready-made objects in a backup, read without the application's code."""
+"""`BackupObjects`: the ready-made objects in a backup, read without the application's code.
+
+The *tail* of a point-in-time backup is the log entries that follow its base snapshot.
+"""
 
 from __future__ import annotations
 
@@ -38,10 +41,10 @@ class BackupObjects:
         self._changed_fields: dict[str, set[str]] = {}
         """The fields that do not have their initial values, by the names of their objects."""
         self.names: set[str] = set()
-        """Of all objects, wanted or not."""
+        """The names of all objects, wanted or not."""
         self.targets: dict[str, Replicated] = {}
         """The wanted objects that can be exported, as instances of the ready-made classes that they are or extend."""
-        self.own_state: dict[str, set[str]] = {}
+        self.custom_state: dict[str, set[str]] = {}
         """The fields and tables with data that a subclass adds. Only its own code could import them."""
         self.unknown_since: dict[str, int] = {}
         """The objects whose state depends on the application's code, each with the index of the first such entry."""
@@ -83,13 +86,13 @@ class BackupObjects:
                 case ["object", name, _, fields]:
                     self.names.add(name)
                     self._changed_fields[name] = set(fields)
-                    self._note_own_state(name, self._set_fields(name, fields))
+                    self._record_custom_state(name, self._set_fields(name, fields))
                 case ["rows", name, table, keys, values]:
                     self.names.add(name)
                     if name in self.targets and table in self.targets[name]._schema().tables:
                         getattr(self.targets[name], table)._restore(keys, values)
                     elif keys:
-                        self._note_own_state(name, {table})
+                        self._record_custom_state(name, {table})
                 case ["machine", *_]:  # the remaining chunks belong to the application's own state machine
                     break
                 case _:  # of transactions
@@ -107,9 +110,9 @@ class BackupObjects:
             del self.targets[name]
         return fields.keys() - known.keys() - {""}  # the field "" holds the result of `Replicated.save`
 
-    def _note_own_state(self, name: str, parts: set[str]) -> None:
+    def _record_custom_state(self, name: str, parts: set[str]) -> None:
         if parts and name in self.targets and name not in self._registered:
-            self.own_state.setdefault(name, set()).update(parts)
+            self.custom_state.setdefault(name, set()).update(parts)
 
     def records(self, name: str, prefix: str | None) -> Iterator[Record]:
         """Yield the exported lines of one of the `targets`, or only those whose keys begin with `prefix`.

@@ -37,14 +37,15 @@ def _find(arguments: argparse.Namespace, group: str | None, what: str) -> Listed
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
-    name, group = arguments.name, arguments.group and "/".join(arguments.group)
+    name = arguments.name
+    group = arguments.group and "/".join(arguments.group)
     what = repr(name) + ("" if group is None else f" of group {group!r}")
     found = _find(arguments, group, what)
     if (kind := found.get("ready_made", found["kind"])) is None or kind not in KINDS:
         raise CommandError(f"{what} is a {found['kind']}, which only its own commands can empty", ExitStatus.REFUSED)
     size = f"entries: {found['entries']:,}, {format_bytes(found['size_bytes'] or 0)}"
-    question = printable(f"This permanently empties the {kind} {what} ({size}). Type its name to continue: ")
-    if not (arguments.yes or is_confirmed(question, name)):
+    prompt = printable(f"This permanently empties the {kind} {what} ({size}). Type its name to continue: ")
+    if not (arguments.yes or is_confirmed(prompt, name)):
         raise CommandError("nothing was changed: type the object's name, or add --yes", ExitStatus.REFUSED)
     cls = getattr(objects, kind)
 

@@ -48,13 +48,18 @@ def _run_export(arguments: argparse.Namespace) -> ExitStatus:
 
 def _export(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.file is None:
-        backup, has, has_instead = _download_objects(arguments), "the nodes have", "they have"
+        backup = _download_objects(arguments)
+        has = "the nodes have"
+        has_instead = "they have"
     elif arguments.nodes:
         raise CommandError("give either --from or --node", ExitStatus.USAGE)
     else:
-        backup, has, has_instead = _read_objects(arguments), "the backup has", "it has"
+        backup = _read_objects(arguments)
+        has = "the backup has"
+        has_instead = "it has"
     if arguments.group is not None:
-        has, has_instead = f"{'/'.join(arguments.group)} has", "it has"
+        has = f"{'/'.join(arguments.group)} has"
+        has_instead = "it has"
     if not backup.names:
         raise CommandError(f"{has} no replicated objects: `aioraft backup` saves any state", ExitStatus.REFUSED)
     unknown = [name for name in arguments.objects if name not in backup.names]
@@ -68,7 +73,7 @@ def _export(arguments: argparse.Namespace) -> ExitStatus:
         raise CommandError("; ".join(left_out), ExitStatus.REFUSED)
     exported = [name for name in wanted if name in backup.targets]
     # A file with all objects passes for a full copy, so a part of an object is written only if that object is named.
-    if not arguments.objects and (in_part := backup.own_state.keys() & exported):
+    if not arguments.objects and (in_part := backup.custom_state.keys() & exported):
         exported = [name for name in exported if name not in in_part]
         left_out.append(
             f"{_format(in_part)} cannot be exported completely: name it explicitly to export its items without its "
@@ -81,8 +86,8 @@ def _export(arguments: argparse.Namespace) -> ExitStatus:
     for name in exported:
         for record in backup.records(name, arguments.prefix):
             sys.stdout.write(f"{json.dumps(record)}\n")
-        if name in backup.own_state:
-            fields = _format(backup.own_state[name])
+        if name in backup.custom_state:
+            fields = _format(backup.custom_state[name])
             write_notice(
                 "aioraft export", f"{name!r} is written without {fields}, which only its custom class can read"
             )
@@ -101,7 +106,7 @@ def _download_objects(arguments: argparse.Namespace) -> BackupObjects:
                     lambda client, timeout: client.backup(path, False, False, timeout, arguments.group),
                     changes=False,
                 )
-            _note_groups(len(groups))
+            _warn_of_omitted_groups(len(groups))
             chunks, tail, now_ns, _ = _core.read_backup(path, arguments.group)
             return BackupObjects(iter(chunks), tail, now_ns, arguments.objects)
         except (OSError, RaftError) as error:
@@ -112,14 +117,14 @@ def _read_objects(arguments: argparse.Namespace) -> BackupObjects:
     with as_regular_file(arguments.file) as path, progress(lambda: "reading the backup"):
         try:
             chunks, tail, now_ns, groups = _core.read_backup(path, arguments.group)
-            _note_groups(groups if arguments.group is None else 0)
+            _warn_of_omitted_groups(groups if arguments.group is None else 0)
             return BackupObjects(iter(chunks), tail, now_ns, arguments.objects)
         except RaftError as error:
             status = ExitStatus.REFUSED if isinstance(error, ConfigError) else ExitStatus.UNREADABLE
             raise CommandError(str(error).replace(path, display_name(arguments.file)), status) from error
 
 
-def _note_groups(count: int) -> None:
+def _warn_of_omitted_groups(count: int) -> None:
     if count:
         write_notice(
             "aioraft export",

@@ -1,4 +1,4 @@
-"""`ExportedValues`: the values of an object in the registry, for `aioraft export`."""
+"""`ExportedValues`: decodes the values of an object in the registry, for `aioraft export`."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ from ._json_lines import Record
 
 
 class ExportedValues:
-    """Each value is written as it is stored, with all its fields.
+    """Decodes the values of one object. Each is exported as it is stored, with all its fields.
 
     A line that is picked from the file must be imported as in the whole file. So every line has all that its conversion
-    needs: its own shape, and the "shapes" of its "lineage", with the renames and defaults.
+    needs: its own schema, and the schema history with the renames and defaults. In the file, that history is
+    called "shapes", and its digest "lineage".
     """
 
     def __init__(self, kind: str, keys: bytes, revisions: Iterable[Any], current: int) -> None:
@@ -36,7 +37,7 @@ class ExportedValues:
             it.name for it in load(builtin(keys), []).walk()
         )
         self._types: dict[Writers, Record] = {}
-        """For the values with each prefix."""
+        """The "types" of a line, by the schema prefix of its value."""
 
     def decode(self, stored: Any) -> tuple[Any, Record | None]:
         """Return a value as builtin types, and the types of its line if it needs some."""

@@ -249,7 +249,7 @@ class _Progress:
     existing: int = 0
     """How many keys were there just before their lines were sent."""
     unknown: int = 0
-    """For how many that could not be asked."""
+    """How many keys could not be checked for that."""
 
 
 async def _put_lines(
@@ -274,7 +274,7 @@ async def _put_lines(
             for name, kind in kind_by_object.items():
                 await _check_empty(name, kind, targets[name], batches)
             for batch in batches:
-                if "limits" in batch[0].decoded:  # the former limit must not refuse the items
+                if "limits" in batch[0].decoded:  # the previous limit must not refuse the items
                     await targets[batch[0].object].set_limits(maxsize=0)
             # An empty object has no keys to ask for, and a line of a `Set` replaces nothing.
             counted = {
@@ -284,7 +284,8 @@ async def _put_lines(
             }
             for together in _rounds(batches):
                 some = [line for batch in together for line in batch]
-                target, ready_made = targets[some[0].object], KINDS[some[0].kind]
+                target = targets[some[0].object]
+                ready_made = KINDS[some[0].kind]
                 missing = await _missing(target, some, done) if some[0].object in counted else some
                 calls = {batch[-1].number: _call_for(batch) for batch in together}
                 if arguments.absent and (command := ready_made.put_if_absent):  # the key may have been written since
@@ -306,7 +307,7 @@ async def _missing(target: Any, batch: list[_Line], done: _Progress) -> list[_Li
     try:
         exists = await kind.find_existing(target, [line.decoded[kind.key_field] for line in batch])
     except (ApplyError, ConfigError, MemoryLimitError, TypeError, ValueError):
-        # The present values may be too large for one answer, or unreadable. An import is what would mend them.
+        # The present values may be too large for one answer, or unreadable. An import is what would fix them.
         done.unknown += len(batch)
         return batch
     done.existing += sum(exists)
@@ -321,11 +322,13 @@ def _rounds(batches: list[list[_Line]]) -> Iterator[list[list[_Line]]]:
     for batch in batches:
         line = batch[0]
         has_ttl = line.kind == "Dict" and "ttl" in line.decoded
-        has_room = len(keys) < _BATCH_LINES_MAX and characters + line.characters <= _BATCH_CHARACTERS_MAX
-        may_join = has_ttl and keys and has_room and line.object == together[0][0].object and line.key not in keys
+        has_capacity = len(keys) < _BATCH_LINES_MAX and characters + line.characters <= _BATCH_CHARACTERS_MAX
+        may_join = has_ttl and keys and has_capacity and line.object == together[0][0].object and line.key not in keys
         if together and not may_join:
             yield together
-            together, keys, characters = [], set[str](), 0
+            together = []
+            keys = set[str]()
+            characters = 0
         together.append(batch)
         if has_ttl:
             keys.add(line.key)
@@ -352,7 +355,7 @@ async def _send(target: Any, calls: dict[int, Call], done: _Progress) -> None:
 
 
 def _new_objects(kind_by_object: dict[str, str]) -> dict[str, Any]:
-    """They leave their values encoded: `Any` cannot decode a dict whose keys are records."""
+    """Return objects that leave their values encoded: `Any` cannot decode a dict whose keys are records."""
     return {name: replica_class(kind, encoder()("Any"))() for name, kind in kind_by_object.items()}
 
 
@@ -361,7 +364,10 @@ def _new_state(kind_by_object: dict[str, str]) -> Objects:
 
 
 async def _objects_in(group: Group[Objects], kind_by_object: dict[str, str]) -> dict[str, Any]:
-    """A group whose state is a single object takes a file with one object, whatever its name."""
+    """Return a group's objects by name.
+
+    A group whose state is a single object takes a file with one object, whatever its name.
+    """
 
     async def exists(target: Any) -> bool:
         try:

@@ -18,7 +18,7 @@ from ._kinds import KINDS
 
 
 def exported_types(kind: str, described: bytes | None) -> Record | None:
-    """Return the shapes of an object's keys and values. None if they are builtin types, which have no versions."""
+    """Return the schemas of an object's keys and values. None if they are builtin types, which have no versions."""
     command, parts = KINDS[kind].typed
     arguments = parse_types(described).arguments.get(f"{command}/1")
     if arguments is None or not any(part.name for part in arguments.walk()):

@@ -1,4 +1,4 @@
-"""The lines of JSON that have the content of ready-made replicated objects."""
+"""Parses the JSON Lines of an export file, and explains common mistakes in them."""
 
 from __future__ import annotations
 

@@ -87,7 +87,7 @@ async def _find_in_dict(target: objects.Dict[Any], keys: list[str]) -> list[bool
 
 
 async def _find_in_map(target: Any, keys: list[Any]) -> list[bool]:
-    """The result of `get_many` would not do: its keys may be unhashable, or equal only in Python."""
+    """Return whether each key exists. `get_many` would not do: its keys may be unhashable, or equal only in Python."""
     return [bool(found) for found in await asyncio.gather(*map(target._stored, keys))]
 
 
@@ -113,7 +113,7 @@ def _queue_records(stored: Stored[objects.Queue[object]]) -> Iterator[Record]:
     """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
     target = stored.target
     target._job_records._attach(target._home, target._schema().tables["_job_records"])  # gives its rows their type
-    # A job that was retried is behind later ones with its ordering key.
+    # A job that was retried comes after later ones with its ordering key.
     in_lines = [target._job_lines[place] for place in sorted(target._job_lines)]
     lines = [[*line] for _, line in groupby(in_lines, lambda number: target._job_records[number].ordering_key)]
     in_order = {slot: number for line in lines for slot, number in zip(sorted(line), line, strict=True)}

@@ -41,10 +41,10 @@ class LoggedEntry(TypedDict):
     client: int | None
     """The session of the client for which that node has proposed it, as `aioraft clients` shows it."""
     kind: Kind
-    """"proposal" is for a state machine, and "command" and "transaction" for objects. A "rise" begins the next
-    version of the state machine. The others are aioraft's own."""
+    """"proposal" is for a state machine, and "command" and "transaction" for objects. A "rise" is a version
+    upgrade of the state machine. The others are aioraft's own."""
     is_skipped: bool
-    """Whether the nodes have passed over it, as over a repeat. A transaction that has conflicted is not marked."""
+    """Whether the nodes have skipped it, for example as a duplicate. A transaction that has conflicted is not marked."""
     commands: list[LoggedCommand]
     sql: LoggedSQL | None
     """None without `--sql`, and for an entry that is not a write to a `Database`."""
@@ -77,7 +77,7 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
 
     @functools.cache
     def command_reader() -> CommandReader:
-        """Only commands of objects need it. A stalled node serves its log, but cannot list its objects."""
+        """Create the reader on first use: a stalled node serves its log, but cannot list its objects."""
         return CommandReader(_objects_by_name(arguments))
 
     def find(client: _core.AdminClient, timeout: float) -> tuple[int | None, tuple[str, int, int, int | None]]:
@@ -129,7 +129,10 @@ def _id_of_group(client: _core.AdminClient, group: tuple[str, str], timeout: flo
 
 
 def _objects_by_name(arguments: argparse.Namespace) -> dict[str, ListedObject]:
-    """An entry does not say of which class its object is, and so which of its arguments are keys. The nodes do."""
+    """Fetch the log's objects from the nodes.
+
+    An entry does not say of which class its object is, and so which of its arguments are keys.
+    """
     group = arguments.group and "/".join(arguments.group)
     try:
         listing = asyncio.run(list_contents(arguments, ""))

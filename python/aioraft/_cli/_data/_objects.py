@@ -25,7 +25,7 @@ from .._output import columns, local_time, printable, write_result
 
 Named = TypeVar("Named", ListedObject, ListedTimer)
 
-_PAUSE_S: Final = 0.01
+_POLL_S: Final = 0.01
 
 
 class Listing(TypedDict):
@@ -49,18 +49,18 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     add_client_arguments(parser, timeout=10)
 
 
-async def _ask(arguments: argparse.Namespace, addresses: list[str]) -> Contents:
-    """Raises CommandError."""
+async def _fetch_contents(arguments: argparse.Namespace, addresses: list[str]) -> Contents:
+    """Return the contents of the first of these nodes that can be reached. Raises CommandError."""
     at_node = argparse.Namespace(**{**vars(arguments), "nodes": addresses})
     answer: Any = 0
     try:
         async with connect_client(at_node, client_config(arguments), is_stale=True) as client:
-            for _ in range(2 + int(arguments.timeout / _PAUSE_S)):
+            for _ in range(2 + int(arguments.timeout / _POLL_S)):
                 answer = await client._session.ask(ListContents(answer), Any, arguments.timeout, stale=True)
                 if not isinstance(answer, int):
                     contents: Contents = answer
                     return contents
-                await asyncio.sleep(_PAUSE_S)
+                await asyncio.sleep(_POLL_S)
     except (RaftError, TypeError) as error:
         raise CommandError(str(error), exit_status_of(error)) from error
     except ValueError as error:
@@ -71,14 +71,18 @@ async def _ask(arguments: argparse.Namespace, addresses: list[str]) -> Contents:
 
 
 async def list_contents(arguments: argparse.Namespace, text: str) -> Listing:
-    """A node knows only its own copies of groups, and only its own waiting commands."""
-    answers, troubles = [await _ask(arguments, arguments.nodes)], list[str]()
+    """Query all members, and merge their listings.
+
+    A node knows only its own replicas of groups, and only its own waiting commands.
+    """
+    answers = [await _fetch_contents(arguments, arguments.nodes)]
+    troubles = list[str]()
 
     async def ask(member: ListedMember) -> None:
         try:
             if not member["connected"]:
                 raise CommandError("it is not connected", ExitStatus.UNREACHABLE)
-            answers.append(await _ask(arguments, [member["address"]]))
+            answers.append(await _fetch_contents(arguments, [member["address"]]))
         except CommandError as error:
             troubles.append(f"objects hosted only on node {member['id']} are missing: {error}")
 
@@ -94,7 +98,7 @@ async def list_contents(arguments: argparse.Namespace, text: str) -> Listing:
 
 
 def _merge(answers: Iterable[tuple[list[Named], set[str | None]]], text: str) -> list[Named]:
-    """Prefer the figures of each group's leader."""
+    """Merge the nodes' rows that match `text`. Prefer the figures of each group's leader."""
     merged: dict[tuple[str, ...], Named] = {}
     for rows, led in answers:
         for row in rows:
@@ -142,7 +146,7 @@ def _timers(listing: Listing) -> Iterator[tuple[object, ...]]:
 
 
 def _builds(listing: Listing) -> Iterator[tuple[object, ...]]:
-    """Only where members differ."""
+    """Yield the table of builds. It has rows only where the members' builds differ."""
     yield "build", "nodes", "differs in"
     kinds = defaultdict[str | None, dict[str, list[ListedBuild]]](dict)
     for it in listing["builds"]:

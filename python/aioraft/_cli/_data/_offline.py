@@ -1,10 +1,12 @@
 """`OfflineReplay`: applies the tail of a backup to its objects, without a node and without the application's code.
 
+A point-in-time backup has a *base*, which is a snapshot, and a *tail*: the log entries after it.
+
 Objects in the registry need no such code (rule E6), so an `Objects` that declares nothing applies their entries exactly
 as the replicas did. The other objects are *outside*. Their entries cannot be applied here, and a command of theirs may
 have changed any of them. So they keep their state in the base, which is right only if none of their code has run.
 
-A transaction can carry that doubt into the registry: its verdict may depend on what it has read outside. The objects
+A transaction can carry that doubt into the registry: its outcome may depend on what it has read outside. The objects
 that it would write are then *tainted*, and are treated like those outside from there on.
 """
 
@@ -48,7 +50,7 @@ def _within_memory(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _check_memory(needed_bytes: int) -> None:
-    """Raise MemoryError shortly before the limit. At the limit a container kills the process, and the core aborts."""
+    """Raise MemoryError shortly before the limit. At the limit a container kills the process, and Rust code aborts."""
     try:
         check_read(needed_bytes)
     except MemoryLimitError as error:
@@ -63,10 +65,10 @@ class OfflineReplay:
     def __init__(self, base: Iterator[bytes]) -> None:
         """`base` has the chunks of the state before the tail."""
         self._objects = Objects({})
-        self._objects.copies.begins_after = _AFTER_ALL_ENTRIES  # there is no other copy to compare with
+        self._objects.copies.begins_after = _AFTER_ALL_ENTRIES  # there is no other replica to compare with
         self._registry = self._objects.catalog
         self._tainted: dict[str, int] = {}
-        """Each with the index of the entry since which its state is unknown."""
+        """The tainted objects, each with the index of the entry since which its state is unknown."""
         self._outside: list[Any] = []
         """The base's chunks about the objects outside."""
         self._outside_types: dict[str, bytes] = {}
@@ -82,20 +84,21 @@ class OfflineReplay:
             self._objects.restore(self._registered_chunks(first, _within_memory(base)))
 
     def _registered_chunks(self, first: bytes, others: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield the chunks that a replica without any class can restore, and set the others aside."""
+        """Yield the chunks that a replica without any class can restore, and keep the others in `_outside`."""
         head = todays_head(decoder(Any)(first[len(OBJECTS_MAGIC) :]))
-        self._outside_types, registered = head["types"]["own"], head["catalog"].get("held", {})
+        self._outside_types = head["types"]["own"]
+        registered = head["catalog"].get("held", {})
         yield first
         for chunk in others:
             match next(read_chunks([chunk]), None):
                 case ["machine", *_]:  # the rest belongs to the application's state machine
                     return
                 case ["object" | "rows" | "originals", name, *_] as content if name not in registered:
-                    self._set_aside(name, content)
+                    self._keep_outside(name, content)
                 case _:
                     yield chunk
 
-    def _set_aside(self, name: str, content: Sequence[Any]) -> None:
+    def _keep_outside(self, name: str, content: Sequence[Any]) -> None:
         self._with_state.add(name)
         self._outside.append(content)
         match content:
@@ -109,7 +112,7 @@ class OfflineReplay:
     def apply(self, entry: Entry) -> None:
         _check_memory(len(entry.data) + _ROW_BYTES)
         if self._outside_alarm <= entry.timestamp or self._outside_date <= (entry.wall_time or 0):
-            self._note_outside_change(entry)
+            self._record_outside_change(entry)
         data = self._what_to_apply(entry)
         if (
             data != entry.data or not data
@@ -121,12 +124,12 @@ class OfflineReplay:
         self._objects.apply_batch([entry])
 
     def _what_to_apply(self, entry: Entry) -> bytes:
-        """Return the entry's data, or what takes their place, after noting what they leave unknown."""
+        """Return the entry's data, or what takes their place, after recording what they leave unknown."""
         data = entry.data
         if entry.kind == TIME:
             return data
         if entry.kind != OBJECT:  # the application's state machine may use the objects outside
-            self._note_outside_change(entry)
+            self._record_outside_change(entry)
             return b""
         head, arguments = split_header(data)
         if b"/" in head[1:]:
@@ -134,7 +137,7 @@ class OfflineReplay:
             self._taint([] if is_known else [name], entry)
             return data if is_known else b""
         if (record := record_in(data)) is not None:
-            return data if self._has_known_verdict(record) else self._without_effect(record, entry)
+            return data if self._has_known_outcome(record) else self._without_effect(record, entry)
         if head == RELEASE:  # the application's class takes the object over
             self._taint(decoder_of(tuple[str])(arguments), entry)
             return b""
@@ -149,17 +152,20 @@ class OfflineReplay:
         is_in_registry = name in self._registry.objects or self._registry.states.was_dropped(name)
         return is_in_registry and name not in self._tainted
 
-    def _has_known_verdict(self, record: Commit | Guarded) -> bool:
+    def _has_known_outcome(self, record: Commit | Guarded) -> bool:
+        """Whether this replay has all the state that decided, on the replicas, if this call took effect."""
         reads = record.reads if isinstance(record, Commit) else []
         keys = [key for name, _, key in reads if name == RECEIPTS]
         if record.key is not None and self._doubtful_keys:
-            if self._objects._ledger.receipts.is_full(len(self._doubtful_keys)):  # the replicas may have had no room
+            if self._objects._ledger.receipts.is_full(
+                len(self._doubtful_keys)
+            ):  # the replicas may have had no capacity
                 return False
             keys.append(record.key.digest)
         return self._doubtful_keys.isdisjoint(keys) and all(map(self._is_known, _read_by(record) + _written_by(record)))
 
     def _without_effect(self, record: Commit | Guarded, entry: Entry) -> bytes:
-        """Taint all that a call with an unknown verdict may have influenced. Return the entry to apply instead."""
+        """Taint all that a call with an unknown outcome may have influenced. Return the entry to apply instead."""
         self._taint(_written_by(record), entry)
         if record.key is not None:
             self._doubtful_keys.add(record.key.digest)
@@ -170,17 +176,17 @@ class OfflineReplay:
             # It may have won the right of way over later writers of what it reads, or ended that of another (rule X4).
             protected = [name for priority in priorities for name in priority.wide_reads if name != RECEIPTS]
             self._taint([*_read_by(record), *protected], entry)
-        # Whatever its verdict, the replicas keep the histories of the objects that it has read from now on (rule X2).
+        # Whatever its outcome, the replicas keep the histories of the objects that it has read from now on (rule X2).
         reads = [read for read in record.reads if self._is_known(read.name)]
         return entry_of(record._replace(reads=reads, steps=[], priority_s=0.0, key=None, result=None))
 
     def _taint(self, names: Iterable[str], entry: Entry) -> None:
         for name in names:
             if not self._is_known(name):
-                self._note_outside_change(entry)
+                self._record_outside_change(entry)
             self._tainted.setdefault(name, entry.index)
 
-    def _note_outside_change(self, entry: Entry) -> None:
+    def _record_outside_change(self, entry: Entry) -> None:
         if self._outside_unknown_at is None:
             self._outside_unknown_at = entry.index
 

@@ -1,6 +1,4 @@
-"""`aioraft switch` and `aioraft drop`:
-the changes of the registry of ready-made objects that only an operator makes.
-"""
+"""`aioraft switch` and `aioraft drop`: an operator's changes to the registry of ready-made objects."""
 
 from __future__ import annotations
 
@@ -22,10 +20,10 @@ from .._files import progress
 from .._output import plural, printable, write_result
 
 _GROUPS_AT_ONCE: Final = 16
-"""Each copy writes a snapshot after its switch."""
+"""How many groups are switched concurrently. Each replica writes a snapshot after its switch."""
 
 _Log: TypeAlias = tuple[str, str] | None
-"""The kind and name of a group, or None for the cluster's own log."""
+"""The kind and name of a group, or None for the main log."""
 
 
 class _Switch:

@@ -23,7 +23,7 @@ class RetriedQueue(TypedDict):
 
     name: str
     group: str | None
-    """KIND/NAME, or None for the cluster's own log."""
+    """KIND/NAME, or None for the main log."""
     retried: int
 
 
@@ -36,8 +36,10 @@ class RetriedJobs(TypedDict):
 
 
 def retry_all(arguments: argparse.Namespace) -> ExitStatus:
-    """Each queue gets one command, which puts back the jobs that are failed at that entry, however many they are. So
-    this ends even if they fail again at once.
+    """Requeue the failed jobs, and print the result.
+
+    Each queue gets one command, which puts back the jobs that are failed at that entry, however many they are. So this
+    ends even if they fail again at once.
     """
     result = RetriedJobs(queues=[], troubles=[])
     errors = asyncio.run(_retry_queues(arguments, result))

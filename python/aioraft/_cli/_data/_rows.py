@@ -37,9 +37,9 @@ def _page_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _print_page(arguments: argparse.Namespace, part: str, prefix: str) -> ExitStatus:
-    question = Browse(arguments.name, part, prefix, arguments.start, arguments.limit)
+    request = Browse(arguments.name, part, prefix, arguments.start, arguments.limit)
     page: Page = call_log(
-        arguments, lambda calls: calls._log.on_route(lambda route: backend_of(route).browse(question)), is_stale=True
+        arguments, lambda calls: calls._log.on_route(lambda route: backend_of(route).browse(request)), is_stale=True
     )
     lines = [line for row in page["rows"] for line in _lines_of(row)] or ["nothing was found"]
     if page["next"] is not None:

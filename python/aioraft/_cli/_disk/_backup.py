@@ -26,7 +26,7 @@ from .._output import exact_time, plural, printable, write_notice
 from .._parser import node_id
 from ._data_dir import _format_groups
 from ._file_ownership import keeping_owner
-from ._point_in_time import add_moment_arguments, check_moment_arguments, write_moment
+from ._point_in_time import add_point_in_time_arguments, check_point_in_time_arguments, write_point_in_time_backup
 
 _USE_THAT_BUILD: Final = (
     "a restored node replays the entries since the base backup, and the results of your own code are not verified: "
@@ -44,7 +44,7 @@ class Backup(TypedDict):
 
     file: str
     index: int
-    """The index of the last entry of the cluster's own log that the backup includes."""
+    """The index of the last entry of the main log that the backup includes."""
     bytes: int
     checksum: str
     """CRC-32: 8 hexadecimal digits."""
@@ -52,7 +52,7 @@ class Backup(TypedDict):
     """How many groups are in it."""
     groups_without_copy: list[tuple[str, str]]
     """Kind and name of the groups that it lacks: with `--stale`, those that no node could save; with `--base`, those
-    that have been removed since the moment, or that `--group` has left out."""
+    that have been removed since the target time, or that `--group` has left out."""
     time: str | None
     """The time of its last entry. None without `--base`, or if the log no longer has that entry."""
 
@@ -108,11 +108,11 @@ def _add_backup_arguments(parser: argparse.ArgumentParser) -> None:
         help="for a cluster without a quorum: back up the nodes' local state without querying the leaders for newer "
         "entries, and omit groups that no node can save",
     )
-    add_moment_arguments(parser)
+    add_point_in_time_arguments(parser)
 
 
 def _back_up(arguments: argparse.Namespace) -> ExitStatus:
-    check_moment_arguments(arguments)
+    check_point_in_time_arguments(arguments)
     if arguments.file != PIPE:
         sys.stdout.write(_report_backup(_download(arguments, arguments.file), arguments))
         return ExitStatus.OK
@@ -132,7 +132,8 @@ def _back_up(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def _download(arguments: argparse.Namespace, path: str) -> Backup:
-    stale, wall_ns = arguments.stale, None
+    stale = arguments.stale
+    wall_ns = None
     attempts = itertools.count(1)
 
     def back_up(client: _core.AdminClient, timeout: float) -> tuple[int, int, int, int, list[tuple[str, str]]]:
@@ -154,7 +155,7 @@ def _download(arguments: argparse.Namespace, path: str) -> Backup:
     try:
         if arguments.base is not None:
             with as_regular_file(arguments.base) as base, progress(lambda: f"{format_bytes(_written(path))} written"):
-                (index, size, checksum, groups, lacking), wall_ns = write_moment(arguments, base, path)
+                (index, size, checksum, groups, lacking), wall_ns = write_point_in_time_backup(arguments, base, path)
         else:
             with progress(lambda: describe_download(path)):
                 index, size, checksum, groups, lacking = call_cluster(arguments, back_up, changes=False)
@@ -217,10 +218,10 @@ def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
     )
     data_dir.required = False  # with nargs="?", argparse would not find it after an option
     parser.add_argument("--check", action="store_true", help="only verify every byte of the backup; needs no DATA_DIR")
-    add_founder_arguments(parser)
+    add_first_node_arguments(parser)
 
 
-def add_founder_arguments(parser: argparse.ArgumentParser) -> None:
+def add_first_node_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the options of a command that creates the first data directory of a cluster."""
     parser.add_argument(
         "--id", metavar="ID", type=node_id, default=1, help="the node ID in the new cluster (default: 1)"
@@ -268,15 +269,16 @@ def _check(arguments: argparse.Namespace, path: str, name: str) -> str:
 def _write_data_dir(arguments: argparse.Namespace, path: str) -> str:
     def describe() -> str:
         files = (os.path.join(folder, name) for folder, _, names in os.walk(str(arguments.data_dir)) for name in names)
-        written, size = sum(map(size_of, files)), format_bytes(size_of(path))
+        written = sum(map(size_of, files))
+        size = format_bytes(size_of(path))
         return f"{format_bytes(written)} written, from a backup of {size}" if written else f"checking {size}"
 
-    former = _core.cluster_of_backup(path)
-    if former not in (None, arguments.cluster):
+    old_cluster = _core.cluster_of_backup(path)
+    if old_cluster not in (None, arguments.cluster):
         write_notice(
             "aioraft restore",
-            f"the backup is of cluster {former!r}, and the new one is named {arguments.cluster!r}: to keep the name, "
-            f"restore it into an empty directory with --cluster {former}",
+            f"the backup is of cluster {old_cluster!r}, and the new one is named {arguments.cluster!r}: to keep the "
+            f"name, restore it into an empty directory with --cluster {old_cluster}",
         )
     with keeping_owner(arguments.data_dir), progress(describe):
         done = cast("Restored", _core.restore(path, arguments.data_dir, id=arguments.id, cluster=arguments.cluster))

@@ -47,7 +47,7 @@ def read_report(data_dir: str, group: tuple[str, str] | None) -> Report:
 
 
 def _add_sql_to_stops(report: Report, suspect_command: bytes | None) -> None:
-    """The command is that of the main log's stop. A group cannot have a `Database`."""
+    """Add the redacted SQL of `suspect_command` to the main log's stop. A group cannot have a `Database`."""
     sql = None
     if suspect_command is not None and has_sqlite():
         sql = sql_in(suspect_command)
@@ -66,7 +66,10 @@ def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def _drop_finished_stall(report: Report) -> None:
-    """A slow write can finish during a shutdown, when the node can no longer remove the record of its stall."""
+    """Remove the record of a stall whose entry the database has applied.
+
+    A slow write can finish during a shutdown, when the node can no longer remove that record.
+    """
     for replay in report["replays"]:
         stop = replay["stop"]
         if replay["group"] is not None or stop is None:
@@ -145,7 +148,7 @@ def _group_name(group: StoredGroup) -> str:
 
 
 def describe_log(report: Report, group: int | None) -> str:
-    """Name the log of the group with this number, or the cluster's own."""
+    """Name the log of the group with this number, or the main log."""
     names = (f"group {_group_name(it)}" for it in report["groups"] if it["id"] == group)
     return next(names, "the main log")
 
@@ -176,7 +179,7 @@ def _replay_lines(report: Report) -> Iterator[str]:
         yield "if the node stops or stalls there again, see `aioraft replay --help`"
 
 
-def _group_note(group: StoredGroup) -> str:
+def _replica_remark(group: StoredGroup) -> str:
     if group["last_index"] is None:
         return "no local replica"
     return "an obsolete replica: the group has moved to other nodes" if group["former"] else ""
@@ -199,7 +202,7 @@ def _group_rows(groups: list[StoredGroup]) -> Iterator[tuple[object, ...]]:
                 _group_name(it),
                 _entry_count(it),
                 *("-" if figure is None else figure for figure in figures),
-                _group_note(it),
+                _replica_remark(it),
             )
         return
     yield ("kind", "groups", "copies here", "entries")
@@ -207,7 +210,7 @@ def _group_rows(groups: list[StoredGroup]) -> Iterator[tuple[object, ...]]:
     for it in groups:
         kinds.setdefault("not known" if it["kind"] is None else it["kind"], []).append(it)
     for kind, of_kind in sorted(kinds.items()):
-        yield (kind, len(of_kind), sum(not _group_note(it) for it in of_kind), sum(map(_entry_count, of_kind)))
+        yield (kind, len(of_kind), sum(not _replica_remark(it) for it in of_kind), sum(map(_entry_count, of_kind)))
 
 
 def _report_sections(report: Report) -> Iterator[tuple[str, list[str]]]:
@@ -239,8 +242,8 @@ def _report_sections(report: Report) -> Iterator[tuple[str, list[str]]]:
     if report["groups"] and report["group"] is None:
         yield "groups", columns(_group_rows(report["groups"]))
     if (group := report["group"]) is not None:
-        note = _group_note(group)
-        yield "group", [f"{_group_name(group)}, created by entry {group['id']}{note and f'; {note}'}"]
+        remark = _replica_remark(group)
+        yield "group", [f"{_group_name(group)}, created by entry {group['id']}{note and f'; {remark}'}"]
     if (hard_state := report["hard_state"]) is not None:
         vote = "no vote" if hard_state["vote"] is None else f"voted for {hard_state['vote']}"
         yield "hard state", [f"term {hard_state['term']}, {vote}, committed {hard_state['commit']}"]
@@ -311,12 +314,23 @@ def _snapshot_lines(report: Report) -> Iterator[str]:
     if not report["snapshots"]:
         return
     rows: list[tuple[object, ...]] = [("index", "term", "size", "state", "file")]
-    of_groups = [it["bytes"] for it in report["snapshots"] if it["group"] is not None and report["group"] is None]
-    for it in report["snapshots"]:
-        if it["group"] is not None and report["group"] is None:
+    of_groups = [
+        snapshot["bytes"]
+        for snapshot in report["snapshots"]
+        if snapshot["group"] is not None and report["group"] is None
+    ]
+    for snapshot in report["snapshots"]:
+        if snapshot["group"] is not None and report["group"] is None:
             continue
-        state = it["problem"] or ("in use" if it["named"] else "left over" if it["state"] == "whole" else it["state"])
-        rows.append((it["index"], it["term"], format_bytes(it["bytes"]), state, it["file"]))
+        if snapshot["problem"]:
+            state = snapshot["problem"]
+        elif snapshot["named"]:
+            state = "in use"
+        elif snapshot["state"] == "whole":
+            state = "left over"
+        else:
+            state = snapshot["state"]
+        rows.append((snapshot["index"], snapshot["term"], format_bytes(snapshot["bytes"]), state, snapshot["file"]))
     yield from columns(rows) if rows[1:] else ()
     if report["bookmark"] is not None:
         yield f"the state is not in the snapshot: the state machine must have it up to entry {report['bookmark']}"
@@ -325,7 +339,7 @@ def _snapshot_lines(report: Report) -> Iterator[str]:
 
 
 class Founder(TypedDict):
-    """A founding member of the cluster."""
+    """An initial member of the cluster."""
 
     id: int
     identity: str
@@ -357,9 +371,11 @@ class StoredNode(TypedDict):
     boot: int
     """How many times the node has been started."""
     stage: Literal["unformed", "prepared", "formed"]
-    """How far the cluster is formed. "prepared": this node has stored the identities of all founders. "formed": it
-    knows that every founder has stored them."""
+    """How far the cluster is formed. "prepared": this node has stored the identities of all initial members. "formed":
+    it knows that every initial member has stored them.
+    """
     founders: list[Founder]
+    """The initial members."""
     peers: list[StoredPeer]
 
 
@@ -367,14 +383,14 @@ class StoredGroup(TypedDict):
     """A group, which has a log of its own."""
 
     id: int
-    """Its number: the index of the entry of the cluster's own log that created it."""
+    """Its number: the index of the entry of the main log that created it."""
     kind: str | None
     """None if the directory is so damaged that the name cannot be known."""
     name: str | None
     former: bool
-    """Whether this node's replica (its "copy") of the group is outdated, because the group has moved to other nodes."""
+    """Whether this node's replica of the group is outdated, because the group has moved to other nodes."""
     first_index: int | None
-    """The index of its first entry, or of the next one if its log is empty; None if the node has no copy of it."""
+    """The index of its first entry, or of the next one if its log is empty; None if the node has no replica of it."""
     last_index: int | None
     """The index of its last entry; one less than `first_index` if its log is empty."""
     commit: int | None
@@ -442,7 +458,7 @@ class StoredMember(TypedDict):
     identity: str | None
     """The identity of its data directory; None until it has connected."""
     address: str | None
-    """Where other nodes connect to it; None if the log does not have it, as for the founders of a new cluster."""
+    """Where other nodes connect to it; None if the log does not have it, as for the initial members of a new cluster."""
     metadata: dict[str, str]
 
 
@@ -480,7 +496,7 @@ class Snapshot(TypedDict):
     file: str
     """Its name in the directory `snapshots`."""
     group: int | None
-    """The number of the group that it belongs to; None for the cluster's own log."""
+    """The number of the group that it belongs to; None for the main log."""
     state: Literal["whole", "receiving", "writing"]
     index: int
     term: int
@@ -504,7 +520,7 @@ class Guard(TypedDict):
 
 
 class Stop(TypedDict):
-    """Where the application's code has stopped a node, or its copy of a group."""
+    """Where the application's code has stopped a node, or its replica of a group."""
 
     index: int
     """The entry that could not be applied, or after which the state was not the expected one."""
@@ -523,7 +539,7 @@ class Replay(TypedDict):
     """What is special about the next replay of a log: the entries that a starting node applies again."""
 
     group: int | None
-    """The number of the group; None for the cluster's own log."""
+    """The number of the group; None for the main log."""
     stop: Stop | None
     """None unless the last run has stopped."""
     skips: list[int]
@@ -538,13 +554,13 @@ class Report(TypedDict):
     data_dir: str
     format: int | None
     locked: bool
-    """Whether a running node has the directory open. Then the report shows some moment of the recent past."""
+    """Whether a running node has the directory open. Then the report shows a recent state."""
     damage: list[str]
     """The errors that would keep a node from starting with this directory, and damage to its SQLite database."""
     node: StoredNode | None
     group: StoredGroup | None
     """The group that `--group` names. Then `hard_state` and everything after it, except for `guard`, are this group's;
-    otherwise they are those of the cluster's own log, and `snapshots` has the files of all groups."""
+    otherwise they are those of the main log, and `snapshots` has the files of all groups."""
     groups: list[StoredGroup]
     """All groups of the cluster that the directory knows."""
     hard_state: HardState | None
@@ -581,7 +597,7 @@ class Recovery(TypedDict):
     """When the last command was appended, by the clock of its leader, in nanoseconds since 1970; None without a
     command."""
     groups_without_copy: list[tuple[str, str]]
-    """Kind and name of the groups that continue with an older state or none, because this node has no current copy."""
+    """Kind and name of the groups that continue with an older state or none: this node has no current replica."""
     copy: str | None
     """The path of a copy of the directory as it was before."""
 
@@ -611,7 +627,7 @@ def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
 
 def _recover(data_dir: str, *, foresee: bool, copies: str | None = None) -> Recovery:
     try:
-        with keeping_owner(data_dir):  # a preview also makes a lock file anew
+        with keeping_owner(data_dir):  # a preview also recreates the lock file
             return cast("Recovery", _core.recover(data_dir, foresee=foresee, copies=copies))
     except RaftError as error:
         raise CommandError(
@@ -671,8 +687,8 @@ def _format_groups(groups: list[tuple[str, str]]) -> str:
 def _append_time_suffix(recovery: Recovery) -> str:
     if recovery["last_wall_ns"] is None:
         return ""
-    moment = time.gmtime(recovery["last_wall_ns"] / 1e9)
-    return time.strftime(", appended at %Y-%m-%d %H:%M:%S UTC", moment)
+    appended_at = time.gmtime(recovery["last_wall_ns"] / 1e9)
+    return time.strftime(", appended at %Y-%m-%d %H:%M:%S UTC", appended_at)
 
 
 def _is_confirmed(cluster: str) -> bool:

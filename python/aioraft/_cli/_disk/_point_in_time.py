@@ -1,4 +1,4 @@
-"""The options with which `aioraft backup` writes the state of an earlier moment (rule A2)."""
+"""The options with which `aioraft backup` writes a point-in-time backup, and the request for it (rule A2)."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ Written: TypeAlias = tuple[tuple[int, int, int, int, list[tuple[str, str]]], int
 """What `AdminClient.backup_point_in_time` returns."""
 
 
-def add_moment_arguments(parser: argparse.ArgumentParser) -> None:
+def add_point_in_time_arguments(parser: argparse.ArgumentParser) -> None:
     options = parser.add_argument_group("point-in-time backup")
     options.add_argument("--base", metavar="FILE", help="a backup of this cluster from before the target time")
-    moment = options.add_mutually_exclusive_group()
-    moment.add_argument(
+    target = options.add_mutually_exclusive_group()
+    target.add_argument(
         "--at", metavar="TIME", type=wall_time_ns, help="the target time, with a time zone: 2026-03-14T14:05+01:00"
     )
-    moment.add_argument("--at-index", metavar="INDEX", type=_index, help="the last entry to include, instead of --at")
+    target.add_argument("--at-index", metavar="INDEX", type=_index, help="the last entry to include, instead of --at")
     logs = options.add_mutually_exclusive_group()
     logs.add_argument(
         "--group",
@@ -43,14 +43,14 @@ def _index(text: str) -> int:
     return index
 
 
-def check_moment_arguments(arguments: argparse.Namespace) -> None:
+def check_point_in_time_arguments(arguments: argparse.Namespace) -> None:
     """Raise `CommandError` for options that do not go together."""
-    has_moment = arguments.at is not None or arguments.at_index is not None
+    has_target = arguments.at is not None or arguments.at_index is not None
     problem = None
     if arguments.base is None:
-        if has_moment or arguments.group is not None or arguments.no_groups:
+        if has_target or arguments.group is not None or arguments.no_groups:
             problem = "--at, --at-index, --group and --no-groups need --base, a backup from before the target time"
-    elif not has_moment:
+    elif not has_target:
         problem = "--base needs a target: add --at or --at-index"
     elif arguments.stale:
         problem = (
@@ -70,15 +70,15 @@ def _is_same_file(first: str, second: str) -> bool:
         return False
 
 
-def write_moment(arguments: argparse.Namespace, base: str, path: str) -> Written:
+def write_point_in_time_backup(arguments: argparse.Namespace, base: str, path: str) -> Written:
     """Write the backup to `path`. Raises `CommandError`, and OSError for the two files."""
     is_index = arguments.at is None
-    moment = arguments.at_index if is_index else arguments.at
+    target = arguments.at_index if is_index else arguments.at
 
     def write(client: _core.AdminClient, timeout: float) -> Written:
         try:
             return client.backup_point_in_time(
-                path, base, moment, is_index, timeout, arguments.group, not arguments.no_groups
+                path, base, target, is_index, timeout, arguments.group, not arguments.no_groups
             )
         except AdminError as error:
             if error.reach is None:

@@ -1,5 +1,7 @@
-"""Commands for a state that the application's code has damaged or stopped: `aioraft repair` makes the copies of running
-nodes equal, and `aioraft replay` gets a node past the point at which it stops (docs/advanced/changing-code.md).
+"""Commands for a state that the application's code has damaged or stopped.
+
+`aioraft repair` makes the replicas on running nodes equal, and `aioraft replay` gets a node past the point at which it
+stops (docs/advanced/changing-code.md).
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from aioraft import _core
 from aioraft._binding._errors import RaftError
 
 from .._cluster._members import StatusAnswer, fetch_members, fetch_status, resolve_member_ids
-from .._cluster._peer_status import ask_others
+from .._cluster._peer_status import query_peers
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._output import plural, printable, write_lines, write_notice, write_result
@@ -39,11 +41,11 @@ class Repaired(TypedDict):
     nodes: list[int]
     """The nodes that have taken it."""
     groups: int
-    """How many groups were repaired, besides the cluster's own log."""
+    """How many groups were repaired, besides the main log."""
 
 
-class _Copy(NamedTuple):
-    """The state of a group on one node. The group is None for the cluster's own log."""
+class _Replica(NamedTuple):
+    """The state of a group on one node. The group is None for the main log."""
 
     node: int
     group: tuple[str, str] | None
@@ -71,15 +73,15 @@ def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
     members = [member["id"] for member in (status, *status["peers"])]
     if source not in members:
         raise CommandError(f"node {source} is not a member: `aioraft members` lists them", ExitStatus.REFUSED)
-    copies, elsewhere = _copies_to_repair(arguments, source, members)
-    nodes = _order_of_repair({copy.node for copy in copies}, status)
+    replicas, elsewhere = _replicas_to_repair(arguments, source, members)
+    nodes = _order_of_repair({replica.node for replica in replicas}, status)
     if status["id"] == source and status["machine"] and (trouble := status["machine"]["readiness_trouble"]):
         write_notice("aioraft repair", f"warning: the source may be missing acknowledged writes: {trouble}")
     _warn_of_lost_history(arguments, nodes, status)
     for done, node in enumerate(nodes):
         _show_progress(arguments, f"node {node} ({done + 1} of {len(nodes)}) is taking the state of node {source}")
         try:
-            is_confirmed = _repair_node(arguments, [copy for copy in copies if copy.node == node], source)
+            is_confirmed = _repair_node(arguments, [replica for replica in replicas if replica.node == node], source)
         except CommandError as error:
             raise CommandError(
                 f"the repair stopped after {done} of {plural(len(nodes), 'node')}, at {error}. See the logs of nodes "
@@ -94,14 +96,14 @@ def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
                 f"warning: node {node} has received it, but its restore is unconfirmed, because it or the node at "
                 "--node runs a release before 0.4.0: check `aioraft status` afterwards",
             )
-    groups = len({copy.group for copy in copies} - {None})
-    repaired: Repaired = {"source": source, "nodes": sorted({copy.node for copy in copies}), "groups": groups}
+    groups = len({replica.group for replica in replicas} - {None})
+    repaired: Repaired = {"source": source, "nodes": sorted({replica.node for replica in replicas}), "groups": groups}
     write_result(arguments, repaired, _describe_repair(repaired, elsewhere))
     return ExitStatus.OK
 
 
-def _copies_to_repair(arguments: argparse.Namespace, source: int, members: list[int]) -> tuple[list[_Copy], int]:
-    """Return the copies that take the state of `source`, and the number of groups of which it has no copy."""
+def _replicas_to_repair(arguments: argparse.Namespace, source: int, members: list[int]) -> tuple[list[_Replica], int]:
+    """Return the replicas that take the state of `source`, and the number of groups of which it has no replica."""
     kind, name = arguments.group or ("", "")
     rows = call_cluster(arguments, lambda client, timeout: client.groups(kind, name, timeout), changes=False)
     hosts: dict[tuple[str, str] | None, list[int]] = {(row[1], row[2]): row[3] for row in rows}
@@ -114,8 +116,10 @@ def _copies_to_repair(arguments: argparse.Namespace, source: int, members: list[
         raise CommandError(f"node {source} has no replica of {kind}/{name}: name one of {others}", ExitStatus.REFUSED)
     else:
         hosts = {arguments.group: nodes}
-    copies = [_Copy(it, group) for group, nodes in hosts.items() if source in nodes for it in nodes if it != source]
-    return copies, sum(source not in nodes for nodes in hosts.values())
+    replicas = [
+        _Replica(it, group) for group, nodes in hosts.items() if source in nodes for it in nodes if it != source
+    ]
+    return replicas, sum(source not in nodes for nodes in hosts.values())
 
 
 def _order_of_repair(nodes: set[int], status: StatusAnswer) -> list[int]:
@@ -132,10 +136,10 @@ def _order_of_repair(nodes: set[int], status: StatusAnswer) -> list[int]:
 
 
 def _warn_of_lost_history(arguments: argparse.Namespace, nodes: list[int], status: StatusAnswer) -> None:
-    """A node that installs a snapshot discards its retained log (rule A1)."""
+    """Warn if one of `nodes` retains its log: a node that installs a snapshot discards that log (rule A1)."""
     briefly = argparse.Namespace(**vars(arguments))
     briefly.timeout = min(arguments.timeout, _STATUS_TIMEOUT_S)
-    others, _ = ask_others(briefly, fetch_members(arguments), status["id"], fetch_status, "does not answer")
+    others, _ = query_peers(briefly, fetch_members(arguments), status["id"], fetch_status, "does not answer")
     # A member that does not answer probably has the same setting as the node at --node.
     retaining = [f"node {node}" for node in nodes if others.get(node, status)["retention_ns"] is not None]
     if retaining:
@@ -146,20 +150,22 @@ def _warn_of_lost_history(arguments: argparse.Namespace, nodes: list[int], statu
         )
 
 
-def _repair_node(arguments: argparse.Namespace, copies: list[_Copy], source: int) -> bool:
+def _repair_node(arguments: argparse.Namespace, replicas: list[_Replica], source: int) -> bool:
     """Repair the replicas on one node, and return whether it has confirmed their restores. Raises CommandError."""
 
-    def repair(copy: _Copy) -> int:
+    def repair(replica: _Replica) -> int:
         try:
             return call_cluster(
-                arguments, lambda client, timeout: client.repair(copy.node, source, timeout, copy.group), changes=True
+                arguments,
+                lambda client, timeout: client.repair(replica.node, source, timeout, replica.group),
+                changes=True,
             )
         except CommandError as error:
-            raise CommandError(f"{copy}: {error}", error.status) from error
+            raise CommandError(f"{replica}: {error}", error.status) from error
 
     threads = ThreadPoolExecutor(_REPAIRS_AT_ONCE)
     try:
-        repairs = [threads.submit(repair, copy) for copy in copies]
+        repairs = [threads.submit(repair, replica) for replica in replicas]
         waited_s = 0
         while True:
             done, pending = wait(repairs, _PROGRESS_INTERVAL_S, FIRST_EXCEPTION)
@@ -167,8 +173,8 @@ def _repair_node(arguments: argparse.Namespace, copies: list[_Copy], source: int
             if not pending:
                 return 0 not in indexes
             waited_s += _PROGRESS_INTERVAL_S
-            of_logs = f"; {len(done)} of its {len(copies)} replicas are restored" if len(copies) > 1 else ""
-            _show_progress(arguments, f"still waiting for node {copies[0].node} after {waited_s} s{of_logs}")
+            of_logs = f"; {len(done)} of its {len(replicas)} replicas are restored" if len(replicas) > 1 else ""
+            _show_progress(arguments, f"still waiting for node {replicas[0].node} after {waited_s} s{of_logs}")
     finally:
         threads.shutdown(cancel_futures=True)
 
@@ -275,7 +281,8 @@ def _stopped_logs(arguments: argparse.Namespace, report: Report) -> list[int | N
 
 def _logs_to_skip(arguments: argparse.Namespace, report: Report) -> list[int | None]:
     """Return the one log in which the entry is to be passed over."""
-    index, data_dir = arguments.skip, report["data_dir"]
+    index = arguments.skip
+    data_dir = report["data_dir"]
     stops = [(it["group"], it["stop"]) for it in _selected(report) if it["stop"] and not it["stop"]["is_check"]]
     logs = {group for group, stop in stops if stop["index"] == index}
     already_skipping = {it["group"] for it in _selected(report) if index in it["skips"]}
@@ -287,7 +294,7 @@ def _logs_to_skip(arguments: argparse.Namespace, report: Report) -> list[int | N
             if stop["index"] == index:
                 _check_stop_is_proof(data_dir, stop)
     in_batches = {group for group, stop in stops if not stop["is_exact"] and stop["index"] < index}
-    # Without --group, --force means the cluster's own log, where this index is an unrelated entry.
+    # Without --group, --force means the main log, where this index is an unrelated entry.
     may_mean_group = report["group"] is None and bool(in_batches) and None not in in_batches
     if logs or (arguments.force and not may_mean_group):
         return list(logs) or [None if report["group"] is None else report["group"]["id"]]
@@ -302,7 +309,10 @@ def _logs_to_skip(arguments: argparse.Namespace, report: Report) -> list[int | N
 
 
 def _check_is_unapplied(report: Report, index: int) -> None:
-    """A database keeps the effect of an entry, so the nodes that skip it would diverge from this one (rule E4)."""
+    """Raise `CommandError` if this node's database has already applied the entry to be skipped.
+
+    A database keeps the effect of an entry, so the nodes that skip it would diverge from this one (rule E4).
+    """
     was_skipped = any(replay["group"] is None and index in replay["skips"] for replay in report["replays"])
     if not was_skipped and database_has_applied(report, index):
         raise CommandError(

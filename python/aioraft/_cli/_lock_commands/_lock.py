@@ -109,10 +109,10 @@ async def _run_with_signals(kind: str, arguments: argparse.Namespace, config: Co
 
 async def _acquire_and_run(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
     async with connect_client(arguments, config) as client:
-        home = await open_log(client, arguments.group)
+        calls = await open_log(client, arguments.group)
         # `Lock` serves for elections, too: an election is a lock of another kind, whose holder others can watch.
         lock = Lock(
-            home._running_log,
+            calls._running_log,
             kind,
             arguments.name,
             permits=1,

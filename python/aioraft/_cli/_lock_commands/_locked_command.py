@@ -57,7 +57,7 @@ def forward_signals(child: LockedCommand) -> Generator[asyncio.Future[int]]:
 
 @contextlib.contextmanager
 def _keyboard_signals_with_sender(on_signal: Callable[[signal.Signals, bool], None]) -> Generator[None]:
-    """Receive `_KEYBOARD_SIGNALS` in a thread, which can tell the terminal's from those of `kill`.
+    """Receive `_KEYBOARD_SIGNALS` in a thread, which can distinguish the terminal's from those of `kill`.
 
     Without `sigwaitinfo`, as on macOS, this does nothing, and all of them count as the terminal's.
     """
@@ -65,7 +65,8 @@ def _keyboard_signals_with_sender(on_signal: Callable[[signal.Signals, bool], No
     if wait is None:
         yield
         return
-    loop, is_over = asyncio.get_running_loop(), False
+    loop = asyncio.get_running_loop()
+    is_over = False
 
     def receive() -> None:
         while True:

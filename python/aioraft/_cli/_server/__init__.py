@@ -1,9 +1,15 @@
-"""`aioraft serve`.
+"""`aioraft serve`: a ready-to-use node with an HTTP API.
 
-| module | what |
+| module | job |
 |---|---|
-| `_serve`, `_settings` | the command; its settings |
-| `_node`, `_object_import` | its process, imported only to run a node; imports an application's objects for it |
-| `_app`, `_requests`, `_long_json` | its web application; how that reads requests, and sends long results |
-| `_keys`, `_objects`, `_transaction`, `_openapi` | its routes; their description |
+| `_serve` | defines the command and its arguments |
+| `_settings` | reads the settings from a file and the environment |
+| `_node` | runs the node and the HTTP server; imported only for that |
+| `_app` | builds the web application, with its access checks and error responses |
+| `_requests` | reads parameters and bodies |
+| `_long_json` | sends long results in pieces |
+| `_keys` | the routes below /keys |
+| `_objects` | the routes below /objects |
+| `_transaction` | the route /transaction |
+| `_openapi` | describes the routes in /openapi.json |
 """

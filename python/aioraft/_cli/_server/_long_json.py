@@ -25,7 +25,7 @@ def encoded_json_in_pieces(encoded: bytes) -> web.Response:
 
 
 def _response(pieces: Iterator[bytes]) -> web.Response:
-    """A first piece that is short must be the only one."""
+    """Return a response that streams `pieces`. A first piece that is short must be the only one."""
     first = next(pieces)
 
     async def stream() -> AsyncIterator[bytes]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib
 import logging
 import os
 import pathlib
@@ -11,7 +12,7 @@ import signal
 import socket
 import sys
 import warnings
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Container
 from typing import Any, Never
 
 from aiohttp import web
@@ -19,14 +20,17 @@ from aiohttp import web
 import aioraft
 from aioraft._binding._cluster._env_settings import LONG_NAMES
 from aioraft._binding._cluster._startup import bind
+from aioraft._binding._cluster._workers._environment import CONNECT, own_variables
+from aioraft._binding._cluster._workers._socket import NOWHERE
 from aioraft._binding._system import signals
 from aioraft._binding._system.text import decode_text
 from aioraft.aiohttp import hand_over
+from aioraft.objects import Replicated
+from aioraft.objects._replica._object_factory import ObjectFactory
 
 from .._command import CommandError, ExitStatus
 from .._output import printable
 from ._app import make_app
-from ._object_import import import_objects
 from ._objects import make_objects
 from ._settings import (
     VARIABLE_PREFIX,
@@ -78,7 +82,7 @@ def run(path: str | None, *, id: int | None, name: str | None, imported: str | N
             warnings.simplefilter("always")
             settings = read_settings(text, id=id, name=name, environment=variables)
             objects = make_objects(settings.objects)
-            hosted = objects if imported is None else objects | import_objects(imported, objects)
+            hosted = objects if imported is None else objects | _import_objects(imported, objects)
             metadata = None if settings.http.url is None else {"http": settings.http.url}
             node = aioraft.Node[Never](**settings.node, objects=hosted, metadata=metadata, config=settings.config)
     except aioraft.ConfigError as error:
@@ -98,6 +102,34 @@ def run(path: str | None, *, id: int | None, name: str | None, imported: str | N
         raise CommandError(str(error), ExitStatus.REMOVED) from error
     except aioraft.RaftError as error:
         raise CommandError(with_toml_names(error), ExitStatus.STOPPED) from error
+
+
+def _import_objects(reference: str, taken: Container[str]) -> dict[str, Replicated]:
+    """Return new objects like those that `--objects MODULE:NAME` names, which may belong to a client.
+
+    Raises CommandError.
+    """
+    module, _, attribute = reference.partition(":")
+    if not module or not attribute:
+        raise CommandError(f"--objects {reference}: it must be MODULE:NAME, such as app:OBJECTS", ExitStatus.USAGE)
+    sys.path.insert(0, os.getcwd())
+    variables = own_variables()
+    for variable in variables:
+        del os.environ[variable]
+    os.environ[CONNECT] = NOWHERE  # the module's `Node.from_env` must not start a node beside this one
+    try:
+        objects = ObjectFactory(getattr(importlib.import_module(module), attribute)).make()
+    except (ImportError, AttributeError, aioraft.RaftError) as error:
+        raise CommandError(f"--objects {reference} cannot be loaded: {error}", ExitStatus.USAGE) from error
+    finally:
+        del os.environ[CONNECT]
+        os.environ.update(variables)
+    for name in objects:
+        if name in taken:
+            raise CommandError(
+                f"--objects {reference}: the node already has an object {name!r}: rename one of them", ExitStatus.USAGE
+            )
+    return objects
 
 
 def _read_file(path: str) -> str:

@@ -21,7 +21,10 @@ _INT_PATTERN: Final = re.compile(r"-?[0-9]{1,19}")
 _BODY_STEP_BYTES: Final = 256 * 1024
 """The free memory is checked each time this much of a body has arrived."""
 _BODY_COPIES: Final = 4
-"""A body is copied as bytes, as text of up to four bytes a character, and as a command. Some of these exist at once."""
+"""The memory that a body needs, as a multiple of its size.
+
+It is copied as bytes, as text of up to four bytes a character, and as a command. Some of these exist at once.
+"""
 
 
 def check_parameter_names(request: web.Request, *known: str) -> None:

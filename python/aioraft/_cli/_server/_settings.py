@@ -123,7 +123,7 @@ def example() -> str:
 def usable_variables(environment: Mapping[str, str], *, has_file_or_id: bool) -> Mapping[str, str]:
     """Leave out the short names, unless only they say which node this is.
 
-    Former releases ignored them. So beside other settings they may have another purpose, and would move a running node
+    Earlier releases ignored them. So beside other settings they may have another purpose, and would move a running node
     to an empty directory or another cluster.
     """
     if has_file_or_id or any(it.startswith(f"{VARIABLE_PREFIX}NODE_") for it in environment):

@@ -63,7 +63,7 @@ def transaction_routes(node: aioraft.Node[Any], objects: Mapping[str, Replicated
 
 
 def _check(call: _Call, objects: Mapping[str, Replicated]) -> None:
-    """Refuse a wrong call also in the branch that is not taken, where it would otherwise fail some other day."""
+    """Refuse a wrong call even in the branch that is not taken, where it would otherwise fail some other day."""
     if call.target not in objects:
         raise web.HTTPBadRequest(text=f"there is no object {call.target!r}: the objects are {', '.join(objects)}")
     commands, queries = public_methods(objects[call.target])
@@ -79,7 +79,7 @@ def _check(call: _Call, objects: Mapping[str, Replicated]) -> None:
         raise refusal_of(error, call.arguments) from None
 
 
-class _Text:
+class _JsonBuffer:
     """JSON that is collected in pieces. It raises `MemoryLimitError` once their sum could not be joined (rule B2)."""
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
@@ -95,7 +95,10 @@ class _Text:
                 check_read(self._size_bytes, is_long=True)
 
     def join(self) -> bytes:
-        """Call this right after `extend`: during an `await`, other requests may take the memory."""
+        """Return the whole text.
+
+        Call this right after `extend`: during an `await`, other requests may take the memory.
+        """
         return b"".join(self._pieces)
 
 
@@ -107,9 +110,9 @@ async def _run(t: aioraft.Transaction, asked: _Request, objects: Mapping[str, Re
 
     has_succeeded = True
     for comparison in asked.comparisons:
-        result = _Text(await result_of(comparison)).join()
+        result = _JsonBuffer(await result_of(comparison)).join()
         has_succeeded &= _holds(msgspec.json.decode(result), comparison)
-    answer = _Text([b'{"succeeded":', msgspec.json.encode(has_succeeded), b',"results":['])
+    answer = _JsonBuffer([b'{"succeeded":', msgspec.json.encode(has_succeeded), b',"results":['])
     for position, call in enumerate(asked.then if has_succeeded else asked.otherwise):
         if position:
             answer.extend([b","])

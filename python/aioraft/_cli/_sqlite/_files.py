@@ -17,7 +17,7 @@ from aioraft.sqlite._database._export import Export, export_backup
 from aioraft.sqlite._database._import import prepare_state
 
 from .._command import CommandError, ExitStatus, Subcommand
-from .._disk._backup import NEXT_STEPS, add_founder_arguments
+from .._disk._backup import NEXT_STEPS, add_first_node_arguments
 from .._disk._file_ownership import keeping_owner
 from .._files import as_regular_file, display_name, is_pipe, progress, signals_as_exceptions, size_of, temporary_path
 from .._output import plural, printable, write_notice, write_result
@@ -46,7 +46,7 @@ def _add_import_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "data_dir", metavar="DATA_DIR", help="the first node's data directory; must be empty or not exist"
     )
-    add_founder_arguments(parser)
+    add_first_node_arguments(parser)
 
 
 def _import(arguments: argparse.Namespace) -> ExitStatus:
@@ -104,7 +104,7 @@ def _export(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def _write_file(backup: str, target: pathlib.Path) -> Export:
-    """The file appears complete and durable, or not at all."""
+    """Export the backup to `target`. The file appears complete and durable, or not at all."""
     with (
         signals_as_exceptions(),
         tempfile.TemporaryDirectory(prefix=f"{target.name}.part-", dir=target.parent) as folder,

@@ -108,7 +108,10 @@ def _as_text(script: Script, results: list[Result[Row]]) -> Iterator[str]:
 
 
 def _cell(value: object) -> object:
-    """Each cell is padded to the widest of its column, so one long value would multiply the output."""
+    """Return a value for the table, shortened if it is long.
+
+    Each cell is padded to the widest of its column, so one long value would multiply the output.
+    """
     if isinstance(value, bytes):
         value = f"X'{value[:_CELL_CHARS_MAX].hex()}'"
     if isinstance(value, str) and len(value) > _CELL_CHARS_MAX:

@@ -16,8 +16,7 @@ Here a *machine* is a simulated host. A *run* is one call of `World.run` or `Wor
 | `_snapshot_exchange` | checks that builds restore each other's snapshots |
 | `_templates` | makes scratch instances of a state machine for that check |
 | `_verdict` | checks that the cluster recovers after the last fault |
-| `_trace` | records the events that a failure report lists |
-| `_scheduler` | advances virtual time, and gives each event loop its turns |
+| `_scheduler` | advances virtual time, gives each event loop its turns, and records the trace of events |
 | `_loop` | the event loop of a simulated process |
 | `_os_patches` | gives a process simulated clocks and randomness, and forbids sockets and threads |
 | `_application` | imports a web application in a process, and serves it |

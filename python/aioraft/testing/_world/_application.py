@@ -37,7 +37,8 @@ class Application:
         if isinstance(app, str):
             if (found := _NAME.fullmatch(app)) is None:
                 raise ValueError(f"{argument} = {app!r}: {advice}")
-            self.package, self._target = found["package"], found["target"]
+            self.package = found["package"]
+            self._target = found["target"]
             self._folder = os.path.abspath(found["folder"]) if found["folder"] else ""
             # Otherwise the import would find the build on `sys.path`, and the test would deploy nothing new.
             if self._folder and importlib.machinery.PathFinder.find_spec(self.package, [self._folder]) is None:

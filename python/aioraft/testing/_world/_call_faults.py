@@ -69,7 +69,8 @@ class CallFaults:
         """Nothing strikes before `begin`."""
         self.counts = collections.Counter[str]()
         self.longest_lease_s = 0.0
-        self._scheduler, self._now_s = scheduler, scheduler.director.time
+        self._scheduler = scheduler
+        self._now_s = scheduler.director.time
         self._random = random.Random(0)
         self._kinds: Collection[str] = ()
         self._end_s = 0.0

@@ -26,7 +26,7 @@ from ...objects._log._object_log import MovingObjectLog, ObjectLog
 from ...objects._queues._consumer import Consumer
 from ...objects._queues._running_job import HeldJob
 from ._call_faults import CallFaults, TracedCall
-from ._call_sites import CallSite, is_called_by_application, call_site_of_function, call_site_of_stack
+from ._call_sites import CallSite, call_site_of_function, call_site_of_stack, is_called_by_application
 from ._loop import Loop
 from ._machines import RunContext
 from ._os_patches import on_this_thread
@@ -38,7 +38,8 @@ _LOG_FILE: Final = Log.send.__code__.co_filename
 
 class Calls:
     def __init__(self, context: RunContext) -> None:
-        self._context, self._scheduler = context, context.scheduler
+        self._context = context
+        self._scheduler = context.scheduler
         self.faults = CallFaults(context.scheduler)
         self._origins = weakref.WeakKeyDictionary[asyncio.Task[Any], CallSite]()
         """Where the application has started each task.
@@ -69,10 +70,8 @@ class Calls:
 
         Return None for a call of the test or of aioraft, and for one that a `Log` passes on to itself.
         """
-        process, task = (
-            self._context.processes.get(self._scheduler.current.pid),
-            asyncio.current_task(self._scheduler.current),
-        )
+        process = self._context.processes.get(self._scheduler.current.pid)
+        task = asyncio.current_task(self._scheduler.current)
         if process is None or caller.f_code.co_filename == _LOG_FILE:
             return None
         call_site = call_site_of_stack(caller) or (task and self._origins.get(task))
@@ -140,10 +139,8 @@ class Calls:
         return real(consumer, worker, job)
 
     async def _handle(self, real: _Method, call: HandlerCall, *rest: object) -> object:
-        process, task = (
-            self._context.processes.get(self._scheduler.current.pid),
-            asyncio.current_task(self._scheduler.current),
-        )
+        process = self._context.processes.get(self._scheduler.current.pid)
+        task = asyncio.current_task(self._scheduler.current)
         if process is None or task is None:
             return await real(call, *rest)
         call_site = self._origins[task] = call_site_of_function(call._handler.function)

@@ -61,7 +61,9 @@ class FaultInjector:
         readiness: Readiness,
     ) -> None:
         self.counts = collections.Counter[str]()
-        self._scheduler, self._machines, self._spares = scheduler, machines, spares
+        self._scheduler = scheduler
+        self._machines = machines
+        self._spares = spares
         self._rollbacks = rollbacks
         self._readiness = readiness
         self._random = random.Random(scheduler.random.getrandbits(64))
@@ -74,7 +76,8 @@ class FaultInjector:
 
     async def run(self, seconds: float, kinds: Collection[str], builds: Sequence[Main]) -> None:
         """Return when all faults have ended, and all machines have the last build that the cluster's version allows."""
-        rng, self._end_s = self._random, self._scheduler.director.time() + seconds
+        rng = self._random
+        self._end_s = self._scheduler.director.time() + seconds
         self._kinds = rng.sample(sorted(kinds), rng.randint(min(2, len(kinds)), len(kinds)))
         mean_s = rng.choice(_MEAN_INTERVALS_S)
         async with self._tasks as tasks:
@@ -180,7 +183,8 @@ class FaultInjector:
 
     async def _deploy(self, builds: Sequence[Main]) -> None:
         """Roll out each build in turn, one machine at a time, spread over the period of faults."""
-        rng, history = self._random, [self._machines[0].main, *builds]
+        rng = self._random
+        history = [self._machines[0].main, *builds]
         skipped: list[Machine] = []
         for number, build in enumerate(builds):
             await self._sleep(rng.uniform(0.2, 0.8) * self._left_s() / (len(builds) - number))

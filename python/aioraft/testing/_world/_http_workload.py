@@ -54,7 +54,8 @@ class HttpWorkload:
     async def finish(self) -> None:
         """After the last fault: go on until all processes answer well, and let the last visits end."""
         now = self._scheduler.director.time
-        self._deadline_s, self._last_visit_s = now() + LIMIT_S, now()
+        self._deadline_s = now() + LIMIT_S
+        self._last_visit_s = now()
         self._good_visits = self._answers = 0
         while waiting := (await asyncio.wait(self._tasks, timeout=_THINK_TIME_MAX_S))[1]:
             processes = [it for machine in self._machines for it in machine.processes]
@@ -89,10 +90,12 @@ class HttpWorkload:
             except BaseException as error:  # `pytest.fail` raises no `Exception`
                 name = getattr(self._visitor, "__name__", "visitor")
                 return self._scheduler.fail(name, f"{type(error).__name__}: {error}{advice_for(error)}", error)
-            self._good_visits, self._last_visit_s = self._good_visits + 1, self._scheduler.director.time()
+            self._good_visits = self._good_visits + 1
+            self._last_visit_s = self._scheduler.director.time()
 
     def _observe(self, status: int, event: str, cause: BaseException | None) -> None:
-        self._last_answer, self._has_succeeded = event, self._has_succeeded or status < 400
+        self._last_answer = event
+        self._has_succeeded = self._has_succeeded or status < 400
         self._answers += 1
         if status >= 500:
             self._record_failure(event + (f", after {cause!r}" if cause else ""), cause)

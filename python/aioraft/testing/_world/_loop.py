@@ -63,7 +63,9 @@ class Loop(asyncio.BaseEventLoop):
         self.blocked_until_ns = NEVER  # `set_debug` would schedule a call in a running loop
         super().__init__()
         self.set_debug(False)
-        self.name, self.machine, self.pid = name, machine, pid
+        self.name = name
+        self.machine = machine
+        self.pid = pid
         self.main = self
         """The first loop of its process. Others stand for threads."""
         self.on_stop: Callable[[], None] | None = None
@@ -87,7 +89,9 @@ class Loop(asyncio.BaseEventLoop):
 
     def take_turn(self) -> None:
         """Run one iteration of the loop: the callbacks that are ready, and the timers that are due."""
-        ready, timers, world = self.ready, self._timers, self._world
+        ready = self.ready
+        timers = self._timers
+        world = self._world
         while timers and timers[0][0] <= world.now_ns:
             ready.append(heapq.heappop(timers)[2])
         asyncio._set_running_loop(self)

@@ -61,7 +61,8 @@ class Machine:
 
     def __init__(self, context: RunContext, main: Main, *, is_client: bool = False) -> None:
         """Private: see `World.machines`."""
-        self._context, self._scheduler = context, context.scheduler
+        self._context = context
+        self._scheduler = context.scheduler
         number, address = context.scheduler.machines.add()
         self.number = number
         """The machine number, starting at 1. The initial members use these numbers as their IDs."""
@@ -102,7 +103,8 @@ class Machine:
 
     def start(self, main: Main | None = None) -> None:
         """Start the processes that are missing, with another build if one is given."""
-        self.main, self._is_on = main or self.main, True
+        self.main = main or self.main
+        self._is_on = True
         while len(self.processes) < self._context.workers:
             self.processes.append(Process(self))
 
@@ -296,7 +298,8 @@ class Process:
             return
         if self._is_retired:
             return
-        errors, node = leaf_exceptions(error), self._node()
+        errors = leaf_exceptions(error)
+        node = self._node()
         if node and node._running and isinstance(removal := node._running.stopped, RemovedError):
             # Its sessions in groups end with it, and their errors do not say why.
             errors = [removal if isinstance(leaf, FatalError) else leaf for leaf in errors]
@@ -336,7 +339,8 @@ class Process:
             self._ended.set_result(None)
             self.machine.processes.remove(self)
             self._scheduler.kill(self._loop, loses_power=loses_power)
-            folder, files = self._state_folder, self.machine._state_files
+            folder = self._state_folder
+            files = self.machine._state_files
             if folder is not None and folder.is_open and files is not None:
                 if os.path.dirname(folder.path) == self.machine.data_dir:
                     folder.release.detach()  # its lock is among the files below
@@ -356,9 +360,11 @@ class _Rounds(AsyncIterator[int]):
         self.has_finished_one = False
 
     async def __anext__(self) -> int:
-        self.worker, self.has_finished_one = None, self._number > 0
+        self.worker = None
+        self.has_finished_one = self._number > 0
         await asyncio.sleep(self._process.random.uniform(0, 2 * self._pause_s))
         if self._process._context.is_work_over:
             await asyncio.sleep(1e9)
-        self.worker, self._number = asyncio.current_task(), self._number + 1
+        self.worker = asyncio.current_task()
+        self._number = self._number + 1
         return self._number

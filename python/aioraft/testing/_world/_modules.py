@@ -28,7 +28,8 @@ class Modules:
 
     def __init__(self, packages: Collection[str], shared: Collection[str]) -> None:
         """`packages` are copied even if they are installed, and the `shared` modules never."""
-        self._packages, self._shared = packages, {"__main__", *shared}
+        self._packages = packages
+        self._shared = {"__main__", *shared}
         self._current = _ProcessModules(sys.path)
         self._by_pid = {0: self._current}
         self._imported = list(sys.modules)
@@ -57,7 +58,8 @@ class Modules:
         self._current.modules = {name: sys.modules.pop(name) for name in names if name in sys.modules}
         self._imported.clear()
         sys.modules.update(entry.modules)
-        self._current, sys.path = entry, entry.path
+        self._current = entry
+        sys.path = entry.path
 
     def find_spec(self, name: str, path: object = None, target: object = None, /) -> None:
         """Record an import, and leave it to the other finders of `sys.meta_path`."""
@@ -79,7 +81,8 @@ class Modules:
 
     def _is_copied(self, name: str) -> bool:
         """Whether each process gets its own copy of this module."""
-        package, module = name.partition(".")[0], sys.modules.get(name)
+        package = name.partition(".")[0]
+        module = sys.modules.get(name)
         if package == "aioraft" or name in self._shared or type(module) is not ModuleType:
             return False
         file: str | None = vars(module).get("__file__")

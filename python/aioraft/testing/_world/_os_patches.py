@@ -79,7 +79,8 @@ class _SimulatedRuntime:
     has_threads = has_sockets = has_real_clock = False
 
     def __init__(self, context: RunContext) -> None:
-        self._context, self._scheduler = context, context.scheduler
+        self._context = context
+        self._scheduler = context.scheduler
         self.random = context.scheduler.random
         self._own_files: set[int] = set()
 
@@ -206,7 +207,8 @@ class _ApplicationClock:
 
 def on_this_thread(owner: object, name: str, substitute: Callable[..., object]) -> Any:
     """Return a context manager that replaces `owner.name` with `substitute`, for calls on this thread only."""
-    function, thread = getattr(owner, name), threading.get_ident()
+    function = getattr(owner, name)
+    thread = threading.get_ident()
 
     def wrap(real: Callable[..., object]) -> Callable[..., object]:
         def choose(*args: object, **keywords: object) -> object:
@@ -222,7 +224,8 @@ def on_this_thread(owner: object, name: str, substitute: Callable[..., object]) 
 @contextlib.contextmanager
 def simulated(context: RunContext, seed: int, held_clocks: Iterable[BuiltinFunctionType] = ()) -> Generator[None]:
     """Put the code on this thread into the simulation. Afterwards, end all its processes."""
-    scheduler, substitute = context.scheduler, _SimulatedRuntime(context)
+    scheduler = context.scheduler
+    substitute = _SimulatedRuntime(context)
 
     def refusal(what: str) -> Callable[..., object]:
         return lambda *_, **__: scheduler.refuse(what)

@@ -25,7 +25,8 @@ def group_kind(replica: Replica) -> str | None:
 
 class Rollbacks:
     def __init__(self, context: RunContext, machines: Sequence[Machine]) -> None:
-        self._context, self._scheduler = context, context.scheduler
+        self._context = context
+        self._scheduler = context.scheduler
         self._members = [machine for machine in machines if not machine.is_client]
         self._initial_build = self._upgrading_build = machines[0].main
         self._known: dict[int, dict[str | None, int]] = {}
@@ -36,7 +37,9 @@ class Rollbacks:
     @contextlib.contextmanager
     def watched(self) -> Generator[None]:
         """During the body, record the versions that each build supports, and each version upgrade."""
-        real_init, real_report, real_upgrade = Replica.__init__, Replica._report_version, Upgrades.run
+        real_init = Replica.__init__
+        real_report = Replica._report_version
+        real_upgrade = Upgrades.run
 
         def init(replica: Replica, *args: Any, **keywords: Any) -> None:
             real_init(replica, *args, **keywords)

@@ -6,6 +6,7 @@ A *turn* is one iteration of an event loop. The *director* is the loop that runs
 from __future__ import annotations
 
 import asyncio
+import collections
 import gc
 import itertools
 import random
@@ -14,7 +15,6 @@ from typing import Final, NamedTuple, NoReturn
 
 from ..._core import Machines
 from ._loop import NEVER, Loop
-from ._trace import Trace
 
 _TURN_NS: Final = 20_000
 """What a turn takes on average. All processes share one processor."""
@@ -25,11 +25,41 @@ _READING_NS: Final = (1_000, 20_000, 150_000)
 _TURNS_PER_COLLECTION: Final = 2000
 """Garbage is collected by count, because finalizers may call a node."""
 
+_CALLS_PER_EVENT: Final = 3
+
 
 class Failure(NamedTuple):
     check: str
     details: str
     cause: BaseException | None
+
+
+class Trace:
+    """The events of a run, which its report or its failure message lists."""
+
+    def __init__(self) -> None:
+        self._sections: list[list[str]] = []
+        """The lines for each event (a fault, a start or an exit): the last calls before it, and then the event itself.
+        """
+        self._calls = collections.deque[str](maxlen=_CALLS_PER_EVENT)
+
+    def add_event(self, now_ns: int, event: str) -> None:
+        self._sections.append([*self._calls, _line(now_ns, event)])
+        self._calls.clear()
+
+    def add_call(self, now_ns: int, call: str) -> None:
+        self._calls.append(_line(now_ns, f"    {call}"))
+
+    def events(self) -> list[str]:
+        return [section[-1] for section in self._sections]
+
+    def lines(self) -> list[str]:
+        """Return the events, with the application's last calls before each."""
+        return [line for section in self._sections for line in section]
+
+
+def _line(now_ns: int, text: str) -> str:
+    return f"{now_ns / 1e9:9.3f} s  {text}"
 
 
 class Scheduler:
@@ -122,7 +152,8 @@ class Scheduler:
     def enter(self, loop: Loop) -> None:
         """Make `loop` the current one, with the clocks of its machine and the modules of its process."""
         steady_ns, wall_ns = self.machines.enter(loop.machine, loop.pid, self.now_ns)
-        self.steady_offset_ns, self.wall_offset_ns = steady_ns - self.now_ns, wall_ns - self.now_ns
+        self.steady_offset_ns = steady_ns - self.now_ns
+        self.wall_offset_ns = wall_ns - self.now_ns
         self.current = loop
         self.on_enter(loop.pid)
 

@@ -62,7 +62,8 @@ class WebResponse:
 
 class Server(abc.ABC):
     def __init__(self, app: Any, on_error: Callable[[BaseException], None]) -> None:
-        self._app, self._on_error = app, on_error
+        self._app = app
+        self._on_error = on_error
         self.last_error: BaseException | None = None
         """The last exception that a handler has let through."""
 
@@ -206,8 +207,12 @@ class _AsgiServer(Server):
             await lifespan
 
     async def answer(self, request: Request) -> WebResponse:
-        unread, ended = [request.body], asyncio.Event()
-        status, headers, body, response = 500, http.client.HTTPMessage(), bytearray(), _incomplete()
+        unread = [request.body]
+        ended = asyncio.Event()
+        status = 500
+        headers = http.client.HTTPMessage()
+        body = bytearray()
+        response = _incomplete()
 
         async def receive() -> dict[str, object]:
             if unread:

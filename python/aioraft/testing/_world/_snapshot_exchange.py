@@ -63,7 +63,8 @@ class _Restored(NamedTuple):
 
 class SnapshotExchange:
     def __init__(self, context: RunContext) -> None:
-        self._context, self._scheduler = context, context.scheduler
+        self._context = context
+        self._scheduler = context.scheduler
         self._builds: dict[str | None, dict[int, _Build]] = {}
         """The builds, by the kind of group and the `id` of the build's `main`."""
         self._build_of_machine: dict[int, _Build] = {}
@@ -107,7 +108,8 @@ class SnapshotExchange:
         self._scheduler.failure = failure or earlier
 
     def _add_replica(self, replica: Replica) -> None:
-        machine, process = replica.applier.own, self._context.processes.get(self._scheduler.current.pid)
+        machine = replica.applier.own
+        process = self._context.processes.get(self._scheduler.current.pid)
         if machine is None or process is None or not has_snapshot(machine):
             return
         builds = self._builds.setdefault(group_kind(replica), {})

@@ -83,7 +83,8 @@ async def stop_all(machines: Sequence[Machine]) -> None:
 
 def format_await_stack(task: asyncio.Task[Any]) -> str:
     """Return the chain of coroutines in which `task` waits, one line for each."""
-    stack, awaited = "", [task.get_coro()]
+    stack = ""
+    awaited = [task.get_coro()]
     while (frame := getattr(awaited[-1], "cr_frame", None)) is not None:
         stack += f"\n  {frame.f_code.co_filename}:{frame.f_lineno} in {frame.f_code.co_name}"
         awaited.append(getattr(awaited[-1], "cr_await"))  # noqa: B009
@@ -162,7 +163,8 @@ def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
             other_applied = other.context.driver.applied
             if first_applied != other_applied:
                 yield f"{log} is applied through {first_applied} and {other_applied} {where}"
-            ours, theirs = _digests(first), _digests(other)
+            ours = _digests(first)
+            theirs = _digests(other)
             for part in sorted(ours.keys() & theirs.keys()):
                 if ours[part][0] == theirs[part][0] and ours[part][1] != theirs[part][1]:
                     yield f"{part} of {log} differs {where}"

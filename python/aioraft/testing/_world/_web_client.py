@@ -44,7 +44,8 @@ class WebClient:
 
     async def request(self, method: str, path: str, **options: Unpack[_Options]) -> WebResponse:
         """Send a request, with a query in `params`, `headers`, and a body in `json` or `data` (text, bytes, a form)."""
-        request, machines = _encode(method, path, options), self._machines
+        request = _encode(method, path, options)
+        machines = self._machines
         for _ in range(_REDIRECTS_MAX):
             response = await self._send(request, machines)
             url = urllib.parse.urlsplit(response.headers.get("location", ""))

@@ -22,14 +22,14 @@ from ._application import App, Application, isolated_modules
 from ._call_faults import CALL_FAULTS
 from ._calls import Calls
 from ._faults import FAULTS, FaultInjector, cut_off
-from ._http_workload import Visitor, HttpWorkload, advice_for
+from ._http_workload import HttpWorkload, Visitor, advice_for
 from ._machines import Machine, Main, RunContext
 from ._os_patches import simulated
 from ._readiness import Readiness
 from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
 from ._snapshot_exchange import SnapshotExchange
-from ._verdict import LIMIT_S, ViolationError, settle, stop_all, wait_for_jobs, format_await_stack
+from ._verdict import LIMIT_S, ViolationError, format_await_stack, settle, stop_all, wait_for_jobs
 from ._web_client import WebClient
 
 _TRACE_LINES: Final = 60
@@ -115,7 +115,9 @@ class World:
         """The seed that determines all events."""
         self.machines: list[Machine] = []
         """During a run: the initial members, then the clients, then the spares."""
-        self._main, self._workers, self._environment = main, workers, dict(environment or {})
+        self._main = main
+        self._workers = workers
+        self._environment = dict(environment or {})
         self._founders = processes
         """The number of initial members."""
         self._clients = clients
@@ -249,7 +251,8 @@ class World:
         __tracebackhide__ = True
         if asyncio._get_running_loop() is not None:  # pyright: ignore[reportUnnecessaryComparison]
             raise RuntimeError("a world has its own event loops: run it in a plain function, not in an `async def`")
-        began, self._faults = runtime.monotonic(), dict[str, int]()
+        began = runtime.monotonic()
+        self._faults = dict[str, int]()
         with simulation_lock, tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
             scheduler = Scheduler(self.seed, record=_TRANSCRIPT_VARIABLE in os.environ)
             stack.callback(self._close, scheduler)
@@ -262,7 +265,8 @@ class World:
             if self._applications:
                 modules = stack.enter_context(isolated_modules(list(self._applications.values()), self._environment))
                 scheduler.on_enter = modules.enter
-            self._calls, self._rollbacks = Calls(context), Rollbacks(context, self.machines)
+            self._calls = Calls(context)
+            self._rollbacks = Rollbacks(context, self.machines)
             self.__readiness = Readiness(context, self.machines)
             with simulated(context, self.seed, held_datetime_methods()), self._calls.watched():
                 with contextlib.ExitStack() as watchers:
@@ -271,7 +275,9 @@ class World:
                         watchers.enter_context(self._rollbacks.watched())
                         watchers.enter_context(SnapshotExchange(context).watched())
                     scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
-                failure, events, seconds = scheduler.failure, scheduler.trace.events(), scheduler.now_ns / 1e9
+                failure = scheduler.failure
+                events = scheduler.trace.events()
+                seconds = scheduler.now_ns / 1e9
                 digest, applied, leaders, restored = scheduler.machines.summary()
                 # What these refer to must be freed inside the simulation.
                 del self._calls, self._rollbacks, self.__readiness
