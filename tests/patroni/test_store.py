@@ -58,11 +58,11 @@ def test_without_a_majority_calls_fail_in_time(tmp_path: pathlib.Path) -> None:
 def test_a_node_whose_process_ends_is_started_again(tmp_path: pathlib.Path) -> None:
     with stores(tmp_path, 1) as (one,):
         one.set_config_value("{}")
-        first = one._companion._process
+        first = one._node_supervisor._process
         first.kill()
         first.wait()
         assert wait_for(one.get_cluster).config.data == {}
-        assert one._companion._process is not first
+        assert one._node_supervisor._process is not first
 
 
 def test_patronictl_needs_the_right_password(tmp_path: pathlib.Path) -> None:

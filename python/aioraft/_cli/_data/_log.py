@@ -44,7 +44,7 @@ class LoggedEntry(TypedDict):
     """"proposal" is for a state machine, and "command" and "transaction" for objects. A "rise" is a version
     upgrade of the state machine. The others are aioraft's own."""
     is_skipped: bool
-    """Whether the nodes have skipped it, for example as a duplicate. A transaction that has conflicted is not marked."""
+    """Whether the nodes have skipped it, as they skip a duplicate. A transaction that has conflicted is not marked."""
     commands: list[LoggedCommand]
     sql: LoggedSQL | None
     """None without `--sql`, and for an entry that is not a write to a `Database`."""

@@ -243,7 +243,7 @@ def _report_sections(report: Report) -> Iterator[tuple[str, list[str]]]:
         yield "groups", columns(_group_rows(report["groups"]))
     if (group := report["group"]) is not None:
         remark = _replica_remark(group)
-        yield "group", [f"{_group_name(group)}, created by entry {group['id']}{note and f'; {remark}'}"]
+        yield "group", [f"{_group_name(group)}, created by entry {group['id']}{remark and f'; {remark}'}"]
     if (hard_state := report["hard_state"]) is not None:
         vote = "no vote" if hard_state["vote"] is None else f"voted for {hard_state['vote']}"
         yield "hard state", [f"term {hard_state['term']}, {vote}, committed {hard_state['commit']}"]
@@ -458,7 +458,7 @@ class StoredMember(TypedDict):
     identity: str | None
     """The identity of its data directory; None until it has connected."""
     address: str | None
-    """Where other nodes connect to it; None if the log does not have it, as for the initial members of a new cluster."""
+    """Where other nodes connect to it; None if the log lacks it, as for the initial members of a new cluster."""
     metadata: dict[str, str]
 
 

@@ -1,4 +1,4 @@
-"""What the HTTP routes of `aioraft serve` take, and /openapi.json, from which programs generate clients and tests."""
+"""Describes the HTTP routes of `aioraft serve` in /openapi.json, from which programs generate clients and tests."""
 
 from __future__ import annotations
 

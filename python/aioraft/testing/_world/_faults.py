@@ -32,7 +32,7 @@ _HALF_WAY_S: Final = 5.0
 
 
 @contextlib.contextmanager
-def cut_off(
+def network_partition(
     scheduler: Scheduler, inside: Sequence[Machine], outside: Sequence[Machine], *, one_way: bool = False
 ) -> Generator[None]:
     """Partition the machines `inside` from those `outside` during the body. `one_way` blocks only outgoing packets."""
@@ -146,12 +146,12 @@ class FaultInjector:
     async def _partition(self, machine: Machine, seconds: float) -> None:
         others = self._random.sample(self._others(machine), len(self._machines) - 1)
         count = self._random.choice((0, 0, len(others) // 2))
-        with cut_off(self._scheduler, [machine, *others[:count]], others[count:]):
+        with network_partition(self._scheduler, [machine, *others[:count]], others[count:]):
             await self._sleep(seconds)
 
     async def _cut_link(self, machine: Machine, seconds: float) -> None:
         if others := self._others(machine):
-            with cut_off(
+            with network_partition(
                 self._scheduler, [machine], [self._random.choice(others)], one_way=self._random.random() < 0.5
             ):
                 await self._sleep(seconds)

@@ -90,7 +90,7 @@ class HttpWorkload:
             except BaseException as error:  # `pytest.fail` raises no `Exception`
                 name = getattr(self._visitor, "__name__", "visitor")
                 return self._scheduler.fail(name, f"{type(error).__name__}: {error}{advice_for(error)}", error)
-            self._good_visits = self._good_visits + 1
+            self._good_visits += 1
             self._last_visit_s = self._scheduler.director.time()
 
     def _observe(self, status: int, event: str, cause: BaseException | None) -> None:

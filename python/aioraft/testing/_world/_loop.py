@@ -241,7 +241,7 @@ class Loop(asyncio.BaseEventLoop):
     subprocess_shell = subprocess_exec
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Fail the run for an unhandled exception, except for a `RaftError` that was never awaited: faults cause those."""
+        """Fail the run for any unhandled exception but a `RaftError` that was never awaited: faults cause those."""
         error = context.get("exception")
         if self.is_running() and error is not None and ("handle" in context or not isinstance(error, RaftError)):
             self._world.fail("no exception goes unhandled", f"{self.name}: {context['message']}: {error!r}", error)

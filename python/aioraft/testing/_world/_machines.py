@@ -366,5 +366,5 @@ class _Rounds(AsyncIterator[int]):
         if self._process._context.is_work_over:
             await asyncio.sleep(1e9)
         self.worker = asyncio.current_task()
-        self._number = self._number + 1
+        self._number += 1
         return self._number

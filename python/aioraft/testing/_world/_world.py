@@ -21,7 +21,7 @@ from .._simulation import SimulationError, simulation_lock
 from ._application import App, Application, isolated_modules
 from ._call_faults import CALL_FAULTS
 from ._calls import Calls
-from ._faults import FAULTS, FaultInjector, cut_off
+from ._faults import FAULTS, FaultInjector, network_partition
 from ._http_workload import HttpWorkload, Visitor, advice_for
 from ._machines import Machine, Main, RunContext
 from ._os_patches import simulated
@@ -193,7 +193,7 @@ class World:
 
     def isolate(self, *machines: Machine) -> contextlib.AbstractContextManager[None]:
         """In a script, partition these machines from the others for the duration of a `with` block."""
-        return cut_off(self._site.scheduler, machines, [it for it in self.machines if it not in machines])
+        return network_partition(self._site.scheduler, machines, [it for it in self.machines if it not in machines])
 
     async def settle(self) -> None:
         """In a script, wait until the nodes are running, `Process.rounds` have finished, and all replicas agree."""
@@ -215,6 +215,7 @@ class World:
 
     @property
     def _site(self) -> RunContext:
+        """The `RunContext` of the current run. Raises RuntimeError outside of a run."""
         if not self.machines:
             raise RuntimeError("this world is not running: call this in the script of play()")
         return self.machines[0]._context

@@ -10,7 +10,7 @@ import aioraft
 import aioraft.sync
 from aioraft.objects import Counter, Objects
 from aioraft.testing import TEST_CONFIG, Cluster, World
-from aioraft.testing._world._faults import cut_off
+from aioraft.testing._world._faults import network_partition
 from machine_ways import WAYS, two_callers
 from processes import reserved_addresses
 from waiting import until
@@ -185,7 +185,7 @@ def test_a_first_leader_that_has_not_met_all_founders_knows_their_version():
 
     async def script():
         one, two, _ = world.machines
-        with cut_off(one._scheduler, [one], [two]):
+        with network_partition(one._scheduler, [one], [two]):
             assert await one.call(lambda node: node.query(b"upgrades")) == [2]
             assert one.node.status().leader == 1
 

@@ -11,7 +11,7 @@ import aioraft
 from aioraft._binding._replica._machine_record import MachineRecord
 from aioraft._binding._replica._missing_machine_guard import MachinePresence
 from aioraft.testing import World
-from aioraft.testing._world._faults import cut_off
+from aioraft.testing._world._faults import network_partition
 from aioraft.testing._world._machines import Process
 from counting_services import SERVICES, WITHOUT_MACHINE
 
@@ -209,7 +209,7 @@ def test_a_script_that_cannot_reach_the_only_service_takes_no_snapshot_of_its_co
         await start(machines, BARE)
         leader = machines[relay.node.status().leader - 1]
         await leader.call(lambda node: node.transfer_leader(relay.number))
-        with cut_off(first._scheduler, [first], [partitioned]):
+        with network_partition(first._scheduler, [first], [partitioned]):
             await asyncio.sleep(LONG_S)
             [service] = await start([first], MEMORY)
             relay.node._event_loop.blocked_until_ns = first._scheduler.after_ns(1)  # so it spreads the commit first
