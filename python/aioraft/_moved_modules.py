@@ -77,7 +77,7 @@ def former_name(module: str) -> str:
 def keep_former_modules(values: "Iterable[object]") -> None:
     """Let the classes and functions among `values` name their former modules, so that their pickles stay equal.
 
-    A program may store such a pickle, and read it beside the former release or after a rollback.
+    A program may store such a pickle, and read it beside the previous release or after a rollback.
     """
     from types import FunctionType
 

@@ -45,7 +45,7 @@ async def test_it_waits_for_the_service_and_the_directory_can_return(kind, end, 
     service, folder = counting_services.SERVICES[kind], tmp_path / "data"
     assert add_with_previous_release(kind, folder, end) == 1
     async with asyncio.timeout(60), aioraft.Node.from_env(data_dir=folder) as script:
-        await script._keeper.task  # it has withdrawn
+        await script._supervisor.task  # it has withdrawn
         async with aioraft.Node.from_env(data_dir=folder, **service.arguments(folder)):
             await service.add(script)
             assert await service.count(script) == 2

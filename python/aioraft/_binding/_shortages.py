@@ -87,7 +87,7 @@ def raise_if_out_of_descriptors(error: Exception) -> None:
         ) from error
 
 
-def repeat_or_raise(error: Exception, work: Callable[[], T]) -> T:
+def retry_or_raise(error: Exception, work: Callable[[], T]) -> T:
     """Retry `work`, which has raised `error`, if a lack of file descriptors may have caused that. Return its result.
 
     Raises `DescriptorShortage` if descriptors are still lacking, and any unrelated error as it is. If descriptors are
@@ -105,12 +105,12 @@ def repeat_or_raise(error: Exception, work: Callable[[], T]) -> T:
     raise error
 
 
-def run_repeatable(work: Callable[[], T]) -> T:
-    """Call `work`, which must be safe to retry, and return its result. Its errors go to `repeat_or_raise`."""
+def run_retryable(work: Callable[[], T]) -> T:
+    """Call `work`, which must be safe to retry, and return its result. Its errors go to `retry_or_raise`."""
     try:
         return work()
     except Exception as error:
-        return repeat_or_raise(error, work)
+        return retry_or_raise(error, work)
 
 
 def mentions_shortage(error: Exception) -> bool:

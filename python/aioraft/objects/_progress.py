@@ -8,17 +8,17 @@ from .._core import DriverHandle, Entry
 class Progress:
     """The objects' position in their log. `Objects` advances it, and its components and objects only read it."""
 
-    __slots__ = ("driver", "entry", "is_midway")
+    __slots__ = ("driver", "entry", "is_partly_applied")
 
     def __init__(self) -> None:
         self.entry = Entry(0, 0, b"")
         """The entry that is being applied, or was applied last."""
-        self.is_midway = False
+        self.is_partly_applied = False
         """Whether `entry` is applied only in part, so that the state must not be shown (rule C8)."""
         self.driver: DriverHandle | None = None
         """The replica's driver, or None before the replica runs."""
 
-    async def entry_ended(self) -> None:
+    async def wait_until_fully_applied(self) -> None:
         """Wait until no entry is applied only in part. Raises `NodeClosedError` and `FatalError`."""
-        while self.is_midway and self.driver is not None:
+        while self.is_partly_applied and self.driver is not None:
             await self.driver.wait_applied(self.driver.applied)

@@ -17,7 +17,7 @@ from typing import Final
 
 from .._binding._database import UNFINISHED
 from .._binding._runtime._fork_gate import fork_gate
-from .._binding._shortages import run_repeatable
+from .._binding._shortages import run_retryable
 from ._connections import Reader, closed_on_error, connect
 
 decode_text: Final = functools.partial(bytes.decode, errors="replace")
@@ -218,7 +218,7 @@ class PinnedRead:
             with self._readers.lending(self._reader):
                 if fork_gate.has_interrupted:  # frequent forks would keep a long query from ever finishing
                     self._reader.pause_for_forks(_QUERY_OPCODES_PER_PAUSE)
-                answer = run_repeatable(functools.partial(self._query, question))
+                answer = run_retryable(functools.partial(self._query, question))
         except Exception:
             if not self._reader.is_aborted:
                 raise

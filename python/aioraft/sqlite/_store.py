@@ -18,7 +18,7 @@ from typing import Any, Final
 from .. import ConfigError, Entry, FatalError, RaftError, StateMachine
 from .._binding._runtime import runtime
 from .._binding._runtime._fork_gate import fork_gate
-from .._binding._shortages import DescriptorShortage, run_repeatable
+from .._binding._shortages import DescriptorShortage, run_retryable
 from .._core import inspect
 from ._compared_tables import comparable_content
 from ._configuration import Configuration, provide_temporary_directory
@@ -233,7 +233,7 @@ class Store:
     def migrate(self, version: int, entry: Entry) -> None:
         with self._writer_lock:
             self._prepare_write()
-            run_repeatable(functools.partial(self._transactions.migrate, version, self._schema[version], entry))
+            run_retryable(functools.partial(self._transactions.migrate, version, self._schema[version], entry))
 
     def _prepare_write(self) -> None:
         """Raise if a checkpoint or sync has failed. End the node's reads, which would keep seeing the old state."""
@@ -276,12 +276,12 @@ class Store:
         def restore() -> None:
             with self._writer_lock, fork_gate.inside():
                 try:
-                    run_repeatable(replace)
+                    run_retryable(replace)
                 except BaseException as error:
                     if not isinstance(error, DescriptorShortage):
                         scratch.close()
                     raise
-                run_repeatable(self._enable_auto_vacuum)
+                run_retryable(self._enable_auto_vacuum)
                 self.wal.checkpoint()
                 self.readers.why_unavailable = None
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 from .. import Entry, StateMachine
 from .._binding._errors import FailedAfterCommit
 from .._binding._runtime import runtime
-from .._binding._shortages import repeat_or_raise, run_repeatable
+from .._binding._shortages import retry_or_raise, run_retryable
 from .._binding._state_machine import fault_check
 from .._core import TrackedEntries
 from ._connections import InterruptedWrite, NeedsThread, Writer, internal_statement
@@ -143,7 +143,7 @@ class Transactions:
         try:
             return self._apply(entries, until_s)
         except Exception as error:
-            return repeat_or_raise(error, functools.partial(self._apply, entries, until_s))
+            return retry_or_raise(error, functools.partial(self._apply, entries, until_s))
 
     def _apply_alone(self, entry: Entry, isolation: Isolation) -> list[object]:
         """Apply an entry in its own transaction, and disconnect the virtual tables before and after it."""
@@ -155,7 +155,7 @@ class Transactions:
             with self._pragma_set("foreign_keys", "ON" if isolation is Isolation.ALONE else "OFF", afterwards="ON"):
                 return self._apply([entry])
 
-        outcomes = run_repeatable(attempt)
+        outcomes = run_retryable(attempt)
         try:
             self.forget_schema()
         except Exception as error:

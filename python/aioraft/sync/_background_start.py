@@ -14,7 +14,7 @@ from .._binding._cluster._failure_log import LastFailure
 from .._binding._cluster._workers import Worker
 from .._binding._errors import FatalError, NodeClosedError, RaftError
 from .._binding._runtime import runtime
-from .._binding._system.serving import LOOKS_S
+from .._binding._system.serving import SOCKET_SCANS_S
 from .._core import recorded
 
 _DELAY_S: Final = 1.0
@@ -41,7 +41,7 @@ def start_soon(method: weakref.WeakMethod[Callable[[], None]], data_dir: str | N
             time.sleep(delay_s := min(2 * delay_s, _DELAY_MAX_S))
 
     def is_needed(data_dir: str) -> bool:
-        for last_s, next_s in itertools.pairwise((0, *LOOKS_S)):
+        for last_s, next_s in itertools.pairwise((0, *SOCKET_SCANS_S)):
             time.sleep(next_s - last_s)
             if method() is None:
                 break
@@ -58,7 +58,7 @@ def explain_first_timeout(worker: Worker, error: RaftError) -> None:
         if worker.status().leader is not None:
             return
     hint = "If another machine's process only imports its node, call node.start() there, so that it joins the cluster"
-    if worker._keeper is not None and (reason := worker._keeper.why_down()) is not None:
+    if worker._supervisor is not None and (reason := worker._supervisor.why_down()) is not None:
         hint = f"This machine's node is down: {reason}"
     error.args = (f"{error}. {hint}", *error.args[1:])
 

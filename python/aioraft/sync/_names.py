@@ -22,7 +22,7 @@ from .._binding._cluster import _calls, _client, _groups, _node, _workers
 from .._binding._cluster._calls import BatchOptions, ProposeOptions, QueryOptions
 from .._binding._cluster._changes import ChangesMembers
 from .._binding._cluster._node import _ById, _ByName, _JoinSettings
-from .._binding._cluster._startup import founder_count
+from .._binding._cluster._startup import bootstrap_expect_or_default
 from .._binding._codec._type_hints import fill_in
 from .._binding._config import DEFAULT_TIMEOUT, Config, Duration, Timeout
 from .._binding._coordination import _lock, _presence, _timer
@@ -540,7 +540,7 @@ class Worker(Client):
             declaration.master_pid = os.getpid()
             in_each_worker(begin_worker)
             self._per_process.runner().thread.on_start = lambda: before_unsafe_fork(self._per_process.disconnect)
-        elif declaration.environment().names_founder:  # the other initial members need it in any case
+        elif declaration.environment().is_listed_as_initial_member:  # the other initial members need it in any case
             start_soon(start)
         elif has_peers:
             start_soon(start, declaration.environment().data_dir)
@@ -717,7 +717,7 @@ class Node(_ReplicaCalls[R]):
         cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int | None = None, **settings: Any
     ) -> Node[Any]:
         """Return a node that joins a cluster under a name instead of an ID: see `aioraft.Node.join`."""
-        settings["bootstrap_expect"] = founder_count(seeds, bootstrap_expect)
+        settings["bootstrap_expect"] = bootstrap_expect_or_default(seeds, bootstrap_expect)
         return cls(name=name, seeds=seeds, **settings)
 
     def close(self, *, leave: bool = False) -> None:

@@ -202,7 +202,7 @@ class Cluster(Generic[R]):
         """Raise AssertionError if running nodes that have applied the same entries differ by `comparable_state`."""
         first_at: dict[int, Node[R]] = {}
         for node in self._running_nodes():
-            if node._copy("a comparison").is_midway:
+            if node._copy("a comparison").is_partly_applied:
                 continue
             driver = node._core
             first = first_at.setdefault(driver.applied, node)

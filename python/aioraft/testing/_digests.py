@@ -75,7 +75,7 @@ def _digests_by_index(replicas: Sequence[Replica]) -> dict[int, dict[int, object
     """Return the digests by the applied index and the node ID."""
     found: dict[int, dict[int, object]] = {}
     for replica in replicas:
-        if replica.is_midway:
+        if replica.is_partly_applied:
             continue
         with contextlib.suppress(Exception):  # as on a running node, that does not fail the program
             if _comparable(digest := replica.state_machine.state_digest()) is not None:

@@ -146,7 +146,9 @@ class ClusterTime:
         return sorted(found)
 
     def _replicas(self, group: int) -> list[Replica]:
-        replicas = (node._groups.copy_of(group) if group else node._copy("advance") for node in self._live_nodes())
+        replicas = (
+            node._groups.replica_of_group(group) if group else node._copy("advance") for node in self._live_nodes()
+        )
         return [
             replica
             for replica in replicas

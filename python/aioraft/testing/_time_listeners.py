@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from .._binding._background._loops import Loops
-from .._binding._background._skipped_time import followers
+from .._binding._background._skipped_time import time_listeners
 from .._binding._coordination._timer import Timer
 from .._binding._errors import RaftError
 from .._binding._log._fences import LogId
@@ -41,7 +41,7 @@ class TimeListeners:
 
     def _all(self, *, with_absent: bool = False) -> list[tuple[Timer | Consumer, asyncio.AbstractEventLoop]]:
         found: list[tuple[Timer | Consumer, asyncio.AbstractEventLoop]] = []
-        for reference in followers.keyrefs():
+        for reference in time_listeners.keyrefs():
             if isinstance(listener := reference(), Timer | Consumer):
                 owner = listener._claims if isinstance(listener, Timer) else listener
                 log = owner.log
@@ -54,14 +54,14 @@ class TimeListeners:
 
     async def lengthen_leases(self, seconds: float) -> None:
         """Let the jobs of running handlers outlast a skip, as their renewals would."""
-        self._lengthened = [(it, it.intake.lease_s) for it, _ in self._all() if isinstance(it, Consumer)]
+        self._lengthened = [(it, it.job_fetcher.lease_s) for it, _ in self._all() if isinstance(it, Consumer)]
         for consumer, _ in self._lengthened:
-            consumer.intake.lease_s += seconds
+            consumer.job_fetcher.lease_s += seconds
         await self.renew_leases()
 
     def restore_leases(self) -> None:
         for consumer, lease_s in self._lengthened:
-            consumer.intake.lease_s = lease_s
+            consumer.job_fetcher.lease_s = lease_s
 
     async def renew_leases(self) -> None:
         for consumer, _ in self._lengthened:
@@ -92,9 +92,9 @@ class TimeListeners:
 
 
 async def _renew(consumer: Consumer) -> None:
-    for lease in list(consumer.intake.jobs):
+    for lease in list(consumer.job_fetcher.jobs):
         with contextlib.suppress(RaftError):
-            await consumer.queue.renew(lease, consumer.intake.lease_s)
+            await consumer.queue.renew(lease, consumer.job_fetcher.lease_s)
 
 
 async def _wake(timer: Timer) -> None:
@@ -111,9 +111,9 @@ async def _activity(listener: Timer | Consumer, timers: list[Timer]) -> _Activit
 
 
 async def _of_consumer(consumer: Consumer) -> _Activity:
-    intake = consumer.intake
-    has_job = await consumer.queue._has_ready_without(intake.avoided)
-    handled = [job.call is not None for job in intake.jobs.values()]
+    job_fetcher = consumer.job_fetcher
+    has_job = await consumer.queue._has_ready_without(job_fetcher.avoided)
+    handled = [job.call is not None for job in job_fetcher.jobs.values()]
     will_take = has_job and len(handled) < consumer.concurrency
     return _Activity(will_take or not all(handled), any(handled), consumer.taken)
 

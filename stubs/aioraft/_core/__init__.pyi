@@ -444,7 +444,7 @@ class DriverHandle:
         """
         For nodes: what became of the first command with the key of this `digest`, of which the entry at index
         `duplicate` is a duplicate. Returns that command's index, whether `apply` has accepted it, and what
-        `aioraft._binding._wire._idempotency_cache.keep` has made of its outcome. Returns None if this node does not know.
+        `aioraft._binding._wire._idempotency_cache.keep` has made of its outcome, or None if that is not known.
         """
     @property
     def full(self, /) -> bool:

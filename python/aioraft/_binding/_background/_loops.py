@@ -42,7 +42,7 @@ def retry_delay_s(failures: int, first_s: float = _DELAY_FIRST_S, max_s: float =
     return min(max_s, first_s * 2.0 ** min(max(failures - 1, 0), 64))
 
 
-def is_passing(error: RaftError) -> bool:
+def is_temporary_error(error: RaftError) -> bool:
     """Return whether `error` is temporary, so that the call that raised it may succeed later."""
     lasting = (FatalError, NodeClosedError, ConfigError, WrongLoopError)
     return isinstance(error, CopyMovedError) or not isinstance(error, lasting)
@@ -113,7 +113,7 @@ class LoopTask:
             except NodeClosedError:
                 return
             except RaftError as error:
-                if not is_passing(error):
+                if not is_temporary_error(error):
                     raise
                 _log.warning("%s tries again: %s", self.what, error, extra={"aioraft": {"task": self.what}})
                 await self.pause()

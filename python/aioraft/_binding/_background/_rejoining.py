@@ -38,7 +38,7 @@ class Rejoining:
         self._task: asyncio.Task[None] | None = None
 
     @property
-    def is_under_way(self) -> bool:
+    def is_in_progress(self) -> bool:
         """Whether the node is rejoining right now."""
         return self._task is not None and not self._task.done()
 

@@ -24,7 +24,7 @@ class Calendar(Protocol):
 # Dictionaries, because `keyrefs` is safe while another thread adds a key. Iterating over a WeakSet is not.
 calendars: Final = WeakKeyDictionary[Calendar, None]()
 """The calendars of the clusters under test. Empty outside of tests."""
-followers: Final = WeakKeyDictionary[object, None]()
+time_listeners: Final = WeakKeyDictionary[object, None]()
 """All timers and consumers, which `advance` must wake."""
 
 

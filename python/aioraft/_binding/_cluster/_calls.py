@@ -42,9 +42,9 @@ from .._runtime import runtime
 from .._runtime._cross_loop_calls import on_loop
 from .._runtime._failure_backoff import (
     back_off_after_failures,
+    has_own_backoff,
     iterator_with_failure_backoff,
     methods_with_failure_backoff,
-    paces_itself,
 )
 from .._runtime._sync_adapter import HasReadinessChecks
 from .._runtime._tracing import tracing
@@ -162,7 +162,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         if rejoining.failure is not None:
             return f"{self._display_name} was removed, and cannot rejoin: see its log"
         driver = self._running
-        if driver is None or driver.status()["role"] != "stopped" or rejoining.is_under_way:
+        if driver is None or driver.status()["role"] != "stopped" or rejoining.is_in_progress:
             return None
         if isinstance(driver.stopped, RemovedError):
             return f"{self._display_name} was removed from its cluster: stop this process"
@@ -305,7 +305,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     async def propose(self, data: Data, *, result: type[V], **options: Unpack[ProposeOptions]) -> V: ...
     @overload
     async def propose(self, data: Data, *, result: object, **options: Unpack[ProposeOptions]) -> Any: ...
-    @paces_itself
+    @has_own_backoff
     async def propose(
         self,
         data: Data,
@@ -470,7 +470,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
             raise failed[0]
         return results
 
-    @paces_itself
+    @has_own_backoff
     async def transact(
         self,
         function: Callable[[_objects_layer.Transaction, *Args], Awaitable[V]],
@@ -548,7 +548,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     async def query(self, question: Data, *, result: type[V], **options: Unpack[QueryOptions]) -> V: ...
     @overload
     async def query(self, question: Data, *, result: object, **options: Unpack[QueryOptions]) -> Any: ...
-    @paces_itself
+    @has_own_backoff
     async def query(
         self,
         question: Data,

@@ -60,8 +60,8 @@ from .._wire._entries import plain_index
 from .._wire._metrics import Metrics
 from .._wire._queries import (
     HasCode,
-    HasCopies,
     HasGroup,
+    HasReplicas,
     LifetimeOfKeys,
     ListContents,
     NodeQuery,
@@ -82,9 +82,9 @@ from ._startup import (
     InitialMembership,
     Seeds,
     bind,
+    bootstrap_expect_or_default,
     check_listen,
     check_seeds,
-    founder_count,
     is_same_address,
     log_listening,
     log_memory_storage,
@@ -359,7 +359,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         The other arguments are the same as for `Node`. Raises `ConfigError`.
         """
-        settings["bootstrap_expect"] = founder_count(seeds, bootstrap_expect)
+        settings["bootstrap_expect"] = bootstrap_expect_or_default(seeds, bootstrap_expect)
         return cls(name=name, seeds=seeds, **settings)
 
     @staticmethod
@@ -770,7 +770,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 return self._groups.why_stopped(group)
             case HasGroup(kind, name):
                 return self._groups.routes.route(kind, name) is not None
-            case HasCopies():
+            case HasReplicas():
                 return self._groups.has_replicas()
             case LifetimeOfKeys():
                 return self._config.key_lifetime

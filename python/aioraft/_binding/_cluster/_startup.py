@@ -523,7 +523,7 @@ async def _cancel_and_wait(tasks: Sequence[asyncio.Task[Any]]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def founder_count(seeds: object, given: int | None) -> int | None:
+def bootstrap_expect_or_default(seeds: object, given: int | None) -> int | None:
     """Return `bootstrap_expect` with its default: 3, or None with a single seed, through which the node only joins."""
     return 3 if given is None and len(_as_list(seeds)) != 1 else given
 

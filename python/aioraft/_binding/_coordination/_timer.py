@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import Final, Literal, TypeAlias
 
 from .._background._loops import LoopTask
-from .._background._skipped_time import calendars, followers, skipped_ns
+from .._background._skipped_time import calendars, skipped_ns, time_listeners
 from .._background._supervisor import Handler
 from .._config import Duration
 from .._errors import (
@@ -155,7 +155,7 @@ class Timer(AsyncIterator[Tick]):
         # For `aioraft.testing.advance`:
         self._sleep: asyncio.Timeout | None = None
         self._is_time_stale = self._is_finishing = False
-        followers[self] = None
+        time_listeners[self] = None
 
     @property
     def name(self) -> str:

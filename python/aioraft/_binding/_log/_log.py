@@ -266,7 +266,7 @@ class Log:
             error.add_note(f"apply has {verdict} the first command with this key, at index {first.entry_index}")
             raise error
         try:
-            return first.end_again(first.outcome)
+            return first.replay_outcome(first.outcome)
         except ApplyError as refusal:
             self._complete_error(refusal, backend=None, proposal=None)
             raise

@@ -11,7 +11,7 @@ from .._runtime._failure_backoff import methods_with_failure_backoff
 from .._state_machine import check_version
 from .._wire._outcomes import CopiedResult, decode, is_result, unwrap_result
 from .._wire._query_result import Answer
-from .._wire._result_pickles import new_copy
+from .._wire._result_pickles import restore_result
 from ._commits import read_index
 from ._log import Log
 from ._route import Route
@@ -59,7 +59,7 @@ class AnswerWatch(AsyncIterator[T]):
     def _decode(self, answer: Answer) -> Any:
         """Return a copy of the result for this watcher alone, or raise the exception that `query` has raised."""
         if self._read_typed is None or not is_result(answer.outcome):
-            return new_copy(answer.pickled, answer.outcome)
+            return restore_result(answer.pickled, answer.outcome)
         try:
             return self._read_typed(CopiedResult(None, unwrap_result(answer.outcome)))
         except UnreadableValueError as error:

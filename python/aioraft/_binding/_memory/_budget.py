@@ -111,9 +111,9 @@ class Need(NamedTuple):
 
 
 class Recording(Protocol):
-    """The journal of one log, while it keeps earlier states. `past_bytes` is the memory that they take."""
+    """The journal of one log, while it keeps earlier states. `undo_bytes` is the memory that they take."""
 
-    past_bytes: int
+    undo_bytes: int
 
     def free(self, size_bytes: int) -> None:
         """Discard about `size_bytes` of the oldest recorded states."""
@@ -164,9 +164,9 @@ class Budget:
         self, node_id: int, driver: DriverHandle, config: Config, on_report: Callable[[DriverHandle], None]
     ) -> None:
         """Report this node's memory from now on, until `driver` ends. `on_report` shares the timer of these reports."""
-        self.past_bytes = 0
+        self.undo_bytes = 0
         """What the `UndoLog` of each log keeps, together. That has a limit of its own."""
-        self.pasts: dict[Recording, None] = {}
+        self.undo_logs: dict[Recording, None] = {}
         """The journals that keep earlier states, as an ordered set."""
         self.taken_bytes = self.ended_bytes = 0
         """The sums of all admitted commands, and of those that are no longer in flight."""

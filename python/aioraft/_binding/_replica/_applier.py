@@ -72,7 +72,7 @@ class Applier(abc.ABC):
     # The state
 
     @property
-    def is_midway(self) -> bool:
+    def is_partly_applied(self) -> bool:
         """Whether an entry (rule C8) or a snapshot (rule C9) is applied only in part, so that no read may see the
         state.
         """
@@ -128,7 +128,7 @@ class Applier(abc.ABC):
         """
         return False
 
-    async def wait_for_news(self, question: bytes) -> bytes:
+    async def answer_long_poll(self, question: bytes) -> bytes:
         """Serve a client's long poll on replicated objects: wait until it has an answer, and return that encoded.
         Without objects, raise `ConfigError`.
         """

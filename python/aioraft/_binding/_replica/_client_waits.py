@@ -21,11 +21,11 @@ class ClientWaits:
 
     __slots__ = ("_answer_long_poll", "_driver", "_early_requests", "_tasks")
 
-    def __init__(self, wait_for_news: Callable[[bytes, QueryCaller], Awaitable[tuple[bytes, int | None]]]) -> None:
-        """`wait_for_news` waits for the answer to a request, and returns it encoded. It also returns the log index of
-        the answer, or None for the current applied index.
+    def __init__(self, answer_long_poll: Callable[[bytes, QueryCaller], Awaitable[tuple[bytes, int | None]]]) -> None:
+        """`answer_long_poll` waits for the answer to a request, and returns it encoded. It also returns the log index
+        of the answer, or None for the current applied index.
         """
-        self._answer_long_poll = wait_for_news
+        self._answer_long_poll = answer_long_poll
         self._driver: DriverHandle | None = None
         self._early_requests: dict[int, tuple[QueryCaller, bytes | None]] = {}
         """The requests that have arrived before `attach`, by token."""

@@ -125,7 +125,7 @@ class ComparedMachine(Applier):
         try:
             result = self.own_apply(entry)
         except Exception as error:
-            self.copies.note_raised(entry, error)
+            self.copies.record_apply_failure(entry, error)
             raise
         if entry.timestamp_ns >= self.copies.due_ns:
             self._compare(entry, result)
@@ -171,7 +171,7 @@ class ComparedMachine(Applier):
         """Record which entries have an exception as their result, so that the nodes can compare that too."""
         for entry, result in zip(entries, results, strict=False):
             if isinstance(result, Exception):
-                self.copies.note_raised(entry, result)
+                self.copies.record_apply_failure(entry, result)
 
     def _is_refusal(self, _: Entry, error: BaseException) -> bool:
         """Return whether the state machine has declared `error` with `raises=`.

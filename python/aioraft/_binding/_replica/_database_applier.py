@@ -55,7 +55,7 @@ class DatabaseApplier(ComparedMachine):
     """Whether a slow write may have committed, although its entry does not count as applied yet."""
 
     @property
-    def is_midway(self) -> bool:
+    def is_partly_applied(self) -> bool:
         """Whether reads must wait, because a slow write is committing or a snapshot is being restored."""
         return self._is_committing or self.restored is not None
 

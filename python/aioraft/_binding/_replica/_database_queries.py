@@ -27,7 +27,7 @@ from .._shortages import (
     ShortageWarning,
     ThreadShortage,
     may_lack_descriptor,
-    run_repeatable,
+    run_retryable,
 )
 from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error, of_result
 from ._database_applier import DatabaseApplier
@@ -212,7 +212,7 @@ class DatabaseQueries:
             attempts_left = _LOOP_RETRIES
             while True:
                 await asyncio.sleep(0)
-                await self._replica.entry_ended()
+                await self._replica.wait_until_fully_applied()
                 index = self._replica.running_driver().applied
                 began = runtime.work_time()
                 value = self._try_on_loop(question)
@@ -262,13 +262,13 @@ class DatabaseQueries:
         await self._free_threads.acquire()
         with contextlib.ExitStack() as on_error:
             on_error.callback(self._free_threads.release)
-            await self._replica.entry_ended()
+            await self._replica.wait_until_fully_applied()
             # A read that begins during a checkpoint keeps the WAL from being reset.
             if self._applier.checkpoint is not None:
                 await until_done(self._applier.checkpoint)
-                await self._replica.entry_ended()
+                await self._replica.wait_until_fully_applied()
             index = self._replica.running_driver().applied
-            read = run_repeatable(self._database.pin)
+            read = run_retryable(self._database.pin)
             on_error.callback(read.release)
             cpu_s: list[float] = []
             run = run_in_thread("aioraft-query", functools.partial(_run_timed, read, question, cpu_s))

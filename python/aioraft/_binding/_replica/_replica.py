@@ -78,7 +78,7 @@ class NodeParts(NamedTuple):
     health: MachineHealth
 
 
-class Placement(NamedTuple):
+class GroupPlacement(NamedTuple):
     """Identifies the group of a replica, and links it to its node. The replica of the main log has none."""
 
     first: Replica
@@ -115,7 +115,7 @@ class Replica(Route):
         machine: StateMachine[Any],
         name: str,
         config: Config,
-        group: Placement | None = None,
+        group: GroupPlacement | None = None,
         log: Log | None = None,
     ) -> None:
         """`name` is for errors. With `log`, the new replica is to replace that log's route; otherwise it gets a new
@@ -363,7 +363,7 @@ class Replica(Route):
             await self.started_driver().read_barrier_in_task(seconds)
         elif self.replay is not None:
             await self.replay.wait()
-        if self.applier.is_midway or (self.driver is not None and self.driver.has_unconfirmed_upgrade):
+        if self.applier.is_partly_applied or (self.driver is not None and self.driver.has_unconfirmed_upgrade):
             await self._wait_for_whole_state(seconds)
         if self._is_replaced:  # the wait has ended just before the replica
             raise CopyMovedError(f"this node's replica of {self.name} was replaced", False)
@@ -380,24 +380,24 @@ class Replica(Route):
         elif self.database_queries is not None:
             cause = "committing a slow write"
         else:  # a paused entry waits for nothing but the event loop
-            await self.entry_ended()
+            await self.wait_until_fully_applied()
             return
         try:
             async with asyncio.timeout(seconds):
-                await self.entry_ended()
+                await self.wait_until_fully_applied()
         except TimeoutError:
             raise ReadTimeoutError(f"{self.name} is {cause}: retry, or read from another node") from None
 
     @property
-    def is_midway(self) -> bool:
+    def is_partly_applied(self) -> bool:
         """Whether reads must wait: an entry or a snapshot is applied only in part, or an upgrade is not
         confirmed yet.
         """
-        return self.applier.is_midway or (self.driver is not None and self.driver.has_unconfirmed_upgrade)
+        return self.applier.is_partly_applied or (self.driver is not None and self.driver.has_unconfirmed_upgrade)
 
-    async def entry_ended(self) -> None:
+    async def wait_until_fully_applied(self) -> None:
         """Wait until no entry (rules C8, C12), snapshot (rule C9) or upgrade (rule E19) is applied only in part."""
-        while self.is_midway:
+        while self.is_partly_applied:
             driver = self.started_driver()
             if self.applier.restored is None:
                 await driver.wait_applied(driver.applied)
@@ -429,7 +429,7 @@ class Replica(Route):
         Return the encoded answer, and the index at which it was computed, or None for the current applied index.
         """
         if question[:1] != ABOUT_NODE:
-            return await self.applier.wait_for_news(question), None
+            return await self.applier.answer_long_poll(question), None
         request = decode_wait(question)
         try:
             answer = await self._watched.next(*request, wants_pickle=False, caller=caller)

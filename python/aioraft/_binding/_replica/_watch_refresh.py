@@ -24,11 +24,11 @@ class Progress(Protocol):
     """Says when a replica's state may be read. No query may run while an entry is applied only in part (rule C8)."""
 
     @property
-    def is_midway(self) -> bool:
+    def is_partly_applied(self) -> bool:
         """Whether an entry or a snapshot is applied only in part."""
         ...
 
-    async def entry_ended(self) -> None:
+    async def wait_until_fully_applied(self) -> None:
         """Wait until nothing is applied only in part. Raises `RaftError` if the node ends first."""
         ...
 
@@ -59,7 +59,7 @@ class RefreshRounds(Generic[T]):
         `outdated` is the rest of the current round. If it is empty, begin the next round, or stop if nothing is
         outdated.
         """
-        if self._progress.is_midway:
+        if self._progress.is_partly_applied:
             self._paused = start_task(self._run_slice_after_entry(outdated))
             return
         began = runtime.monotonic()
@@ -77,5 +77,5 @@ class RefreshRounds(Generic[T]):
     async def _run_slice_after_entry(self, outdated: deque[T]) -> None:
         """Run a slice once the entry that is applied only in part is complete."""
         with contextlib.suppress(RaftError):  # the end of the node reaches each watcher itself
-            await self._progress.entry_ended()
+            await self._progress.wait_until_fully_applied()
             self._run_slice(outdated)

@@ -81,10 +81,10 @@ def with_failure_backoff(call: A) -> A:
             await back_off_after_failures()
             raise
 
-    return cast(A, paces_itself(wrapper))
+    return cast(A, has_own_backoff(wrapper))
 
 
-def paces_itself(call: F) -> F:
+def has_own_backoff(call: F) -> F:
     """Mark a method that calls `back_off_after_failures` itself.
 
     `methods_with_failure_backoff` does not wrap it, which saves a coroutine at each call.

@@ -13,14 +13,14 @@ import stat
 import struct
 import sys
 
-LOOKS_S = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
+SOCKET_SCANS_S = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
 """The seconds after a start at which to call `listens`. A server may listen only much later, but each call visits every
 open file.
 """
 
 RELAY_SUFFIX = ".web"
 """Ends the path of the socket on which workers pass requests for the admin application to each other."""
-BELL_SUFFIX = ".bell"
+TAKEOVER_SIGNAL_SUFFIX = ".bell"
 """Ends the path of the socket on which workers wait for their turn to run the node (`TakeoverSignal`)."""
 
 if sys.platform == "win32":
@@ -62,7 +62,9 @@ else:
                 found = socket.socket(type=socket.SOCK_STREAM | _KEEP_MODE, fileno=descriptor)
                 stack.callback(found.detach)
                 (timeout_s,) = struct.unpack_from("l", found.getsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, 16))
-                is_own = timeout_s > _MARKED_S or str(found.getsockname()).endswith((RELAY_SUFFIX, BELL_SUFFIX))
+                is_own = timeout_s > _MARKED_S or str(found.getsockname()).endswith(
+                    (RELAY_SUFFIX, TAKEOVER_SIGNAL_SUFFIX)
+                )
                 return not is_own and _accepts(found)
         return False
 

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from .._codec._type_hints import msgspec
 from .._errors import ApplyError, UnreadableResultError, safe_repr
 from ._outcomes import is_result, of_error, of_result
-from ._result_pickles import new_copy, pickle_result
+from ._result_pickles import pickle_result, restore_result
 
 KEPT_BYTES_MAX: Final = 64 << 10
 """A longer result or exception is not kept. Transactions have the same limit."""
@@ -36,13 +36,13 @@ class FirstCall(NamedTuple):
         outcome, pickled = msgspec().msgpack.decode(kept)
         return cls(index, is_accepted, outcome, pickled)
 
-    def end_again(self, outcome: bytes) -> Any:
+    def replay_outcome(self, outcome: bytes) -> Any:
         """End a retry as the first call has ended: return a copy of its result, or raise its `ApplyError`.
 
         `outcome` is the field of that name, which the caller has checked not to be None.
         """
         try:
-            return new_copy(self.pickled, outcome)
+            return restore_result(self.pickled, outcome)
         except Exception as cause:
             if self.is_accepted:  # a result that can be encoded, but not decoded
                 raise UnreadableResultError._caused_by(cause, self.entry_index) from cause

@@ -25,7 +25,7 @@ class HasGroup(NamedTuple):
     name: str
 
 
-class HasCopies(NamedTuple):
+class HasReplicas(NamedTuple):
     """Has the node received its replicas of groups?"""
 
 
@@ -37,7 +37,7 @@ class HasCode(NamedTuple):
     """Does the node run all the replicated code of a worker on another machine?"""
 
     code: dict[str, str]
-    """The digests of the worker's replicated code, as in `Card.code`."""
+    """The digests of the worker's replicated code, as in `WorkerProfile.code`."""
 
 
 class LifetimeOfKeys(NamedTuple):
@@ -85,7 +85,7 @@ class NextAnswer(NamedTuple):
 
 ReplicaQuery: TypeAlias = FindFirstCall | ReportVersion
 NodeQuery: TypeAlias = (
-    WhyStopped | HasGroup | HasCopies | ProbeReadiness | HasCode | LifetimeOfKeys | ListContents | Operate
+    WhyStopped | HasGroup | HasReplicas | ProbeReadiness | HasCode | LifetimeOfKeys | ListContents | Operate
 )
 
 ABOUT_NODE: Final = b"\xc1"
@@ -101,7 +101,7 @@ def encode_query(query: NodeQuery | ReplicaQuery) -> bytes:
             return ABOUT_NODE + b"%d" % group
         case HasGroup(kind, name):
             return ABOUT_NODE + f"?{kind}/{name}".encode()
-        case HasCopies():
+        case HasReplicas():
             return ABOUT_NODE + b"!"
         case ProbeReadiness():
             return ABOUT_NODE + b"r"
@@ -148,5 +148,5 @@ def decode_node_query(data: bytes) -> NodeQuery | ReplicaQuery:
     if text.startswith("?"):
         kind, _, name = text[1:].partition("/")
         return HasGroup(kind, name)
-    without_arguments: dict[str, NodeQuery] = {"!": HasCopies(), "k": LifetimeOfKeys(), "r": ProbeReadiness()}
+    without_arguments: dict[str, NodeQuery] = {"!": HasReplicas(), "k": LifetimeOfKeys(), "r": ProbeReadiness()}
     return without_arguments[text] if text in without_arguments else WhyStopped(int(text))

@@ -35,7 +35,7 @@ class _BoundedBuffer(io.BytesIO):
 
 
 def pickle_result(value: object, max_bytes: int) -> bytes | None:
-    """Return a pickle of a result, from which `new_copy` can make copies.
+    """Return a pickle of a result, from which `restore_result` can make copies.
 
     Return None for an immutable value, which needs none, and if pickling fails or exceeds `max_bytes`. The encoded
     result is then used instead.
@@ -50,7 +50,7 @@ def pickle_result(value: object, max_bytes: int) -> bytes | None:
     return file.getvalue()
 
 
-def new_copy(pickled: bytes | None, outcome: bytes) -> Any:
+def restore_result(pickled: bytes | None, outcome: bytes) -> Any:
     """Return a new copy of a result: from its pickle if possible, or else as builtin types from its encoded `outcome`.
 
     Raises the error if `outcome` is one.

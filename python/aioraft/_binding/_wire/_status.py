@@ -461,7 +461,7 @@ _MISSING_REPORT: Final = (
 )
 
 
-def is_only_doubt(difference: str) -> bool:
+def is_only_missing_report(difference: str) -> bool:
     """Whether a `Status.difference` only says that reports are missing after a migration, and confirms no divergence.
 
     Nodes send nothing but this text, and those of the previous release use the same words.

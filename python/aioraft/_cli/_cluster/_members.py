@@ -12,7 +12,7 @@ from typing import TypeAlias, TypedDict, cast
 from aioraft import _core
 from aioraft._binding._errors import format_bytes
 from aioraft._binding._wire._admin import AdminError
-from aioraft._binding._wire._status import MemoryStatus, failures_tolerated, is_only_doubt
+from aioraft._binding._wire._status import MemoryStatus, failures_tolerated, is_only_missing_report
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster, exit_status_of_admin
@@ -41,7 +41,7 @@ def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     health = status["group_health"]
     is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
     is_full = status["memory"] is not None and MemoryStatus(**status["memory"]).fill >= _FULL
-    has_diverged = status["difference"] is not None and not is_only_doubt(status["difference"])
+    has_diverged = status["difference"] is not None and not is_only_missing_report(status["difference"])
     is_stuck = any(node["impairment"] in ("hung disk", "stalled") for node in (status, *status["peers"]))
     has_problem = is_troubled or is_full or has_diverged or is_stuck
     return ExitStatus.PROBLEM_FOUND if has_problem else ExitStatus.OK
@@ -94,7 +94,7 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
         yield "drain", [f"this node is transferring its votes{leaves}; `aioraft drain --cancel` cancels the drain"]
     yield "voters", [*filter(None, [_voters_line(status), status["voters_trouble"]])]
     if (difference := status["difference"]) is not None:
-        prefix = "" if is_only_doubt(difference) else "the replicas have diverged: "
+        prefix = "" if is_only_missing_report(difference) else "the replicas have diverged: "
         yield "difference", [prefix + difference]
     if status["failed_jobs"]:
         remedy = "`aioraft failed NAME` shows why, and `aioraft failed --retry-all` retries them all"

@@ -22,7 +22,7 @@ from aioraft._binding._memory import check_read
 from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
 from aioraft._binding._wire._entries import OBJECT, TIME
 from aioraft._core import Entry
-from aioraft.objects._compat.snapshots import read_chunks, todays_head
+from aioraft.objects._compat.snapshots import complete_head, read_chunks
 from aioraft.objects._evolution._registry._lookup import name_in
 from aioraft.objects._replica._objects import Objects
 from aioraft.objects._wire._headers import split_header
@@ -40,7 +40,7 @@ def read_snapshot(chunks: Iterator[bytes]) -> tuple[dict[str, Any], Iterator[Any
     first = next(chunks, b"")
     if not first.startswith(OBJECTS_MAGIC):
         return None
-    return todays_head(decoder(Any)(first[len(OBJECTS_MAGIC) :])), read_chunks(_within_memory(chunks))
+    return complete_head(decoder(Any)(first[len(OBJECTS_MAGIC) :])), read_chunks(_within_memory(chunks))
 
 
 def _within_memory(chunks: Iterator[bytes]) -> Iterator[bytes]:
@@ -85,7 +85,7 @@ class OfflineReplay:
 
     def _registered_chunks(self, first: bytes, others: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the chunks that a replica without any class can restore, and keep the others in `_outside`."""
-        head = todays_head(decoder(Any)(first[len(OBJECTS_MAGIC) :]))
+        head = complete_head(decoder(Any)(first[len(OBJECTS_MAGIC) :]))
         self._outside_types = head["types"]["own"]
         registered = head["catalog"].get("held", {})
         yield first

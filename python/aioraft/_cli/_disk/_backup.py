@@ -17,7 +17,7 @@ from aioraft import _core
 from aioraft._binding._cluster._restored_directory import marked_early
 from aioraft._binding._errors import ConfigError, RaftError, format_bytes
 from aioraft._binding._wire._admin import AdminError
-from aioraft._binding._wire._status import is_only_doubt
+from aioraft._binding._wire._status import is_only_missing_report
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_cluster
@@ -144,7 +144,7 @@ def _download(arguments: argparse.Namespace, path: str) -> Backup:
             if not is_last_node:
                 raise AdminError(f"its application is stalled in {stall}", "turned-away")
             write_notice("aioraft backup", f"waiting for the node's application, which is stalled in {stall}")
-        if (difference := status["difference"]) is not None and not is_only_doubt(difference):
+        if (difference := status["difference"]) is not None and not is_only_missing_report(difference):
             write_notice(
                 "aioraft backup",
                 f"warning: the replicas have diverged, and this backup has the state of node {status['id']}, which may "

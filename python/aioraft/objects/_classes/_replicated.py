@@ -736,7 +736,7 @@ def tables_of(target: Replicated) -> dict[str, Table[Any, Any]]:
     return {name: getattr(target, name) for name in target._schema().tables}
 
 
-def originals_of(target: Replicated) -> dict[str, UnknownFields]:
+def unknown_fields_of(target: Replicated) -> dict[str, UnknownFields]:
     """Return the `UnknownFields` of those tables that have any, by the tables' names."""
     found = {name: table._originals for name, table in tables_of(target).items()}
     return {name: unknown for name, unknown in found.items() if unknown is not None and unknown.rows}

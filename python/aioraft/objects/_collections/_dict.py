@@ -36,7 +36,7 @@ else:  # what a command gets: see `ttl_from_wire`
     Ttl = float | None
 
 
-class Caretaker:
+class EvictionHooks:
     """How a `Dict` requests expiry and eviction from its replica. This base class does nothing, which suits a draft."""
 
     def request(self, target: Dict[Any]) -> None:
@@ -47,7 +47,7 @@ class Caretaker:
         return 0.0
 
 
-_NO_CARETAKER: Final = Caretaker()
+_NO_CARETAKER: Final = EvictionHooks()
 
 
 def _adds_no_expiry(target: Dict[Any], key: str, ttl: float | None) -> bool:
@@ -129,7 +129,7 @@ class Dict(Collection[V]):
     _declared_limits: Local[Limits] = NO_LIMITS
     _cache_limits: Local[Limits] = NO_LIMITS
     """The limits in effect, from the registry."""
-    _caretaker: Local[Caretaker] = _NO_CARETAKER
+    _caretaker: Local[EvictionHooks] = _NO_CARETAKER
     _deadlines: Local[Deadlines[str]]
     _changes: Local[Changes[V]]
 

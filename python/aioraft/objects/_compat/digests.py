@@ -60,23 +60,23 @@ class UtcListDigest:
     """
 
     def __init__(self) -> None:
-        self.twin: Rows | None = None
+        self.utc_rows: Rows | None = None
 
-    def twin_for(self, rows: Rows, data: bytes) -> Rows | None:
+    def utc_rows_for(self, rows: Rows, data: bytes) -> Rows | None:
         """Return the rows in UTC, creating them if `data` is the first row with an offset. None while none has one."""
-        if self.twin is None and ZONED.search(data):
-            self.twin = copy.deepcopy(rows)
-        return self.twin
+        if self.utc_rows is None and ZONED.search(data):
+            self.utc_rows = copy.deepcopy(rows)
+        return self.utc_rows
 
     def put(self, rows: Rows, key: Any, data: bytes | None) -> None:
-        if data is not None and (twin := self.twin_for(rows, data)) is not None:
-            twin.put(key, in_utc(data))
-        elif self.twin is not None:
-            self.twin.remove(key)
+        if data is not None and (utc_rows := self.utc_rows_for(rows, data)) is not None:
+            utc_rows.put(key, in_utc(data))
+        elif self.utc_rows is not None:
+            self.utc_rows.remove(key)
 
     def extend(self, rows: Rows, keys: list[Any], values: list[bytes]) -> None:
-        if (twin := self.twin_for(rows, b"".join(values))) is not None:
-            twin.extend(keys, [*map(in_utc, values)])
+        if (utc_rows := self.utc_rows_for(rows, b"".join(values))) is not None:
+            utc_rows.extend(keys, [*map(in_utc, values)])
 
     def of(self, rows: Rows) -> tuple[int, int]:
-        return (rows if self.twin is None else self.twin).digest()
+        return (rows if self.utc_rows is None else self.utc_rows).digest()

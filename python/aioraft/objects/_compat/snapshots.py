@@ -55,7 +55,7 @@ def read_chunks(chunks: Iterable[bytes]) -> Iterator[Any]:
                 yield other
 
 
-def todays_head(head: dict[str, Any]) -> dict[str, Any]:
+def complete_head(head: dict[str, Any]) -> dict[str, Any]:
     """Add to the first chunk of a snapshot what its release has not recorded."""
     head.setdefault("originals", {})
     head["types"] = {"own": {}, "nodes": {}, "new": {}, **head.get("types", {})}

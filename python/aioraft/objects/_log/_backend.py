@@ -138,7 +138,10 @@ class Backend(abc.ABC):
 
     @abc.abstractmethod
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
-        """Wait for the next encoded result of a watched query, and return it. `WatchedObjectQueries.next` explains `seen`."""
+        """Wait for the next encoded result of a watched query, and return it.
+
+        `WatchedObjectQueries.next` explains `seen`.
+        """
 
     def declares(self, name: str) -> bool:
         """Whether this process has made that object. A client that has only found it does not know its limits."""
@@ -214,7 +217,7 @@ def backend_of(route: Route) -> Backend:
     return cast("Backend", route.backend)
 
 
-async def pause_for_admission(what: str, reason: str, last_s: float, deadline: Deadline) -> float:
+async def back_off_for_admission(what: str, reason: str, last_s: float, deadline: Deadline) -> float:
     """Wait before an entry is checked again, and return for how long. Memory becomes free without any event."""
     seconds = min(2 * last_s, CHECK_AGAIN_S) or _FIRST_BACKOFF_S
     if (left_s := deadline.seconds()) is not None and left_s <= seconds:

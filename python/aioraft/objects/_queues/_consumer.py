@@ -13,8 +13,8 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from ..._binding._background._loops import LoopTask, is_passing, retry_delay_s
-from ..._binding._background._skipped_time import followers
+from ..._binding._background._loops import LoopTask, is_temporary_error, retry_delay_s
+from ..._binding._background._skipped_time import time_listeners
 from ..._binding._background._supervisor import Handler, HandlerCall, HandlerError, warn_if_sigterm_kills
 from ..._binding._config import Duration
 from ..._binding._errors import ConfigError, RaftError, safe_repr
@@ -87,7 +87,7 @@ class Consumer:
         self.concurrency = concurrency
         self._handler = Handler(handler, "the item", time_limit, _LEASES_UNTIL_HANG * lease_s)
         self._what = f"the queue {queue._name!r}"
-        self.intake = JobFetcher(queue, lease_s)
+        self.job_fetcher = JobFetcher(queue, lease_s)
         self.taken = 0
         self._failed: set[object] = set()
         self._done: int | None = None
@@ -99,18 +99,18 @@ class Consumer:
     async def run(self) -> None:
         if not self._handler.is_on_thread and self.log.home.test_time is None:  # `run_loop` warns for the others
             warn_if_sigterm_kills(_CLOSE_AT_SIGTERM)
-        followers[self] = None
+        time_listeners[self] = None
         try:
             await self.log.home.run(self._what, self.log.group, self._step, self.concurrency)
         finally:
-            del followers[self]
-            self.intake.close()
+            del time_listeners[self]
+            self.job_fetcher.close()
             if self._cancellation_watch is not None and self._cancellation_watch.cancel():
                 await asyncio.wait([self._cancellation_watch])
 
     async def _step(self, worker: LoopTask) -> None:
         try:
-            if (job := await self.intake.next()) is None:
+            if (job := await self.job_fetcher.next()) is None:
                 return
             self.taken += 1
             worker.work = job
@@ -118,7 +118,7 @@ class Consumer:
                 cooldown_s = await self._conclude(worker, job, await self._handle(worker, job))
             finally:
                 worker.work = None
-                self.intake.release(job)
+                self.job_fetcher.release(job)
             if cooldown_s and not worker.is_stopping:
                 await asyncio.sleep(cooldown_s)
         except (asyncio.CancelledError, HandlerError):
@@ -189,7 +189,7 @@ class Consumer:
         try:
             while (now := runtime.steady()) > job.asked_at + 2 * self._renewal_s:  # the lease may be that old
                 job.asked_at = now
-                if not await self.queue.renew(job.lease, self.intake.lease_s, timeout=None):
+                if not await self.queue.renew(job.lease, self.job_fetcher.lease_s, timeout=None):
                     return None
             worker.timeouts.start(min(_SHORT_S, job.asked_at + self._renewal_s - now), start_renewal)
             job.call = call
@@ -227,16 +227,16 @@ class Consumer:
             if job.is_registered and (self._cancellation_watch is None or self._cancellation_watch.done()):
                 self._cancellation_watch = start_task(self._follow_cancellations(), loop=self.loop)
             self._stop_cancelled()
-            ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.intake.lease_s - runtime.steady(), lose)
+            ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.job_fetcher.lease_s - runtime.steady(), lose)
             try:
                 await asyncio.sleep(requested_at + self._renewal_s - runtime.steady())
                 requested_at = runtime.steady()
                 is_valid, renewed_at = (
-                    await self.queue.renew(job.lease, self.intake.lease_s, timeout=None),
+                    await self.queue.renew(job.lease, self.job_fetcher.lease_s, timeout=None),
                     requested_at,
                 )
             except RaftError as error:
-                is_valid = is_passing(error)
+                is_valid = is_temporary_error(error)
             finally:
                 ending.cancel()
         lose()
@@ -250,6 +250,6 @@ class Consumer:
     def _stop_cancelled(self) -> None:
         """Interrupt the handlers of this consumer's jobs that `Queue.cancel` has cancelled."""
         for lease in sorted(self._cancelled):
-            if (job := self.intake.jobs.get(lease)) is not None:
+            if (job := self.job_fetcher.jobs.get(lease)) is not None:
                 job.is_cancelled = True
                 job.interrupt("the job was cancelled")

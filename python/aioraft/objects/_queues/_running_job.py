@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeAlias, cast
 
-from ..._binding._background._loops import is_passing, retry_delay_s
+from ..._binding._background._loops import is_temporary_error, retry_delay_s
 from ..._binding._background._supervisor import HandlerCall
 from ..._binding._compat.errors import says_never_fits
 from ..._binding._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
@@ -166,7 +166,7 @@ class HeldJob:
                         return
                 await self.queue.done(self.lease, timeout=None)
             except RaftError as error:
-                if not is_passing(error):
+                if not is_temporary_error(error):
                     raise
                 has_capacity &= not isinstance(error, MemoryLimitError | ProposalTooLargeError)
                 await asyncio.sleep(retry_delay_s(failures))

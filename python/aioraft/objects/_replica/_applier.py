@@ -60,8 +60,8 @@ class ObjectsApplier(Applier):
             hide_state(target)
 
     @property
-    def is_midway(self) -> bool:
-        return self._objects._progress.is_midway
+    def is_partly_applied(self) -> bool:
+        return self._objects._progress.is_partly_applied
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         return self._objects.digests_for_check()
@@ -125,7 +125,7 @@ class ObjectsApplier(Applier):
     def admits(self, commands: list[bytes]) -> bool:
         return self._objects.admits_commands(commands)
 
-    async def wait_for_news(self, question: bytes) -> bytes:
+    async def answer_long_poll(self, question: bytes) -> bytes:
         return await self._objects.client_waits.wait(question)
 
     async def describe(self, collector: Collector, place: InGroup) -> None:

@@ -16,7 +16,7 @@ from ..._binding._runtime import runtime
 from ..._binding._wire._entries import TIME
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
-from .._collections._dict import Caretaker, Dict
+from .._collections._dict import Dict, EvictionHooks
 from .._progress import Progress
 from .._ready_made_bases import ready_made_methods
 from .._replica_context import ObjectContext
@@ -31,7 +31,7 @@ _TIMER_MAX_S: Final = 5.0
 """The longest delay of the timer, because the wall clock may be set meanwhile."""
 
 
-class Eviction(Caretaker):
+class Eviction(EvictionHooks):
     """Removes due and excess keys while entries are applied, and proposes an entry when a date has passed."""
 
     def __init__(

@@ -83,7 +83,7 @@ class Journal:
         """While transactions read: the ready-made objects, by their ids."""
         self.changes = deque[Change]()
         """All changes of these after the entry `horizon`."""
-        self.past_bytes = 0
+        self.undo_bytes = 0
         self.horizon = math.inf
         self._oldest_read = math.inf
         """The lowest index that a transaction has read since the timer was set."""
@@ -167,7 +167,7 @@ class Journal:
     def on_read(self, index: int) -> None:
         """Keep the changes that lead back to the entry `index`, because a transaction has read the state after it."""
         if self._timer is None:
-            self.budget.pasts[self], self.horizon = None, self.progress.entry.index
+            self.budget.undo_logs[self], self.horizon = None, self.progress.entry.index
             self._timer = asyncio.get_running_loop().call_later(_SPAN_S, self._review)
             self.undoable = {
                 id(target): target for target in self._targets.values() if ready_made_base(target.__class__)
@@ -192,7 +192,7 @@ class Journal:
             object.__setattr__(target, "_checked", target._schema().checked)
             self.connect(target)
         self._drop_until(math.inf)
-        del self.budget.pasts[self]
+        del self.budget.undo_logs[self]
         self._timer, self._oldest_read = None, math.inf
 
     def _review(self) -> None:
@@ -204,10 +204,10 @@ class Journal:
 
     def _add(self, change: Change) -> None:
         self.changes.append(change)
-        self.budget.past_bytes += change[-1]
-        self.past_bytes += change[-1]
-        while self.budget.past_bytes > _BYTES_MAX:  # a busy group must not take the others' share
-            max(self.budget.pasts, key=lambda journal: journal.past_bytes).free(_FREED_BYTES)
+        self.budget.undo_bytes += change[-1]
+        self.undo_bytes += change[-1]
+        while self.budget.undo_bytes > _BYTES_MAX:  # a busy group must not take the others' share
+            max(self.budget.undo_logs, key=lambda journal: journal.undo_bytes).free(_FREED_BYTES)
 
     def free(self, size_bytes: int) -> None:
         """Drop the oldest changes, of about this size together."""
@@ -219,6 +219,6 @@ class Journal:
         self.horizon, changes, size_bytes = max(self.horizon, index), self.changes, 0
         while changes and changes[0][0] <= index:
             size_bytes += changes.popleft()[-1]
-        self.budget.past_bytes -= size_bytes
-        self.past_bytes -= size_bytes
+        self.budget.undo_bytes -= size_bytes
+        self.undo_bytes -= size_bytes
         self.on_drop()

@@ -21,7 +21,7 @@ from .._log._backend import (
     Call,
     Compound,
     ObjectRequest,
-    pause_for_admission,
+    back_off_for_admission,
 )
 from .._log._object_log import ObjectLog
 from .._tables._listing import Listing
@@ -109,7 +109,7 @@ class LocalBackend(Backend):
         backoff_s = 0.0
         while isinstance(admitted := self._client_queries.admission.check_record(compound.content), str):
             self.route.running_driver()
-            backoff_s = await pause_for_admission(compound.what, admitted, backoff_s, deadline)
+            backoff_s = await back_off_for_admission(compound.what, admitted, backoff_s, deadline)
         return admitted
 
     # Objects and queries
@@ -122,7 +122,7 @@ class LocalBackend(Backend):
         target, lookup = self.objects[given._name], self._lookup
         arguments = target._schema().queries[name].encode(args, kwargs)
         replay = self._replica.replay
-        if not stale or self._progress.is_midway or (replay is not None and not replay.is_passed):
+        if not stale or self._progress.is_partly_applied or (replay is not None and not replay.is_passed):
             await self._replica.wait_until_readable(stale, seconds)
         if (signature := lookup.local_query(target, name)) is None:
             signature = await self._wait_for_state(target, name, seconds)
@@ -136,7 +136,11 @@ class LocalBackend(Backend):
         if driver is None or driver.stopped is not None or self.route.budget is None:
             return None
         is_checked = replay is None or replay.is_passed
-        return self._client_queries if is_checked and driver.applied >= index and not self._progress.is_midway else None
+        return (
+            self._client_queries
+            if is_checked and driver.applied >= index and not self._progress.is_partly_applied
+            else None
+        )
 
     async def _wait_for_state(self, target: Replicated, query: str, seconds: float | None) -> Signature:
         """Wait until this build's instance has the object's state, and return the query.
@@ -149,7 +153,7 @@ class LocalBackend(Backend):
                 while (signature := self._lookup.local_query(target, query)) is None:
                     self._running.rollout.registrar.object_waits_for(target)  # requests the entry, or raises
                     await driver.wait_applied(driver.applied)
-                    await self._progress.entry_ended()
+                    await self._progress.wait_until_fully_applied()
         except TimeoutError as error:
             raise ReadTimeoutError(
                 f"{target._name!r} has other keys or names in this build: finish the deployment"
@@ -206,7 +210,7 @@ class LocalBackend(Backend):
         driver = self.route.started_driver()
         if request.read_index is None:
             await driver.read_barrier_in_task(deadline.seconds())
-        await self._progress.entry_ended()  # a long entry may have paused half-way (rule C8)
+        await self._progress.wait_until_fully_applied()  # a long entry may have paused half-way (rule C8)
         if driver.stopped is not None:
             self.route.running_driver()  # raises why: the replica of a stopped node may lack a part of an entry
         return self._client_queries.reader.read(request)

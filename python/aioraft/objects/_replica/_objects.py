@@ -289,11 +289,11 @@ class Objects(StateMachine[Any]):
         work, results = self._step or (self._work_through(entries, results), results)
         self.open_log, self._is_applying, self.is_frozen, self._step = None, True, False, None
         try:
-            self._progress.is_midway = next(islice(work, _STEP_KEYS - 1, None), True) is None
+            self._progress.is_partly_applied = next(islice(work, _STEP_KEYS - 1, None), True) is None
         finally:
             self._is_applying, self.is_frozen = False, self._running is not None
             self.open_log = self.log if self.is_frozen else None
-        if self._progress.is_midway:
+        if self._progress.is_partly_applied:
             self._step = work, results
             return []
         if self._running is not None:
@@ -511,7 +511,7 @@ class Objects(StateMachine[Any]):
                 if isinstance(result, Exception):
                     raise result
         except Exception as error:
-            self.copies.note_raised(entry, error)
+            self.copies.record_apply_failure(entry, error)
             raise
         if type(result) not in IMMUTABLE and self._result_copies is not None:
             self._result_copies.make(entry.index, result)

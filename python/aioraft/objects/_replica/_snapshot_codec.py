@@ -10,7 +10,7 @@ from ..._binding._codec._values import encoder
 from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from ..._binding._state_machine import SnapshotData, StateMachine, restore_at_once
 from ..._core import Entry
-from .._classes._replicated import originals_of, tables_of
+from .._classes._replicated import tables_of, unknown_fields_of
 from .._compat.snapshots import MIGRATION_BARRIER, REGISTRY_BARRIER, export_barrier, full_rows_chunk
 from .._evolution._announcements import Announcements
 from .._evolution._command_gate import CommandGate
@@ -67,7 +67,7 @@ class SnapshotCodec:
         with_replaced_tables = [name for name, target in self._targets.items() if target._has_replaced_table]
         if with_replaced_tables:  # the history of a restored replica is whole again, but those of its peers are not
             position["replaced_tables"] = with_replaced_tables
-        unknown_fields = {name: found for name, target in self._targets.items() if (found := originals_of(target))}
+        unknown_fields = {name: found for name, target in self._targets.items() if (found := unknown_fields_of(target))}
         position["originals"] = {
             name: {table: kept.history.revisions for table, kept in by_table.items()}
             for name, by_table in unknown_fields.items()

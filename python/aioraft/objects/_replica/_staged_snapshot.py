@@ -12,7 +12,7 @@ from ..._binding._memory import is_half_used
 from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _is
 from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated, tables_of
-from .._compat.snapshots import read_chunks, todays_head
+from .._compat.snapshots import complete_head, read_chunks
 from .._evolution._convert._schema_prefix import prefix_of
 from .._evolution._convert._stored_values import StoredValues
 from .._evolution._custom_classes._build_reader import BuildReader, reader_for
@@ -51,7 +51,7 @@ class StagedSnapshot:
         """By `id(object)`, since an object can have several names."""
         self.ledger = SavedLedger()
         self.is_gate_open, self.salt = False, b""
-        self.head = todays_head({"nodes": {}, "catalog": {"is_new": True, "stamps": {}}})
+        self.head = complete_head({"nodes": {}, "catalog": {"is_new": True, "stamps": {}}})
         """The snapshot's head.
 
         Until one is read, it describes a log that has never had objects, and needs no switch.
@@ -100,7 +100,7 @@ class StagedSnapshot:
         if _is(data, *_CHUNK):
             self.machine, self.is_single_value = iter([bytes(data)]), True
         elif (beginning := next(data, b"")).startswith(OBJECTS_MAGIC):
-            self.head, self.has_objects = todays_head(decoder(Any)(beginning[len(OBJECTS_MAGIC) :])), True
+            self.head, self.has_objects = complete_head(decoder(Any)(beginning[len(OBJECTS_MAGIC) :])), True
         else:
             self.machine = chain([beginning], data)
         self.registered = self._registry.stage(saved := self.head["catalog"])

@@ -78,8 +78,8 @@ class _Batch:
 class AdmissionBatcher:
     """Batches the commands of one iteration of the event loop, and checks whether the client's node admits them.
 
-    The node (`ClientQueries`) only reports whether it admits all of them. If not, each caller sends its own request, to learn
-    the reason or to choose an earlier version.
+    The node (`ClientQueries`) only reports whether it admits all of them. If not, each caller sends its own request, to
+    learn the reason or to choose an earlier version.
     """
 
     def __init__(self, driver: DriverHandle, kind: type[AdmitEntries | TryEntries]) -> None:

@@ -54,7 +54,7 @@ from .._log._backend import (
     Compound,
     ObjectRequest,
     ReplicaReader,
-    pause_for_admission,
+    back_off_for_admission,
 )
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
@@ -223,7 +223,7 @@ class RemoteBackend(Backend):
         given, name, args, kwargs = request
         arguments = None if declined is None else split_header(declined)[1]
         target = self.own(given)
-        if declined is None and self._type_ids.queued.is_holding:
+        if declined is None and self._type_ids.command_order.is_holding:
             method, _ = self._look_up(target, name)
             arguments = method.signature.encode(args, kwargs)  # now, since the caller's values may change meanwhile
             await self._wait_for_introductions(method.signature.what, deadline)
@@ -236,7 +236,7 @@ class RemoteBackend(Backend):
         """Wait until the host has answered the `Introduce` requests that hold commands back."""
         with before_sending(what, lambda: "no node responded in time"):
             async with asyncio.timeout(deadline.seconds()):
-                await self._type_ids.queued.wait()
+                await self._type_ids.command_order.wait()
 
     async def _choose(
         self, call: Call, arguments: bytes | None, deadline: Deadline, *, is_trial: bool
@@ -291,7 +291,7 @@ class RemoteBackend(Backend):
         backoff_s = 0.0
         with before_sending(record.what):
             while (reason := await self._ask(request, str | None, deadline.seconds(), stale=False)) is not None:
-                backoff_s = await pause_for_admission(record.what, reason, backoff_s, deadline)
+                backoff_s = await back_off_for_admission(record.what, reason, backoff_s, deadline)
         return request.entry
 
     def decode(self, proposal: Proposal, result: HostResult) -> Any:
@@ -337,7 +337,7 @@ class RemoteBackend(Backend):
             left = Deadline(seconds, began).seconds()
         while True:
             type_id = self._type_ids.of(target)
-            if self._type_ids.with_unjudged_defaults:
+            if self._type_ids.with_unchecked_defaults:
                 await self._type_ids.introduce_defaults(target, left)
                 type_id = self._type_ids.of(target)
                 left = Deadline(seconds, began).seconds()
@@ -466,7 +466,7 @@ class RemoteBackend(Backend):
                 least_index = await driver.read_barrier_in_task(deadline.seconds())
             if (replica := self._local_host_replica(driver, least_index)) is not None:
                 return replica.read_for_client(request)
-        if self._type_ids.with_unjudged_defaults:
+        if self._type_ids.with_unchecked_defaults:
             for target in targets:
                 await self._type_ids.introduce_defaults(target, deadline.seconds())
         # Only an attempt's first read needs a barrier. The later ones name the state that they must show.

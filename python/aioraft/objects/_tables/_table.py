@@ -229,8 +229,8 @@ class Table(MutableMapping[K, V]):
     def _insert(self, place: int, value: V, *, moves_earlier: bool) -> None:
         data, digest = self._encode(value), self._utc_digest
         rows = self._rows_to_change("insert, earlier" if moves_earlier else "insert", place)
-        if isinstance(digest, UtcListDigest) and (twin := digest.twin_for(rows, data)) is not None:
-            twin.insert(place, in_utc(data), moves_earlier=moves_earlier)
+        if isinstance(digest, UtcListDigest) and (utc_rows := digest.utc_rows_for(rows, data)) is not None:
+            utc_rows.insert(place, in_utc(data), moves_earlier=moves_earlier)
         rows.insert(place, data, moves_earlier=moves_earlier)
         if self._originals is not None:
             self._originals.shift(place.__ge__ if moves_earlier else place.__le__, -1 if moves_earlier else 1)
@@ -241,11 +241,11 @@ class Table(MutableMapping[K, V]):
             self._originals.rows.remove(place)
             if self._rows.has(place):  # otherwise it was at an end
                 self._originals.shift(place.__gt__ if moves_earlier else place.__lt__, 1 if moves_earlier else -1)
-        if (twin := self._twin()) is not None:
-            twin.cut(place, moves_earlier=moves_earlier)
+        if (utc_rows := self._twin()) is not None:
+            utc_rows.cut(place, moves_earlier=moves_earlier)
 
     def _twin(self) -> Rows | None:
-        return self._utc_digest.twin if isinstance(self._utc_digest, UtcListDigest) else None
+        return self._utc_digest.utc_rows if isinstance(self._utc_digest, UtcListDigest) else None
 
     def _new_utc_digest(self) -> UtcDigest | UtcListDigest | None:
         if self._encoded is not None or not schema_of(self._hint).has_datetimes:

@@ -34,8 +34,8 @@ from .._wire._transactions import (
     Answer,
     Ask,
     Read,
+    custom_command_error,
     has_draft,
-    own_command_error,
 )
 from .._wire._type_ids import ByFingerprint, parse_type_number
 from ._errors import TransactionErrors
@@ -156,7 +156,7 @@ class Attempt:
         """Keep a command for the commit. If its result is wanted, return what it would be."""
         target, command, args, kwargs = call
         if command not in ready_made_methods(target.__class__):
-            raise own_command_error(f"{type(target).__name__}.{command}")
+            raise custom_command_error(f"{type(target).__name__}.{command}")
         if self.outer is not None:
             self.outer.before_command(call, is_nested=True)
         if command == "take" and ready_made_base(target.__class__) is Queue:

@@ -48,8 +48,8 @@ class Waiters:
         self.waiting[future] = None
         try:
             await future
-            if home._progress.is_midway:
-                await home._progress.entry_ended()
+            if home._progress.is_partly_applied:
+                await home._progress.wait_until_fully_applied()
         except asyncio.CancelledError:
             if not future.cancelled():
                 self.wake(1)  # this task was woken before it was cancelled: wake another one in its place
@@ -286,13 +286,13 @@ class Changes(Generic[V]):
             if (announced := backend.announce_watch(self._owner)) is not None and cursor.position is None:
                 # Wait, so that the reader's first position is one that all replicas can continue.
                 await asyncio.wait([announced])
-        await self._owner._home._progress.entry_ended()
+        await self._owner._home._progress.wait_until_fully_applied()
         while not (found := self.step(cursor))[0]:
             driver = self._driver
             if driver is not None and (cursor.position or 0) > self._owner.entry.index:
                 # Either this node lags, or the index is from another history. Any entry can show which.
                 await driver.wait_applied(driver.applied)
-                await self._owner._home._progress.entry_ended()
+                await self._owner._home._progress.wait_until_fully_applied()
             else:
                 await self._wait(cursor)
         return found
@@ -303,7 +303,7 @@ class Changes(Generic[V]):
         try:
             await readers.wait()
         finally:
-            last_whole = self._owner.entry.index - self._owner._home._progress.is_midway
+            last_whole = self._owner.entry.index - self._owner._home._progress.is_partly_applied
             quiet_through = last_whole if readers.quiet_through is None else readers.quiet_through
             cursor.position = max(position, quiet_through)
             if quiet_through:

@@ -232,7 +232,7 @@ def steps_of(record: Commit | Guarded) -> list[bytes]:
     return record.steps if isinstance(record, Commit) else [record.step]
 
 
-def own_command_error(what: str) -> ConfigError:
+def custom_command_error(what: str) -> ConfigError:
     """Return the error for a command of a custom class in a transaction."""
     return ConfigError(
         f"{what} cannot be part of a transaction: only the commands of ready-made objects can be tried first. Keep "

@@ -20,9 +20,9 @@ from ..._binding._log._route import before_sending
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._failure_backoff import (
     back_off_after_failures,
+    has_own_backoff,
     iterator_with_failure_backoff,
     methods_with_failure_backoff,
-    paces_itself,
 )
 from ._errors import RowCountError, note_row, sql_error_in
 from ._format import Table, decode_answer
@@ -95,7 +95,7 @@ class Connection:
 
     # Writes
 
-    @paces_itself
+    @has_own_backoff
     async def execute(
         self,
         sql: str,
@@ -132,7 +132,7 @@ class Connection:
         request = RequestBuilder(is_write=True).add(sql, parameters, recursive=recursive)
         return (await self._write(request, key, holding, timeout))[0]
 
-    @paces_itself
+    @has_own_backoff
     async def batch(
         self,
         *statements: Statement,
@@ -189,7 +189,7 @@ class Connection:
     async def fetch(
         self, sql: str, parameters: Parameters = ..., *, row: type[T], **options: Unpack[ReadOptions]
     ) -> list[T]: ...
-    @paces_itself
+    @has_own_backoff
     async def fetch(
         self,
         sql: str,
@@ -225,7 +225,7 @@ class Connection:
     async def fetch_one(
         self, sql: str, parameters: Parameters = ..., *, row: type[T], **options: Unpack[ReadOptions]
     ) -> T | None: ...
-    @paces_itself
+    @has_own_backoff
     async def fetch_one(
         self,
         sql: str,

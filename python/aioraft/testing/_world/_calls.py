@@ -135,7 +135,7 @@ class Calls:
         )  # its name may have a value in it
 
     def _take_job(self, real: _Method, consumer: Consumer, worker: object, job: HeldJob) -> Awaitable[Any]:
-        self.faults.record_job(job, consumer.intake.lease_s)
+        self.faults.record_job(job, consumer.job_fetcher.lease_s)
         return real(consumer, worker, job)
 
     async def _handle(self, real: _Method, call: HandlerCall, *rest: object) -> object:

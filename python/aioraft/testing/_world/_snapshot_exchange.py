@@ -90,7 +90,7 @@ class SnapshotExchange:
                 has_folder(replica.state_machine)
                 and driver is not None
                 and not driver.stopped
-                and not replica.is_midway
+                and not replica.is_partly_applied
             ):
                 self._add_sample(replica.state_machine, driver.version)
             real_close(replica)

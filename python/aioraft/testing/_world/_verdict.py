@@ -168,7 +168,7 @@ def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
             for part in sorted(ours.keys() & theirs.keys()):
                 if ours[part][0] == theirs[part][0] and ours[part][1] != theirs[part][1]:
                     yield f"{part} of {log} differs {where}"
-            if first.is_midway or other.is_midway:
+            if first.is_partly_applied or other.is_partly_applied:
                 yield f"{log} is being restored {where}"
             elif difference := describe_difference(first.state_machine, other.state_machine):
                 yield f"{log} differs {where}: {difference}"

@@ -1,6 +1,6 @@
-//! Lets Python check a replay (rule E2), and stores an operator's orders for one. `aioraft._binding._replica._checks._replay_check` has the digests, and
-//! decides when they are stored. Also passes the events of a run to `aioraft._binding._replica._checks._apply_failures`, which remembers
-//! where `apply` has raised, and to the consistency checks of a database.
+//! Lets Python check a replay (rule E2), and stores an operator's orders for one. `_replay_check.py` has the digests,
+//! and decides when they are stored. Also passes the events of a run to `_apply_failures.py`, which remembers where
+//! `apply` has raised, and to the consistency checks of a database.
 //!
 //! A *check* is a stored set of digests of the state at one index. After a restart, the replay must reach the same
 //! state there before the node shows it.
@@ -25,13 +25,13 @@ const DIGESTED_BYTES_MAX: usize = 64;
 /// Of a longer container, only the length counts.
 const DIGESTED_ITEMS_MAX: usize = 8;
 
-/// The part of a `DriverHandle` that serves its `aioraft._binding._replica._checks._replay_check.ReplayCheck`. Only the event
+/// The part of a `DriverHandle` that serves its `ReplayCheck` in Python. Only the event
 /// loop's thread uses it.
 #[derive(Default)]
 pub struct Replay {
     /// The `ReplayCheck`; `None` if the application has none.
     check: Option<Py<PyAny>>,
-    /// The `RaisedEntries`; `None` unless the application has a state machine of its own.
+    /// The `ApplyFailures`; `None` unless the application has a state machine of its own.
     raised: Option<Py<PyAny>>,
     /// The `RowChecks`; `None` unless the state machine has a database.
     row_checks: Option<Py<PyAny>>,

@@ -1,4 +1,4 @@
-"""`Chores`: a node's own proposals wake its groups a few at a time."""
+"""`BackgroundProposals`: a node's own proposals wake its groups a few at a time."""
 
 import asyncio
 

@@ -108,7 +108,7 @@ async def test_a_server_rolls_back_an_added_state_machine_until_its_first_comman
     worker._serve()
     async with asyncio.timeout(30), worker:
         if commands:
-            await worker._keeper.task
+            await worker._supervisor.task
             assert "start the service" in worker._why_down()
         else:
             await worker.ready()

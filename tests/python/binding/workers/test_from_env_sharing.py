@@ -187,7 +187,7 @@ async def test_a_process_whose_disk_has_failed_ends(monkeypatch):
 async def check_only_a_guest(host, guest, reason, monkeypatch):
     async with guest:
         await guest.read_barrier()
-        assert guest._keeper is None
+        assert guest._supervisor is None
     await host.aclose()
     monkeypatch.setattr(_worker, "_START_S", 0)
     with pytest.raises(aioraft.ConfigError, match=reason):

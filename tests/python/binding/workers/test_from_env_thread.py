@@ -68,8 +68,8 @@ async def test_a_waiting_worker_polls_only_if_the_holder_has_no_bell(monkeypatch
     async with from_env() as first, from_env() as second:
         assert second._node is None
         if has_bell:
-            await until(lambda: second._keeper._takeover_signal._connection, "the wait for the bell")
-            assert not serving._is_listener(first._keeper._takeover_signal._listener), (
+            await until(lambda: second._supervisor._takeover_signal._connection, "the wait for the bell")
+            assert not serving._is_listener(first._supervisor._takeover_signal._listener), (
                 "a script would count as a server"
             )
         await first.aclose()

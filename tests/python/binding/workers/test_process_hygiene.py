@@ -19,7 +19,7 @@ pytestmark = [
 HEAD = """
 import ctypes, os, signal, socket, sys, threading, time
 import aioraft._binding._system.serving
-aioraft._binding._system.serving.LOOKS_S = (0.05, 0.1)
+aioraft._binding._system.serving.SOCKET_SCANS_S = (0.05, 0.1)
 import aioraft.sync
 from aioraft.objects import Counter
 

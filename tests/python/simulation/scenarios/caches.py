@@ -21,7 +21,10 @@ BUGS = {
         ),
         "too many",
     ),
-    "half-an-entry-shown": (mock.patch("aioraft.objects._progress.Progress.entry_ended", mock.AsyncMock()), "a part"),
+    "half-an-entry-shown": (
+        mock.patch("aioraft.objects._progress.Progress.wait_until_fully_applied", mock.AsyncMock()),
+        "a part",
+    ),
 }
 
 TOGETHER = 30

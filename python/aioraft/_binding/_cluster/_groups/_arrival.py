@@ -14,7 +14,7 @@ from ...._core import DriverHandle
 from ..._errors import ReadTimeoutError
 from ..._runtime._deadline import Deadline
 from ..._session._session import Session
-from ..._wire._queries import HasCopies
+from ..._wire._queries import HasReplicas
 
 _POLL_S: Final = 0.05
 
@@ -47,7 +47,7 @@ class ReplicaArrival:
 
 async def host_has_replicas(client: Session, timeout: float | None) -> bool:
     """Ask a worker's own node whether its group replicas have arrived (`ReplicaArrival.is_complete`)."""
-    return bool(await client.ask(HasCopies(), bool, timeout, stale=False, local=True))
+    return bool(await client.ask(HasReplicas(), bool, timeout, stale=False, local=True))
 
 
 async def wait_for_replicas(node: str, has_replicas: Callable[[], Awaitable[bool]], deadline: Deadline) -> None:

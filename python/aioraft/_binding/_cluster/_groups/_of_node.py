@@ -21,7 +21,7 @@ from ..._errors import AppliedWithoutResultError, ConfigError, FatalError, NodeC
 from ..._log._claims import Leftovers
 from ..._log._route import Route
 from ..._replica._checks._replay_check import ReplayCheck
-from ..._replica._replica import Placement, Replica
+from ..._replica._replica import GroupPlacement, Replica
 from ..._replica._upgrades import upgrade_digest
 from ..._runtime._failure_backoff import methods_with_failure_backoff
 from ..._runtime._job_queue import JobQueue
@@ -471,7 +471,9 @@ class NodeGroups:
         if self.before_start is not None:
             self.before_start(machine)
         leftovers = functools.partial(self.leftovers_of, group_id)
-        placement = Placement(main_replica, group_id, kind, f"{kind}/{name}", not self.kinds[kind].replicas, leftovers)
+        placement = GroupPlacement(
+            main_replica, group_id, kind, f"{kind}/{name}", not self.kinds[kind].replicas, leftovers
+        )
         replica = Replica(machine, display_name(kind, name), main_replica.config, placement)
         replica.open(main_replica.node, functools.partial(table.open, group_id, replica.name))
         replica.attach()
@@ -501,7 +503,7 @@ class NodeGroups:
 
     def why_stopped(self, group_id: int) -> str | None:
         """Return why this node's replica of a group has stopped, if it has."""
-        replica = self.copy_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
+        replica = self.replica_of_group(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
         error = None if replica is None else replica.context.driver.stopped
         return None if error is None else f"on node {self.main_replica.node.id}, {error}"
 
@@ -559,7 +561,7 @@ class NodeGroups:
         """Restart a failed replica with a new state. The driver calls this once it has a healthy replica's snapshot
         (rule G9).
         """
-        replica = self.copy_of(group_id)
+        replica = self.replica_of_group(group_id)
         found = self.routes.name_of(group_id)
         if replica is not None and found is not None and replica.can_be_rebuilt:
             _log.warning("this node's failed replica of %s continues with the state of a healthy replica", replica.name)
@@ -590,7 +592,7 @@ class NodeGroups:
                     raise ReadTimeoutError(f"no node with a replica of {path!r} responded in time") from error
         return None
 
-    def copy_of(self, group_id: int) -> Replica | None:
+    def replica_of_group(self, group_id: int) -> Replica | None:
         """Return this node's running replica of the group with this ID, or None."""
         found = self.routes.name_of(group_id)
         if found is None:

@@ -26,7 +26,7 @@ from .._env_settings import (
     variable_name,
     warn_if_unprocessed,
 )
-from .._startup import founder_count, is_initial_member
+from .._startup import bootstrap_expect_or_default, is_initial_member
 from .._voter_policy import PolicySettings
 from ._socket import socket_path
 
@@ -78,7 +78,7 @@ class Environment:
         return None if self.node is None else str(self.node["data_dir"])
 
     @property
-    def names_founder(self) -> bool:
+    def is_listed_as_initial_member(self) -> bool:
         """Whether the settings list this node among the initial members, without which the cluster cannot form."""
         node = self.node
         if node is None or not self.has_peers:
@@ -134,7 +134,7 @@ def read_environment(defaults: Defaults) -> Environment:
         node["client_socket"] = check_socket_path("client_socket", client_socket)
         addresses = [f"unix:{node['client_socket']}"]
     if "seeds" in node:
-        node["bootstrap_expect"] = founder_count(node["seeds"], node.get("bootstrap_expect"))
+        node["bootstrap_expect"] = bootstrap_expect_or_default(node["seeds"], node.get("bootstrap_expect"))
     if "url" in sections["http"]:
         node["metadata"] = {**node.get("metadata", {}), "http": sections["http"]["url"]}
     return Environment(

@@ -23,7 +23,7 @@ from ..._runtime._futures import failure_of
 from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._shortages import mentions_shortage
-from ..._system.serving import LOOKS_S, listener_of
+from ..._system.serving import SOCKET_SCANS_S, listener_of
 from .._failure_log import log_stops_once
 from .._node import Node
 from .._voter_policy import MembershipIntent
@@ -196,7 +196,7 @@ class NodeSupervisor:
         """
         self._loop = asyncio.get_running_loop()
         log_stops_once(self._build.own.last_failure)
-        self._socket_scans_at = [self._loop.time() + delay_s for delay_s in LOOKS_S]
+        self._socket_scans_at = [self._loop.time() + delay_s for delay_s in SOCKET_SCANS_S]
         while not self._is_client_only and await self._wait_for_turn():
             began = self._loop.time()
             self._takeover_signal.hold()

@@ -90,7 +90,7 @@ async def _end_sessions(node: Node[Any], content: bytes) -> None:
     own_identity = node.status().identity.encode()
     closing: list[asyncio.Future[int]] = []
     for identity, group, session in _RECORD.findall(content):
-        replica = node._groups.copy_of(int(group)) if int(group) else node._groups.main_replica
+        replica = node._groups.replica_of_group(int(group)) if int(group) else node._groups.main_replica
         if identity == own_identity and replica is not None and int(session) < 2**64:
             with contextlib.suppress(RaftError):  # this replica has stopped
                 closing.append(_core.Claims(replica.running_driver()).close_session(int(session)))

@@ -14,7 +14,7 @@ import sys
 from typing import Final
 
 from ..._runtime import runtime
-from ..._system.serving import BELL_SUFFIX
+from ..._system.serving import TAKEOVER_SIGNAL_SUFFIX
 from ._lock_file import remove
 
 _RELEASE_S: Final = 0.01
@@ -25,7 +25,7 @@ class TakeoverSignal:
     """One worker's end of the signal: a listening socket while it holds the host lock, otherwise a connection to it."""
 
     def __init__(self, client_socket: str) -> None:
-        self._path = client_socket.removesuffix(".sock") + BELL_SUFFIX
+        self._path = client_socket.removesuffix(".sock") + TAKEOVER_SIGNAL_SUFFIX
         self._listener: int | None = None
         self._connection: socket.socket | None = None
 

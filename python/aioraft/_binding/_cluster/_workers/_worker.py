@@ -63,7 +63,7 @@ class Worker(Client, ChangesMembers):
         """Private: use `Node.from_env`."""
         self._declaration = declaration
         environment = self._environment = declaration.environment()
-        self._keeper: NodeSupervisor | None = None
+        self._supervisor: NodeSupervisor | None = None
         """Runs the node in this process when it is selected. None if this worker is only a client."""
         self._session_records: OrphanedSessions | None = None
         """Records the sessions that hold locks, so that the node can free them if this process is killed."""
@@ -80,7 +80,7 @@ class Worker(Client, ChangesMembers):
         Raises the same errors as `Node.start`, and `ConfigError` if no node is running and this process must not run it
         (docs/reference/workers.md). If it fails or is cancelled, it leaves nothing open.
         """
-        if not self._closing and (self._running is not None or self._keeper is not None):
+        if not self._closing and (self._running is not None or self._supervisor is not None):
             raise ConfigError(
                 f"{self._display_name} has been started already: start it once, or use `async with` alone. "
                 'For `raft_world`, name the application, as app="service:app", or make it inside `main`'
@@ -136,7 +136,7 @@ class Worker(Client, ChangesMembers):
         node with outdated code.
         """
         build = Build(self._declaration)
-        supervisor = self._keeper = NodeSupervisor(build, self._environment, settings, self._session)
+        supervisor = self._supervisor = NodeSupervisor(build, self._environment, settings, self._session)
         if self._config.release_locks_on_exit:
             self._session_records = OrphanedSessions(settings["data_dir"])
             self._loops.on_claim = self._session_records.add
@@ -149,7 +149,7 @@ class Worker(Client, ChangesMembers):
     def _renew(self) -> None:
         """Reset this worker, so that it can start again after a close, or with changed settings."""
         super()._renew()
-        self._keeper = self._session_records = None
+        self._supervisor = self._session_records = None
         self._was_ready = False
 
     def _serve(self) -> None:
@@ -158,7 +158,7 @@ class Worker(Client, ChangesMembers):
 
     def _why_down(self) -> str | None:
         """Return why this process cannot serve, for health checks. A failure of its node comes first."""
-        trouble = None if self._keeper is None else self._keeper.why_down()
+        trouble = None if self._supervisor is None else self._supervisor.why_down()
         return trouble or super()._why_down()
 
     async def aclose(self, *, leave: bool = False) -> None:
@@ -167,7 +167,7 @@ class Worker(Client, ChangesMembers):
         `leave` is as for `Node.aclose`, and takes effect only in the process that runs the node: pass it in the last
         process to close.
         """
-        supervisor = self._keeper
+        supervisor = self._supervisor
         session_records = self._session_records
         self._declaration.is_closed = True
         self._leave_if(leave)
@@ -226,9 +226,9 @@ class Worker(Client, ChangesMembers):
 
     async def _unless_node_fails(self, waiting: Coroutine[object, object, None]) -> None:
         """Await `waiting`, but cancel it and raise the node's error if the node fails in this process first."""
-        if self._keeper is None or self._keeper.task.get_loop() is not asyncio.get_running_loop():
+        if self._supervisor is None or self._supervisor.task.get_loop() is not asyncio.get_running_loop():
             return await waiting
-        failure = self._keeper.failure
+        failure = self._supervisor.failure
         task = asyncio.ensure_future(waiting)
         try:
             ends: list[asyncio.Future[Any]] = [task, failure]
@@ -242,7 +242,7 @@ class Worker(Client, ChangesMembers):
     def groups(self, kind: str, make: Callable[[], S], *, replicas: int | None = None) -> ClientGroups[S]:
         """Return the groups of this kind, as with `Node.groups`. Call it in every process, ideally at import time."""
         self._declaration.add_kind(kind, make, replicas)
-        if (supervisor := self._keeper) is not None and not supervisor.task.done():
+        if (supervisor := self._supervisor) is not None and not supervisor.task.done():
             supervisor.offer_kinds()
         if self._failover is not None:
             self._failover.refresh()
@@ -252,8 +252,8 @@ class Worker(Client, ChangesMembers):
         """Wait until a node in this process has received this kind of groups. Before that, it would refuse to create
         one.
         """
-        if self._keeper is not None:
-            await self._keeper.wait_for_kind(kind)
+        if self._supervisor is not None:
+            await self._supervisor.wait_for_kind(kind)
 
     # Methods of the machine's node
 
@@ -340,7 +340,7 @@ class Worker(Client, ChangesMembers):
     @property
     def _node(self) -> Node[Any] | None:
         """The machine's node while it runs in this process, otherwise None."""
-        return None if self._keeper is None else self._keeper.node
+        return None if self._supervisor is None else self._supervisor.node
 
     def _node_or_self(self) -> Calls[Any]:
         """Return the node if it runs in this process, otherwise this worker. Monitoring uses it to report

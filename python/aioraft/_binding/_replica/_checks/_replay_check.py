@@ -73,7 +73,7 @@ class CheckedState(Protocol):
         ...
 
     @property
-    def is_midway(self) -> bool:
+    def is_partly_applied(self) -> bool:
         """Whether an entry or a snapshot is applied only in part, so that the state cannot be digested."""
         ...
 
@@ -318,7 +318,7 @@ class ReplayCheck:
         if (
             self._driver is None
             or not self._is_passed
-            or self._applier.is_midway
+            or self._applier.is_partly_applied
             or self._driver.has_unconfirmed_upgrade
         ):
             if not self.has_ended:

@@ -31,7 +31,7 @@ from ..._runtime._background_proposals import BackgroundProposals
 from ..._runtime._futures import has_succeeded, ignore_failure
 from ..._wire._digest_reports import ANNOUNCEMENT, DigestReport
 from ..._wire._entries import NOTE, plain_index
-from ..._wire._status import describe_missing_report, is_only_doubt
+from ..._wire._status import describe_missing_report, is_only_missing_report
 from ._apply_failures import ApplyFailures, History
 from ._digests import DIFFERING_PART, RAISED_PART, Digests, differs, has_equal_digest, history_in
 from ._idle_check import IdleCheck
@@ -166,7 +166,7 @@ class StateComparison:
         """The seconds after a command within which a comparison covers it, if further commands follow."""
         return PERIOD_NS / 1e9 + _OVERDUE_S
 
-    def note_raised(self, entry: Entry, error: Exception) -> None:
+    def record_apply_failure(self, entry: Entry, error: Exception) -> None:
         """Record that the state machine's `apply` has raised for this entry, which the next report then includes."""
         if self.raised is not None:
             self.raised.add(entry.index, error)
@@ -544,7 +544,7 @@ def _most_certain_difference(differences: Iterable[str]) -> str | None:
     """
     first_unconfirmed = None
     for difference in differences:
-        if not is_only_doubt(difference):
+        if not is_only_missing_report(difference):
             return difference
         first_unconfirmed = first_unconfirmed or difference
     return first_unconfirmed

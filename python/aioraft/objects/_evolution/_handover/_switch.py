@@ -19,7 +19,7 @@ from ...._binding._errors import AppliedWithoutResultError, ConfigError, NotComm
 from ...._binding._runtime import runtime
 from ...._binding._runtime._tasks import start_task
 from ...._binding._wire._entries import NOTE, OBJECT
-from ..._classes._replicated import originals_of, tables_of
+from ..._classes._replicated import tables_of, unknown_fields_of
 from ..._replica_context import ObjectContext
 from ..._wire._announcements import Announcement
 from ..._wire._registry import DROP, REGISTER, Plan, Registration
@@ -202,7 +202,7 @@ class OperatorChanges:
         digests = {
             name: (registry.registrable[name].fingerprint, self._digest(name)) for name in registry.registrable_outside
         }
-        without_originals = [name for name in digests if not originals_of(registry.targets[name])]
+        without_originals = [name for name in digests if not unknown_fields_of(registry.targets[name])]
         answer = self._announcements.encode(
             context.id, comparison_answer=(request, digests), without_originals=without_originals
         )

@@ -51,11 +51,11 @@ class SessionTypeIds:
         self._type_ids: dict[_Key, TypeId] = {}
         self._not_introduced: dict[_Key, Introduce] = {}
         """The objects whose declaration no host has answered yet."""
-        self.with_unjudged_defaults: set[_Key] = set()
+        self.with_unchecked_defaults: set[_Key] = set()
         """The objects among `_not_introduced` whose reads have to call `introduce_defaults` first."""
         self._without_fingerprint: dict[_Key, Introduce] = {}
         """The objects whose fingerprint a host has declined. It may accept it later, as after `aioraft switch`."""
-        self.queued = CommandOrder()
+        self.command_order = CommandOrder()
         self._retry_at = 0.0
         self._retrying: asyncio.Task[None] | None = None
         """The task of the last `_retry`. The event loop holds tasks only weakly, so it is kept here."""
@@ -78,18 +78,20 @@ class SessionTypeIds:
             return local_types_of(class_schema).type_id
         self._not_introduced[key] = introduction
         if _has_defaults(introduction.declaration.values):
-            self.with_unjudged_defaults.add(key)
+            self.with_unchecked_defaults.add(key)
         return ByFingerprint.of(introduction.declaration.fingerprint, is_untyped=introduction.is_untyped)
 
     def must_wait(self, target: Replicated) -> bool:
-        """Whether a command has to wait in `queued`, for the introduction of its object or for earlier commands."""
+        """Whether a command must wait in `command_order`, for the introduction of its object or for earlier ones."""
         if self._without_fingerprint:
             self._retry_if_due()
         if self._not_introduced:
             key = target._name, target._schema()
             if key in self._not_introduced:
-                self.queued.hold_for(key, functools.partial(self._introduce, key, self._not_introduced[key], _RETRY_S))
-        return self.queued.is_holding
+                self.command_order.hold_for(
+                    key, functools.partial(self._introduce, key, self._not_introduced[key], _RETRY_S)
+                )
+        return self.command_order.is_holding
 
     async def introduce_defaults(self, target: Replicated, seconds: float | None) -> None:
         """Before a read, have the host check an object's defaults, if it has any.
@@ -97,7 +99,7 @@ class SessionTypeIds:
         Raises TypeError if it refuses them.
         """
         key = target._name, target._schema()
-        if key in self.with_unjudged_defaults:
+        if key in self.with_unchecked_defaults:
             await self._introduce(key, self._not_introduced[key], seconds)
 
     async def follow(self, target: Replicated, sent: TypeId, error: ConfigError, deadline: Deadline) -> None:
@@ -154,7 +156,7 @@ class SessionTypeIds:
             self._retry_at = runtime.monotonic() + _RETRY_S
             self._set(key, type_id)
         self._not_introduced.pop(key, None)
-        self.with_unjudged_defaults.discard(key)
+        self.with_unchecked_defaults.discard(key)
 
     def _set(self, key: _Key, type_id: TypeId) -> None:
         """Use another `TypeId` for an object. The session's cached methods have the previous one in their headers."""

@@ -36,7 +36,7 @@ from ..._wire._transactions import (
     UNLIMITED,
     Commit,
     Guarded,
-    own_command_error,
+    custom_command_error,
     steps_of,
 )
 from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, split_version
@@ -223,7 +223,7 @@ def _decode(method: Method, data: bytes, *, is_tried: bool) -> Sequence[Any]:
     check_decodable(encoded, signature.what, signature.surplus)
     arguments = signature.read_arguments(encoded)
     if is_tried and method.command not in ready_made_methods(method.target.__class__):
-        raise own_command_error(signature.what)
+        raise custom_command_error(signature.what)
     return arguments
 
 

@@ -44,7 +44,7 @@ class ObjectWaits:
             return encoder()(await self._operator_changes.plan(wait.kind, *decoder_of(tuple[str])(wait.query)))
         if not isinstance(asked := decode_object_query(wait.query), RunQuery):
             raise ConfigError("the client waits for something that needs a newer aioraft: upgrade the nodes")
-        await self._progress.entry_ended()
+        await self._progress.wait_until_fully_applied()
         (kind, detail, _), (_, query, arguments, _) = wait, asked
         target, signature = self._client_queries.find_query(*asked)
         if kind == "result" and isinstance(detail, bytes | None):
