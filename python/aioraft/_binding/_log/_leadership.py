@@ -147,8 +147,9 @@ class Term:
     catches too.
     """
 
-    def __init__(self, driver: DriverHandle, number: int, log: LogId | None = None) -> None:
-        self._claim = TermClaim(log, driver, number)
+    def __init__(self, core: DriverHandle, number: int, log: LogId | None = None) -> None:
+        """Private: see `Node.leading`. `core` is the driver of the replica that leads, under its released name."""
+        self._claim = TermClaim(log, core, number)
         self._body: CancelScope | None = None
         self._change: asyncio.Future[None] | None = None
 

@@ -201,8 +201,8 @@ class Objects(StateMachine[Any]):
         for table, hint in target._schema().tables.items():
             getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
 
-    def attach(self, context: ReplicaContext) -> None:
-        context = ObjectContext.of(context)
+    def attach(self, site: ReplicaContext) -> None:
+        context = ObjectContext.of(site)
         self._progress.driver, self.open_log = context.driver, self.log
         announcements = self._announcements
         memory_gate = MemoryGate(context, self.targets, lambda: self._ledger.receipts.size())

@@ -59,16 +59,16 @@ class RunContext:
 class Machine:
     """A machine in a `World`. It has a disk and can host one node. Its methods are for `World.play` scripts."""
 
-    def __init__(self, context: RunContext, main: Main, *, is_client: bool = False) -> None:
+    def __init__(self, site: RunContext, main: Main, *, is_client: bool = False) -> None:
         """Private: see `World.machines`."""
-        self._context = context
-        self._scheduler = context.scheduler
-        number, address = context.scheduler.machines.add()
+        self._context = site
+        self._scheduler = site.scheduler
+        number, address = site.scheduler.machines.add()
         self.number = number
         """The machine number, starting at 1. The initial members use these numbers as their IDs."""
         self.address = address
         """The address on which its node listens."""
-        self.data_dir = os.path.join(context.folder, str(number))
+        self.data_dir = os.path.join(site.folder, str(number))
         """Its node's data directory. Other files in it are real files, and survive every crash. Only a state machine's
         directory reverts to its last `make_durable` on power failure.
         """
