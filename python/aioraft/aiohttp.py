@@ -38,11 +38,11 @@ from ._binding._runtime._sync_adapter import SyncCalls, on_loop_of, unwrapped
 from ._binding._system import signals
 from ._binding._wire._status import Status
 from ._web._admin import Admin
+from ._web._cors import member_urls
 from ._web._error_responses import refusal_for
 from ._web._messages import SLOW_READER_S, Request
-from ._web._origins import member_urls
-from ._web._recorder import Recorder
 from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, interruptible, start_node
+from ._web._status_history import Recorder
 from ._web._tasks import BackgroundTasks, Task, check_tasks
 
 try:

@@ -27,8 +27,8 @@ from ._web._admin import Admin
 from ._web._dashboard_port import DashboardPort
 from ._web._error_responses import refusal_for
 from ._web._messages import SLOW_READER_S, Answer, Request
-from ._web._recorder import Recorder
 from ._web._shutdown import hand_over, handle_signals_first, interruptible, start_node
+from ._web._status_history import Recorder
 from ._web._tasks import BackgroundTasks, Task, check_tasks
 
 __all__ = ["admin", "hand_over", "lifespan"]

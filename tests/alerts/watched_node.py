@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import prometheus_client
 
 import aioraft
-from aioraft._binding._memory import _system
+from aioraft._binding._memory import _system_limits
 from aioraft._binding._replica._checks import _state_comparison
 from aioraft.objects import Queue
 from aioraft.prometheus import RaftCollector
@@ -114,7 +114,7 @@ async def main() -> None:
                 case "fill the disk":
                     volume = Volume(free=1 << 30)
                 case "fill the memory":
-                    _system.limits = lambda: [_system.Limit(1 << 30, 750 << 20)]
+                    _system_limits.limits = lambda: [_system_limits.Limit(1 << 30, 750 << 20)]
                 case "break a group":
                     own, *_ = [await groups.open(name, timeout=30) for name in "abc"]  # one on each node
                     with contextlib.suppress(aioraft.RaftError):

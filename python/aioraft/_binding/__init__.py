@@ -22,9 +22,9 @@ below it, and its `__init__.py` lists its modules.
 | `_runtime` | provides clocks, randomness, threads and helpers for the event loop |
 | `_config` | defines the settings, and checks IDs, addresses, names and paths |
 | `_state_machine` | defines the base class of an application's state, and checks its subclasses |
-| `_database` | defines what a node needs of an embedded database |
+| `_embedded_database` | defines what a node needs of an embedded database |
 | `_durations` | parses durations with a unit, in variables, files and options |
-| `_hooks` | tells a state machine's hooks from methods that only share their names |
+| `_hook_detection` | tells a state machine's hooks from methods that only share their names |
 | `_local_faults` | decides which exceptions of `apply` are faults of the host, and so stop the node |
 | `_usage_warnings` | issues warnings at the application's line |
 | `_shortages` | recognizes a temporary lack of threads or file descriptors |

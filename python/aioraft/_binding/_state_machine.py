@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeAl
 
 from .._core import Entry
 from . import _local_faults
-from ._database import EmbeddedDatabase
+from ._embedded_database import EmbeddedDatabase
 from ._errors import ConfigError, FatalError, safe_repr
-from ._hooks import DefaultMethod, find_hook, is_async, is_deferred_work, is_overridden, takes_arguments
+from ._hook_detection import DefaultMethod, find_hook, is_async, is_deferred_work, is_overridden, takes_arguments
 
 if TYPE_CHECKING:
     from .._core import Entry
@@ -60,7 +60,7 @@ _PLAIN_METHODS: Final = (
 )
 _FOLDER_METHODS: Final = ("open_folder", "close_folder")
 _DEFAULT_METHODS: Final = ("scheduled_command", "comparable_state", "is_fault", *_FOLDER_METHODS)
-"""Programs from before 0.3.0 may use these names for their own purposes: see `_hooks`."""
+"""Programs from before 0.3.0 may use these names for their own purposes: see `_hook_detection`."""
 
 _log: Final = logging.getLogger("aioraft.node")
 

@@ -4,16 +4,16 @@
 |---|---|
 | `_admin` | checks whether a request is allowed, and routes it |
 | `_messages` | requests and responses, independent of the framework |
-| `_origins` | decides which web pages may read the responses (CORS) |
+| `_cors` | decides which web pages may read the responses (CORS) |
 | `_commands` | runs the POST requests that need the token |
-| `_lists` | serves the locks, groups and metrics |
-| `_contents` | serves the application's objects, queues and timers |
+| `_list_endpoints` | serves the locks, groups and metrics |
+| `_object_endpoints` | serves the application's objects, queues and timers |
 | `_report` | builds a node's status, and decides whether it is ready |
-| `_recorder` | keeps the recent history of a node's status, and streams it |
-| `_files` | serves the dashboard's files in `page/` |
-| `_relay` | passes requests to the worker that runs the node |
+| `_status_history` | keeps the recent history of a node's status, and streams it |
+| `_static_files` | serves the dashboard's files in `page/` |
+| `_worker_relay` | passes requests to the worker that runs the node |
 | `_dashboard_port` | listens on the dashboard's own loopback port |
-| `_http` | the minimal HTTP server for that port |
+| `_minimal_server` | the minimal HTTP server for that port |
 | `_error_responses` | turns errors that the application's handlers do not catch into responses |
 | `_shutdown` | starts a node with a web server, and shuts both down in the right order |
 | `_tasks` | runs the application's `tasks=` |

@@ -22,15 +22,15 @@ from .._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError,
 from .._binding._runtime._cross_loop_calls import on_loop
 from .._binding._runtime._sync_adapter import SyncCalls, post_to, unwrapped
 from ._commands import COMMANDS, answer_command, check_token, has_token
-from ._contents import answer_objects
+from ._cors import is_allowed_origin, member_origins, origin
 from ._dashboard_port import DashboardPort
-from ._files import FILES, answer_file, answer_page
-from ._lists import answer_groups, answer_locks, answer_metrics
+from ._list_endpoints import answer_groups, answer_locks, answer_metrics
 from ._messages import Answer, Request, json_answer, text_answer
-from ._origins import is_allowed_origin, member_origins, origin
-from ._recorder import Recorder
-from ._relay import relay, serve_workers
+from ._object_endpoints import answer_objects
 from ._report import report, why_not_ready
+from ._static_files import FILES, answer_file, answer_page
+from ._status_history import Recorder
+from ._worker_relay import relay, serve_workers
 
 _log: Final = logging.getLogger("aioraft.web")
 

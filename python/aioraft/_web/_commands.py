@@ -16,8 +16,8 @@ from .._binding._cluster._changes import AddLearner, Change, Demote, Promote, Re
 from .._binding._cluster._node import Node
 from .._binding._errors import ConfigError, MembershipError, RaftError, SnapshotError, TransferError, safe_repr
 from .._binding._usage_warnings import warn_of_usage
-from ._contents import read_rows, retry_job
 from ._messages import BODY_MAX, IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
+from ._object_endpoints import read_rows, retry_job
 
 
 def check_token(token: str | None) -> str | None:

@@ -27,8 +27,8 @@ from .._binding._config import is_whole
 from .._binding._errors import ConfigError, safe_repr
 from .._binding._runtime import runtime
 from .._binding._runtime._sync_adapter import SyncCalls, unwrapped
-from ._http import answer_connection
 from ._messages import Answer, Request
+from ._minimal_server import answer_connection
 
 _HOST: Final = "127.0.0.1"
 _RETRY_S: Final = 0.5

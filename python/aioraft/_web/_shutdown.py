@@ -25,7 +25,7 @@ from .._binding._config import Duration, as_seconds
 from .._binding._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError
 from .._binding._runtime._sync_adapter import SyncCalls, on_loop_of, post_to, unwrapped
 from .._binding._system import signals
-from ._recorder import Recorder
+from ._status_history import Recorder
 
 SIGNALS: Final = signals.STOPPING
 _PORT_TIMEOUT_S: Final = 25.0

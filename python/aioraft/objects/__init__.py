@@ -29,7 +29,7 @@ its modules.
 | `_classes` | `Replicated`, and what its subclasses declare |
 | `_tables` | the rows of an object on a replica |
 | `_log` | how calls reach a log of the binding |
-| `_progress` | how far a replica has applied its log |
+| `_apply_progress` | how far a replica has applied its log |
 | `_wire` | the formats of entries and read requests |
 | `_compat` | the formats of earlier releases |
 | `_codec` | hooks, sizes and formatting of values |

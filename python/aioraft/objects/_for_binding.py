@@ -13,10 +13,10 @@ from .._binding._log._fences import Holding
 from .._binding._log._log import Log
 from .._binding._replica._compared_machine import remedy_for_objects
 from .._binding._state_machine import StateMachine
-from ._classes._methods import Method
+from ._classes._bound_command import Method
 from ._classes._replicated import UNATTACHED, Replicated, check_object_name
 from ._compat.snapshots import read_chunks
-from ._evolution._registry._states import has_data
+from ._evolution._registry._object_states import has_data
 from ._log._backend import ObjectRequest
 from ._log._object_log import ObjectLog
 from ._ready_made_bases import ready_made_base
@@ -25,7 +25,7 @@ from ._replica._object_factory import ObjectFactory
 from ._replica._objects import Objects
 from ._replica._snapshot_mismatch import SnapshotMismatch
 from ._session._remote_backend import RemoteBackend
-from ._transactions._options import check_options
+from ._transactions._option_warnings import check_options
 from ._transactions._run import Keyed, new_run, transact
 from ._transactions._transaction import Transaction
 

@@ -22,7 +22,7 @@ import weakref
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeVar, cast
 
-from .._binding._runtime._fork_gate import fork_gate
+from .._binding._runtime._sqlite_fork_gate import fork_gate
 from ._blobs import RecordingBlob
 from ._callbacks import RecordingConnection
 from ._deterministic_functions import DeterministicFunctions

@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
-from .._binding._runtime._fork_gate import fork_gate
+from .._binding._runtime._sqlite_fork_gate import fork_gate
 from .._binding._shortages import raise_if_out_of_descriptors
 from ._connections import closed_on_error, connect
 from ._integrity import ABOUT_VALUE, ABOUT_VIRTUAL_TABLE, complaints, is_corruption

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final, TypeVar, final
 
 from .. import ConfigError, Entry, FatalError, StateMachine
-from .._binding._database import EmbeddedDatabase
+from .._binding._embedded_database import EmbeddedDatabase
 from ._compat import UPGRADE_METHODS
 from ._integrity import is_corruption
 from ._sql_normalization import sql_digest

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
-from .._binding._database import UNFINISHED
+from .._binding._embedded_database import UNFINISHED
 from .._binding._runtime import runtime
 from ._connections import Reader
 

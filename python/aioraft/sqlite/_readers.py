@@ -15,8 +15,8 @@ import weakref
 from collections.abc import Callable, Generator
 from typing import Final
 
-from .._binding._database import UNFINISHED
-from .._binding._runtime._fork_gate import fork_gate
+from .._binding._embedded_database import UNFINISHED
+from .._binding._runtime._sqlite_fork_gate import fork_gate
 from .._binding._shortages import run_retryable
 from ._connections import Reader, closed_on_error, connect
 
@@ -198,7 +198,7 @@ class Readers:
 class PinnedRead:
     """One query on the state as it was when this was created. Any thread can run it, or interrupt it.
 
-    This implements the protocol of the same name in `_binding._database`.
+    This implements the protocol of the same name in `_embedded_database`.
     """
 
     def __init__(self, readers: Readers, reader: Reader, query: Callable[[bytes], object]) -> None:

@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 
 from msgspec import msgpack
 
-from .._binding._database import UNREADABLE, Position, RangeDigests
+from .._binding._embedded_database import UNREADABLE, Position, RangeDigests
 from .._binding._runtime import runtime
 from ._compared_tables import OrderedTable, Tables
 from ._connections import Reader
@@ -43,7 +43,7 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 
 
 class RowScanner:
-    """Runs one scan at a time, on a separate connection. It implements `RowScanner` of `_binding._database`."""
+    """Runs one scan at a time, on a separate connection. It implements `RowScanner` of `_embedded_database`."""
 
     def __init__(self, path: pathlib.Path, readers: Readers) -> None:
         self.spellings: dict[str, str] = {}

@@ -16,7 +16,7 @@ from typing import Final
 
 from .. import Entry
 from .._binding._runtime import runtime
-from .._binding._runtime._fork_gate import fork_gate
+from .._binding._runtime._sqlite_fork_gate import fork_gate
 from ._connections import NeedsThread, Writer
 from ._transactions import Transactions
 
@@ -84,7 +84,7 @@ class LoopWrites:
 class SlowWrite:
     """One entry that a thread applies. It commits only after the event loop has called `allow_commit`.
 
-    This implements the protocol of the same name in `_binding._database`.
+    This implements the protocol of the same name in `_embedded_database`.
     """
 
     def __init__(

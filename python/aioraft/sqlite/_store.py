@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from .. import ConfigError, Entry, FatalError, RaftError, StateMachine
 from .._binding._runtime import runtime
-from .._binding._runtime._fork_gate import fork_gate
+from .._binding._runtime._sqlite_fork_gate import fork_gate
 from .._binding._shortages import DescriptorShortage, run_retryable
 from .._core import inspect
 from ._compared_tables import comparable_content

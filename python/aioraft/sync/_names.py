@@ -36,10 +36,10 @@ from .._binding._wire._entries import Data
 from .._core import Entry
 from ..coordination import Grant, Shard
 from ..objects._classes._blocking import Blocking
-from ..objects._classes._options import Reads
 from ..objects._classes._replicated import Replicated, find_on, is_declared, members_of
+from ..objects._classes._typed_decorators import Reads
 from ..objects._tables._scan import Scan
-from ..objects._transactions._options import check_options
+from ..objects._transactions._option_warnings import check_options
 from ..objects._transactions._run import Keyed, new_run
 from ._async_proxy import AsyncAccessProxy
 from ._background_start import explain_first_timeout, start_soon

@@ -6,14 +6,14 @@ The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` create th
 | private module | job |
 |---|---|
 | `_cluster` | defines `Cluster` |
-| `_digests` | compares the replicas of a `Cluster` when it closes |
+| `_divergence_check` | compares the replicas of a `Cluster` when it closes |
 | `_time` | advances cluster time |
 | `_time_listeners` | waits for the timers and queue consumers that this makes due |
 | `_state_factory` | creates the state machine of each node |
 | `_simulation` | defines `Simulation` |
 | `_replicas` | checks that simulated replicas agree |
 | `_durable_replicas` | restarts simulated replicas from their files |
-| `_folders` | simulates what a crash leaves of those files |
+| `_simulated_folders` | simulates what a crash leaves of those files |
 | `_snapshot_round_trip` | checks that `restore` reproduces a snapshot's state |
 | `_state_text` | formats results and states, to compare them and to show differences |
 | `_clocks` | gives each simulated node its own clock |

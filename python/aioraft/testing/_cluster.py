@@ -23,7 +23,7 @@ from .._binding._errors import FatalError, LockLostError, NodeClosedError, RaftE
 from .._binding._state_machine import StateMachine
 from .._core import Faults
 from ..coordination import Present
-from ._digests import wait_for_followers, warn_of_divergence
+from ._divergence_check import wait_for_followers, warn_of_divergence
 from ._replicas import describe_difference
 from ._state_factory import GivenGroups, GivenObjects, state_factory
 from ._time import ClusterTime

@@ -13,7 +13,6 @@ from typing import Any, Final, TypeVar
 
 from .._binding._state_machine import StateMachine, has_make_durable, read_durable_applied
 from .._core import Entry
-from ._folders import SimulatedFolder
 from ._replicas import (
     BOOTSTRAP_POSITION,
     AgreementChecker,
@@ -23,6 +22,7 @@ from ._replicas import (
     state_bytes,
     upgrade_to_known_version,
 )
+from ._simulated_folders import SimulatedFolder
 from ._snapshot_round_trip import Replayer
 from ._state_text import format_difference
 

@@ -10,13 +10,13 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeVar
 
-from .._binding._hooks import find_hook
+from .._binding._hook_detection import find_hook
 from .._binding._replica._applier import begin_test_checks
 from .._binding._replica._scheduled_commands import as_scheduled
 from .._binding._replica._snapshots import _as_bytes, _as_iterator
 from .._binding._state_machine import StateMachine, _overrides, call_upgrade, has_batch
 from .._binding._wire._entries import APPLICATION, OBJECT, TIME, UPGRADE
-from .._binding._wire._versions import encode_upgrade
+from .._binding._wire._version_reports import encode_upgrade
 from .._core import Entry
 from ..objects._replica._lost_changes import LostChange
 from ..objects._replica._objects import Objects

@@ -2,7 +2,7 @@
 
 The leader of each log proposes one entry that moves replicated time and renews the claims and sessions of the live
 processes. No clock of the machine changes, so deadlines of calls and Raft's timeouts are not affected. `cron` follows
-the wall clock, and adds the skipped time to it (`aioraft._binding._background._skipped_time`). The dates of keys are
+the wall clock, and adds the skipped time to it (`aioraft._binding._background._test_clock`). The dates of keys are
 brought forward instead, so that one which the test computes afterwards still lies ahead.
 """
 
@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from .. import _core
-from .._binding._background._loops import Loops
-from .._binding._background._skipped_time import calendars
+from .._binding._background._handler_loops import Loops
+from .._binding._background._test_clock import calendars
 from .._binding._cluster._calls import Calls
 from .._binding._cluster._node import Node
 from .._binding._config import Duration, as_seconds

@@ -1,6 +1,6 @@
 """`TimeListeners`: lets the timers and queue consumers of a cluster under test act when its time is advanced.
 
-A *listener* is such a `Timer` or `Consumer`. Each registers itself in `_skipped_time`.
+A *listener* is such a `Timer` or `Consumer`. Each registers itself in `_test_clock`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import contextlib
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from .._binding._background._loops import Loops
-from .._binding._background._skipped_time import time_listeners
+from .._binding._background._handler_loops import Loops
+from .._binding._background._test_clock import time_listeners
 from .._binding._coordination._timer import Timer
 from .._binding._errors import RaftError
 from .._binding._log._fences import LogId

@@ -7,7 +7,7 @@ import json
 import aioraft
 import aioraft.sync
 import aioraft.testing
-from aioraft._binding._cluster._workers._declaration import Build
+from aioraft._binding._cluster._workers._declared_state import Build
 from aioraft.objects import Objects
 from awaited import Awaited
 from declared import KINDS, SUBCLASSES, WITH_QUERIES, Till, make_objects

@@ -8,7 +8,7 @@ import pytest
 
 from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Dict, Objects
-from aioraft.objects._evolution._registry._states import ObjectState
+from aioraft.objects._evolution._registry._object_states import ObjectState
 from aioraft.objects._wire import _registry
 from aioraft.objects._wire._announcements import decode_announcement
 from records import record, removed

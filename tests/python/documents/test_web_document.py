@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft._web._error_responses import STATUSES
-from aioraft._web._recorder import Recorder
+from aioraft._web._status_history import Recorder
 from aioraft.testing import TEST_CONFIG
 from documents import ROOT, blocks, commands
 from machines import Kept

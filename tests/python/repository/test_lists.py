@@ -12,7 +12,7 @@ import aioraft
 import aioraft.objects
 import aioraft.sync
 from aioraft._cli._cluster._members import NodeStatus
-from aioraft._cli._data._kinds import KINDS
+from aioraft._cli._data._object_kinds import KINDS
 
 pytestmark = pytest.mark.unit
 

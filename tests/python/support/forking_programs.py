@@ -10,7 +10,7 @@ import warnings
 from unittest import mock
 
 import aioraft
-from aioraft._binding._runtime._fork_gate import fork_gate
+from aioraft._binding._runtime._sqlite_fork_gate import fork_gate
 from aioraft.sqlite import Database, connect
 from aioraft.sqlite._readers import PinnedRead
 from aioraft.sqlite._slow_writes import SlowWrite

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from .._config import Duration, as_seconds
 from .._errors import ConfigError, describe_type, safe_repr
-from .._hooks import takes_arguments
+from .._hook_detection import takes_arguments
 from .._runtime import runtime
 from .._runtime._cancel_scope import CancelScope, act_for
 from .._runtime._tasks import start_task

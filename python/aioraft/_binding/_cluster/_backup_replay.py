@@ -25,7 +25,7 @@ from .._state_machine import (
     restore_at_once,
 )
 from .._wire._entries import APPLICATION, UPGRADE
-from ._state_folder import StateFolder, open_temporary_folder
+from ._state_machine_folder import StateFolder, open_temporary_folder
 
 R = TypeVar("R")
 

@@ -37,9 +37,9 @@ from .._log._route import Route
 from .._memory import Budget, catch_up_entries, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
 from .._replica._checks._replay_check import CheckSchedule
-from .._replica._machine_health import MachineHealth
 from .._replica._missing_machine_guard import MachinePresence, MissingMachineGuard
 from .._replica._replica import NodeParts, Replica
+from .._replica._state_machine_health import MachineHealth
 from .._runtime import runtime
 from .._runtime._deadline import Deadline
 from .._runtime._failure_backoff import methods_with_failure_backoff
@@ -74,8 +74,8 @@ from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_replicas
-from ._inventory import Inventory
 from ._moved_directory import check_if_copied, record_location
+from ._object_inventory import Inventory
 from ._restored_directory import clear_restore_marker, has_yet_to_serve, refuse_other_cluster
 from ._split_brain_guard import SplitBrainGuard
 from ._startup import (
@@ -91,8 +91,8 @@ from ._startup import (
     log_no_compaction,
     warn_of_missing_members,
 )
-from ._state_folder import StateFolder, open_state_folder
 from ._state_machine_check import StateMachineCheck
+from ._state_machine_folder import StateFolder, open_state_folder
 from ._voter_policy import MembershipIntent, PolicySettings, check_policy
 
 if TYPE_CHECKING:

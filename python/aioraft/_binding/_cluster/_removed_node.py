@@ -10,7 +10,7 @@ from .._compat.errors import says_id_retired
 from .._errors import ConfigError
 from .._system import files
 from .._wire._admin import AdminError
-from ._state_folder import FOLDER_NAME
+from ._state_machine_folder import FOLDER_NAME
 
 _log = logging.getLogger("aioraft.node")
 

@@ -12,7 +12,7 @@ from ..._core import machine_traces
 from .._errors import FatalError
 from .._replica._machine_record import FILE_NAME, MANUAL_PAGE, MachineMissing, MachineRecord
 from .._runtime import runtime
-from ._state_folder import FOLDER_NAME
+from ._state_machine_folder import FOLDER_NAME
 
 
 class StateMachineCheck:

@@ -11,7 +11,7 @@ The binding needs this for the results and exceptions that a node sends to a cli
 | `_validation` | checks the arguments of a call while it lowers them |
 | `_composite_decoding` | decodes the types that msgspec cannot, part by part |
 | `_model_decoding` | decodes most of those types faster, in one pass of msgspec |
-| `_records` | creates record instances from their decoded fields |
+| `_record_construction` | creates record instances from their decoded fields |
 | `_scalars` | stores classes such as paths and IP addresses as one string, number or `bytes` |
 | `_utc_offsets` | stores datetimes with their offset from UTC |
 """

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias, Union, cast
 
 from ._lowering import Lowering, as_key, encoder
-from ._records import Codec, Make, maker
+from ._record_construction import Codec, Make, maker
 from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
 from ._type_hints import Field, hook_of, msgspec
 from ._utc_offsets import ZONED, Zoned

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Union, cast
 
 from ._composite_decoding import Read, Reading, native_decoder
-from ._records import model_setters
+from ._record_construction import model_setters
 from ._schemas import TAG, UNSET_KEY, Schema, schema_of
 from ._type_hints import msgspec
 
@@ -210,7 +210,7 @@ def _is_plain_model(schema: Schema) -> bool:
 
 
 def _model_builder(schema: Schema, field_builders: list[tuple[str, Callable[[Any], Any]]]) -> Callable[[Any], Any]:
-    """Return the function that turns a decoded Struct into a plain model. It inlines `_records.maker`, for speed.
+    """Return the function that turns a decoded Struct into a plain model. It inlines `maker`, for speed.
 
     `field_builders` has the fields that need a conversion, each with its function.
     """

@@ -113,7 +113,7 @@ class Schema:
     """The "values" of an enum or literal, the "tag" of a Struct, and the "defaults" that it leaves out."""
 
     traits: Traits = dataclasses.field(default_factory=Traits)
-    """Only schemas that were loaded have them: see `_traits`."""
+    """Only schemas that were loaded have them: see `_type_traits`."""
     origins: dict[str, Origin] = dataclasses.field(default_factory=dict[str, Origin])
     """The origin of each of a record's fields. Only the schemas of a `SchemaHistory` have this, and the next three."""
     field_history: FieldHistory = dataclasses.field(default_factory=FieldHistory)

@@ -20,7 +20,7 @@ from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 from ._composite_decoding import Reading, at_step, placed
 from ._lowering import Lower, Lowering, classes_of, encoder, unchanged
-from ._records import bare_maker
+from ._record_construction import bare_maker
 from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
 from ._type_hints import field_names, hook_of, style_of
 

@@ -11,7 +11,7 @@ then holding it under a lease.
 | `_cross_loop_lock` | holds a blocking node's lock for a task in another event loop |
 | `_timer` | implements `Node.every` and `Node.cron` |
 | `_schedules` | computes when a timer ticks |
-| `_last_ticks` | decides how long the cluster keeps a timer's last tick |
+| `_tick_retention` | decides how long the cluster keeps a timer's last tick |
 | `_presence` | implements `Node.present` and `Node.presence` |
 | `_shards` | implements `Node.share` |
 | `_share_joining` | keeps a crashing process from joining a share many times |

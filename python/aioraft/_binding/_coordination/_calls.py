@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime
 from collections.abc import Callable
 
-from .._background._loops import Loops
+from .._background._handler_loops import Loops
 from .._background._supervisor import Handler
 from .._config import Duration, is_whole
 from .._errors import ConfigError, safe_repr

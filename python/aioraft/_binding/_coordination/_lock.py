@@ -12,7 +12,7 @@ import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 
-from .._background._loops import LoopTask
+from .._background._handler_loops import LoopTask
 from .._background._supervisor import Handler
 from .._config import Duration, check_timeout
 from .._errors import LockLostError, NodeClosedError

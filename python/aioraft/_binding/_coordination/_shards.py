@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
 from ..._core import plan_shards
-from .._background._loops import LoopTask, retry_delay_s
+from .._background._handler_loops import LoopTask, retry_delay_s
 from .._background._supervisor import Handler
 from .._config import Duration
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr

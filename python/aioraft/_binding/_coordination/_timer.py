@@ -17,9 +17,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import Final, Literal, TypeAlias
 
-from .._background._loops import LoopTask
-from .._background._skipped_time import calendars, skipped_ns, time_listeners
+from .._background._handler_loops import LoopTask
 from .._background._supervisor import Handler
+from .._background._test_clock import calendars, skipped_ns, time_listeners
 from .._config import Duration
 from .._errors import (
     AppliedWithoutResultError,
@@ -33,8 +33,8 @@ from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._cancel_scope import CancelScope
 from .._runtime._failure_backoff import methods_with_failure_backoff
-from ._last_ticks import interval_ns, keep_ns, mark_of
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
+from ._tick_retention import interval_ns, keep_ns, mark_of
 
 Missed: TypeAlias = Literal["skip", "run"]
 """The policy for ticks that no node could claim when they were due, or whose node died while processing them: see

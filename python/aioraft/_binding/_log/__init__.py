@@ -17,5 +17,5 @@
 | `_leadership` | the iterators over leaders and terms; work that runs on the leader |
 | `_claims` | acquires and renews locks |
 | `_fences` | turns `holding=` into the fence of a command |
-| `_holder_waits` | waits until the holders of a lock change |
+| `_lock_holder_waits` | waits until the holders of a lock change |
 """

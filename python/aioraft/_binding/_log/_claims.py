@@ -58,12 +58,12 @@ from .._errors import (
 )
 from .._runtime import runtime
 from .._runtime._cancel_scope import CancelScope
-from .._runtime._job_queue import JobQueue
+from .._runtime._time_sliced_jobs import JobQueue
 from .._runtime._timeouts import Timeouts
 from .._wire._metrics import LockMetrics
 from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER
-from ._holder_waits import HolderWaits
+from ._lock_holder_waits import HolderWaits
 
 _log = logging.getLogger("aioraft.locks")
 

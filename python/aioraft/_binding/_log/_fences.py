@@ -10,7 +10,7 @@ import dataclasses
 from typing import NamedTuple, Protocol, cast
 
 from ..._core import DriverHandle
-from .._background._loops import Loops
+from .._background._handler_loops import Loops
 from .._errors import ConfigError, LockLostError, Outcome, describe_type
 from ._claims import Claim
 

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import TypeVar
 
 from ..._core import DriverHandle
-from .._background._loops import LoopTask
+from .._background._handler_loops import LoopTask
 from .._background._supervisor import Handler
 from .._errors import NodeClosedError, RaftError
 from .._runtime._cancel_scope import CancelScope

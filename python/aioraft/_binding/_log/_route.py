@@ -15,7 +15,7 @@ from typing import Any
 
 from ... import _core
 from ..._core import DriverHandle
-from .._background._loops import Loops
+from .._background._handler_loops import Loops
 from .._config import Config
 from .._errors import ConfigError, FatalError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
 from .._memory import Budget
@@ -23,7 +23,7 @@ from .._runtime._deadline import Deadline
 from .._wire._idempotency_cache import FirstCall
 from .._wire._moved import CopyMovedError
 from .._wire._query_result import Answer
-from .._wire._versions import VersionReport
+from .._wire._version_reports import VersionReport
 from ._backend import Backend
 from ._claims import Claims, Leftovers, LockCounts
 from ._fences import LogId

@@ -28,7 +28,7 @@ from .._runtime._deadline import Deadline
 from .._runtime._shared_calls import SharedCalls
 from .._wire._entries import UPGRADE
 from .._wire._status import NO_LEADER
-from .._wire._versions import STILL_FAILING, VersionReport, encode_upgrade
+from .._wire._version_reports import STILL_FAILING, VersionReport, encode_upgrade
 
 _POLL_S: Final = 0.1
 """How often the members' versions are looked up while a call waits. That takes no message between the nodes."""

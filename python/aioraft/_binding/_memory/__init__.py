@@ -2,8 +2,8 @@
 
 | module | what it does |
 |---|---|
-| `_system` | reads the operating system's memory limits, and the usage that counts against them |
-| `_process` | computes how much of the tightest limit is left for the state, for temporary use, and for reads |
+| `_system_limits` | reads the operating system's memory limits, and the usage that counts against them |
+| `_process_usage` | computes how much of the tightest limit is left for the state, for temporary use, and for reads |
 | `_budget` | exchanges these figures with the peers, and admits only commands that fit on every voter |
 | `_dead_letter_counts` | counts dead-lettered jobs for the node's status, on the budget's timer |
 
@@ -11,7 +11,7 @@ Every node reports its memory. Only the objects layer has commands that ask the 
 """
 
 from ._budget import ROW_BYTES, Budget, Need, Size
-from ._process import (
+from ._process_usage import (
     UNCHECKED_BYTES,
     catch_up_entries,
     check_read,

@@ -27,7 +27,7 @@ from .._errors import MemoryLimitError, RaftError, format_bytes
 from .._wire._entries import UNREACHABLE_INDEX
 from .._wire._status import MemoryStatus
 from ._dead_letter_counts import DeadLetterCounts, HasQueues
-from ._process import UNCHECKED_BYTES, Gauge
+from ._process_usage import UNCHECKED_BYTES, Gauge
 
 if TYPE_CHECKING:
     from ..._core import DriverHandle

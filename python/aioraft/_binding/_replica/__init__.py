@@ -16,11 +16,11 @@ The *driver* is the Rust side of a replica (`DriverHandle`). It runs Raft, and c
 | `_scheduled_commands` | proposes the state machine's scheduled commands when they are due |
 | `_machine_record` | stores whether a data directory belongs to a state machine |
 | `_missing_machine_guard` | stops a node that lacks the state machine that its peers have |
-| `_machine_health` | collects what the status shows about the state machines of a node |
+| `_state_machine_health` | collects what the status shows about the state machines of a node |
 | `_watched_queries` | runs watched queries again when the state changes, and wakes their watchers |
 | `_watch_refresh` | limits the share of the event loop that watched queries take |
 | `_watch_result_cache` | keeps the last answer of a watched query, if it is small or recent |
-| `_client_waits` | serves the long polls of clients |
+| `_client_long_polls` | serves the long polls of clients |
 | `_snapshots` | takes and restores snapshots |
 | `_checks` | detects divergence between replicas, and after a replay |
 """

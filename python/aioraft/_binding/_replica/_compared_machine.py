@@ -19,7 +19,7 @@ from typing import Any, cast
 from ..._core import Entry, TrackedEntries
 from .. import _objects_layer
 from .._errors import BuildRefusal, FatalError
-from .._hooks import is_deferred_work
+from .._hook_detection import is_deferred_work
 from .._log._route import Route
 from .._state_machine import StateMachine, _overrides, has_snapshot, is_durable, is_refusal
 from .._wire._digest_reports import decode_report, encode_report

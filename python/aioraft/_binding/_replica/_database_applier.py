@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from ..._core import DriverHandle, Entry, TrackedEntries
-from .._database import SlowWrite
+from .._embedded_database import SlowWrite
 from .._errors import FailedAfterCommit
 from .._log._route import Route
 from .._runtime import runtime
-from .._runtime._fork_gate import fork_gate
+from .._runtime._sqlite_fork_gate import fork_gate
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage, is_out_of_descriptors
 from .._wire._entries import APPLICATION
 from ._checks._apply_failures import ApplyFailures

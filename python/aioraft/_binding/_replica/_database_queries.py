@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from ..._core import DriverHandle, QueryCaller
-from .._database import UNFINISHED, EmbeddedDatabase, PinnedRead
+from .._embedded_database import UNFINISHED, EmbeddedDatabase, PinnedRead
 from .._errors import FatalError, NodeClosedError, ReadTimeoutError
 from .._runtime import runtime
 from .._runtime._tasks import start_task, until_done

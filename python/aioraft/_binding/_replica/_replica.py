@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from ..._core import DriverHandle, QueryCaller
 from .._config import Config
-from .._database import UNFINISHED
+from .._embedded_database import UNFINISHED
 from .._errors import ConfigError, FatalError, NodeClosedError, ReadTimeoutError
 from .._log._claims import Leftovers
 from .._log._log import Log
@@ -40,21 +40,21 @@ from .._wire._moved import CopyMovedError
 from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error
 from .._wire._queries import ABOUT_NODE, FindFirstCall, NodeQuery, ReportVersion, decode_node_query, decode_wait
 from .._wire._query_result import Answer
-from .._wire._versions import VersionReport
+from .._wire._version_reports import VersionReport
 from ._applier import Applier
 from ._checks._apply_failures import ApplyFailures
-from ._checks._readiness import Readiness
+from ._checks._divergence_readiness import Readiness
 from ._checks._replay_check import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
 from ._checks._state_comparison import StateComparison
-from ._client_waits import ClientWaits
+from ._client_long_polls import ClientWaits
 from ._compared_machine import ComparedMachine
 from ._database_applier import DatabaseApplier
 from ._database_queries import DatabaseQueries
-from ._machine_health import MachineHealth
 from ._missing_machine_guard import MissingMachineGuard
 from ._replica_context import ReplicaContext
 from ._scheduled_commands import CommandScheduler
+from ._state_machine_health import MachineHealth
 from ._upgrades import Upgrades
 from ._watched_queries import WatchedQueries
 

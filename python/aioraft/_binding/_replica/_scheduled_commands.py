@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ..._core import DriverHandle, ProposalOptions
-from .._background._loops import retry_delay_s
+from .._background._handler_loops import retry_delay_s
 from .._errors import (
     AppliedWithoutResultError,
     ApplyError,
@@ -32,7 +32,7 @@ from .._log._version_gate import VersionGate
 from .._runtime._deadline import Deadline
 from .._runtime._tasks import start_task
 from .._state_machine import check_version
-from ._machine_health import MachineHealth
+from ._state_machine_health import MachineHealth
 
 _REPEATS_MAX: Final = 100
 """After this many commands in a row that leave the schedule unchanged, the scheduler backs off. It does not stop,

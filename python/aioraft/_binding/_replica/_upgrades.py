@@ -15,14 +15,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from ..._core import DriverHandle, Entry
-from .._background._loops import retry_delay_s
+from .._background._handler_loops import retry_delay_s
 from .._errors import name_nodes
 from .._runtime import runtime
 from .._runtime._code_digest import digest_of_method
 from .._shortages import DescriptorShortage
 from .._state_machine import StateMachine, call_upgrade
 from .._wire._entries import plain_index
-from .._wire._versions import STILL_FAILING, VersionReport, decode_failure, encode_failure
+from .._wire._version_reports import STILL_FAILING, VersionReport, decode_failure, encode_failure
 from ._applier import Applier
 
 _SHORT_BACKOFF_MAX_S: Final = 4.0

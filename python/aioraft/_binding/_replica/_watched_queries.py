@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from ..._core import DriverHandle, QueryCaller
-from .._database import UNFINISHED
+from .._embedded_database import UNFINISHED
 from .._errors import RaftError
 from .._runtime._futures import ignore_failure
 from .._runtime._tasks import shielded, start_task

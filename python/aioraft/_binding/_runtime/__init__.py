@@ -7,8 +7,8 @@ The layers above use no other clock, randomness or thread, so a random seed deci
 |---|---|
 | `_process` | defines `runtime`: the clocks, randomness, threads, file locks and environment |
 | `_fork_imports` | keeps a fork from interrupting the imports of other threads |
-| `_fork_gate` | keeps our threads out of SQLite while the process forks |
-| `_clock` | reads the clock that measures leases |
+| `_sqlite_fork_gate` | keeps our threads out of SQLite while the process forks |
+| `_lease_clock` | reads the clock that measures leases |
 | `_threads` | runs work in a thread that no task owns |
 | `_tasks` | starts and shields tasks alike with every task factory and Python version |
 | `_timeouts` | provides cheap timers, and timers that do not keep a node alive |
@@ -22,7 +22,7 @@ The layers above use no other clock, randomness or thread, so a random seed deci
 | `_futures` | inspects futures without asyncio's warning about an unretrieved exception |
 | `_cancel_scope` | cancels the body of an `async with` whose lock is lost |
 | `_failure_backoff` | delays the errors of calls that keep failing, so that retries cannot block the loop |
-| `_job_queue` | spreads many small jobs over iterations of the event loop |
+| `_time_sliced_jobs` | spreads many small jobs over iterations of the event loop |
 | `_background_proposals` | limits how many groups make their background proposals at once |
 """
 

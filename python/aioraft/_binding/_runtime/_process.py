@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 
 from .._shortages import RETRY_S, ShortageWarning, ThreadShortage
 from .._system import files, serving, signals
-from . import _clock
+from . import _lease_clock
 from ._fork_imports import abandon_imports, finish_imports
 from ._freezegun import running_loop, unfrozen
 
@@ -40,7 +40,7 @@ class Runtime(threading.local):
     work_time: staticmethod[[], float] = staticmethod(
         unfrozen(time, "perf_counter" if sys.platform == "win32" else "thread_time")
     )
-    steady_ns = staticmethod(_clock.steady_ns)
+    steady_ns = staticmethod(_lease_clock.steady_ns)
     running_loop = staticmethod(running_loop)
     lock_file = staticmethod(files.lock)
     random: random.Random = random.SystemRandom()  # leaves the application's seeded sequence alone

@@ -28,7 +28,7 @@ from .._wire._entries import APPLICATION, OBJECT
 from .._wire._idempotency_cache import FirstCall
 from .._wire._queries import FindFirstCall, NextAnswer, NodeQuery, ReportVersion, encode_query, encode_wait
 from .._wire._query_result import Answer
-from .._wire._versions import EncodedReport, VersionReport
+from .._wire._version_reports import EncodedReport, VersionReport
 from ._key_lifetime import KeyLifetime
 
 _OLD_HOST_POLL_S: Final = 0.25

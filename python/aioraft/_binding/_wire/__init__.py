@@ -12,7 +12,7 @@ clients.
 | `_idempotency_cache` | encodes the outcome of the first command with an idempotency key, for its retries |
 | `_query_result` | defines the answer to a watched query |
 | `_result_pickles` | copies a result within a process, with its original classes |
-| `_versions` | defines a replica's report on the next version upgrade |
+| `_version_reports` | defines a replica's report on the next version upgrade |
 | `_status` | defines `Status` and `GroupInfo`, and builds them from the driver's data |
 | `_members` | defines `MemberInfo`, and builds it from a status |
 | `_metrics` | defines `Metrics`, and builds it from the driver's data |

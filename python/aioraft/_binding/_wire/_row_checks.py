@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from .._database import Position, RangeDigests
+from .._embedded_database import Position, RangeDigests
 
 REQUEST_PART: Final = "rows 1: request"
 REPORT_PART: Final = "rows 1: report"

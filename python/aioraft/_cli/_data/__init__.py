@@ -12,10 +12,10 @@
 | `_logged_commands` | finds the commands and keys in a log entry |
 | `_export` | `aioraft export` |
 | `_backup_objects` | reads the objects in a backup |
-| `_offline` | applies the log entries in a backup without a node |
+| `_offline_replay` | applies the log entries in a backup without a node |
 | `_export_values` | decodes stored values, and describes their schemas |
 | `_import` | `aioraft import` |
 | `_import_types` | converts exported values to the nodes' current types |
 | `_json_lines` | parses an export file |
-| `_kinds` | describes each ready-made class for export, import and `aioraft serve` |
+| `_object_kinds` | describes each ready-made class for export, import and `aioraft serve` |
 """

@@ -20,8 +20,8 @@ from .._command import CommandError, ExitStatus
 from ._export_values import ExportedValues
 from ._import_types import exported_types
 from ._json_lines import Record
-from ._kinds import KINDS, Stored
-from ._offline import OfflineReplay, read_snapshot
+from ._object_kinds import KINDS, Stored
+from ._offline_replay import OfflineReplay, read_snapshot
 
 
 class BackupObjects:

@@ -16,7 +16,7 @@ from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
 from .._output import is_confirmed, printable
-from ._kinds import KINDS
+from ._object_kinds import KINDS
 from ._objects import list_contents
 
 

@@ -19,7 +19,7 @@ from .._files import as_regular_file, display_name, progress, temporary_path
 from .._output import write_notice
 from .._parser import Parser
 from ._backup_objects import BackupObjects
-from ._kinds import KINDS
+from ._object_kinds import KINDS
 
 
 def _export_arguments(parser: argparse.ArgumentParser) -> None:

@@ -43,7 +43,7 @@ from .._files import PIPE, display_name, progress
 from .._output import plural, printable, write_notice
 from ._import_types import Choices, TypedLine, check_types, complete_types, convert_lines
 from ._json_lines import Record, records
-from ._kinds import KINDS, Call
+from ._object_kinds import KINDS, Call
 
 _FORMAT: Final = 3
 """The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and

@@ -14,7 +14,7 @@ from aioraft.objects._evolution._describe._encoding import dump, load
 from aioraft.objects._wire._queries import Exported
 
 from ._json_lines import Record
-from ._kinds import KINDS
+from ._object_kinds import KINDS
 
 
 def exported_types(kind: str, described: bytes | None) -> Record | None:

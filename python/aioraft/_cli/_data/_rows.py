@@ -11,8 +11,8 @@ from aioraft._binding._cluster._calls import Calls
 from aioraft._binding._errors import format_bytes
 from aioraft.objects import Objects, Queue
 from aioraft.objects._log._backend import backend_of
-from aioraft.objects._wire._pages import FAILED, Page, Row
 from aioraft.objects._wire._queries import Browse
+from aioraft.objects._wire._row_pages import FAILED, Page, Row
 
 from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand

@@ -6,7 +6,7 @@ import pathlib
 import sqlite3
 from typing import Final
 
-from aioraft._binding._cluster._state_folder import FOLDER_NAME
+from aioraft._binding._cluster._state_machine_folder import FOLDER_NAME
 from aioraft.sqlite._inspection import Findings, has_sqlite_layout, inspect_database, read_applied_index
 from aioraft.sqlite._machine import FILE_NAME
 

@@ -17,7 +17,7 @@ from aioraft.objects import Dict, Replicated
 from aioraft.objects._classes._signature import Signature
 from aioraft.objects._codec._json import to_json
 
-from .._data._kinds import make_served
+from .._data._object_kinds import make_served
 from ._long_json import encode_in_pieces, json_in_pieces
 from ._openapi import INT_MAX, INT_MIN, duration_arguments, public_methods
 from ._requests import bool_parameter, check_parameter_names, int_parameter, read_body

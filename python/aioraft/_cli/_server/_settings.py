@@ -25,7 +25,7 @@ from aioraft._binding._cluster._env_settings import (
 from aioraft._binding._config import is_loopback, parse_address
 from aioraft._binding._errors import safe_repr
 
-from .._data._kinds import KINDS
+from .._data._object_kinds import KINDS
 
 __all__ = [
     "KEYS",
@@ -64,7 +64,7 @@ class Http:
     """Accepts other machines without a token, for example behind a proxy."""
 
     def __post_init__(self) -> None:
-        from aioraft._web._origins import origin  # `aioraft --help` does not need it
+        from aioraft._web._cors import origin  # `aioraft --help` does not need it
 
         parse_address("http.listen", self.listen, least_port=0)
         if self.url is not None and not (isinstance(self.url, str) and origin(self.url)):

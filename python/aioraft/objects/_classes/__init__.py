@@ -4,15 +4,15 @@
 |---|---|
 | `_replicated` | `Replicated`, the `ClassSchema` that its class declares, and the path of a call to its log |
 | `_commands` | the decorators `command` and `query` |
-| `_options` | those decorators for the ready-made objects, with fully typed options |
+| `_typed_decorators` | those decorators for the ready-made objects, with fully typed options |
 | `_signature` | encodes and decodes the arguments and the result of a method |
-| `_methods` | one version of a command, bound to one object |
+| `_bound_command` | one version of a command, bound to one object |
 | `_memory_estimate` | estimates the memory that a command needs |
 | `_guarded_commands` | sends commands with an idempotency key, a fence or caller-side steps |
 | `_traced_commands` | sends commands inside a tracing span |
 | `_blocking` | the types of blocking commands and queries |
 | `_introspection` | what `inspect`, `help` and mocks see of a method |
 | `_round_trip_warnings` | warns of values that will be read back changed |
-| `_key_types` | warns of key types that cannot be stored |
+| `_key_type_warnings` | warns of key types that cannot be stored |
 | `_stale_read_guard` | makes fields raise in a process that has no replica |
 """

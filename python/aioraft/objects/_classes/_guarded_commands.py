@@ -28,7 +28,7 @@ from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._failure_backoff import back_off_after_failures, with_failure_backoff
 from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._outcomes import error_of
-from .._evolution._convert._results import is_typed
+from .._evolution._convert._stored_results import is_typed
 from .._log._backend import Call, Compound
 from .._log._object_log import ObjectLog
 from .._wire._queries import OTHER_TYPES

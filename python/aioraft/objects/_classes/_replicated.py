@@ -39,16 +39,16 @@ from ..._binding._runtime._sync_adapter import SyncCalls
 from ..._binding._runtime._tracing import traced_call, tracing
 from ..._binding._state_machine import Raises, check_raises
 from ..._core import Entry
+from .._apply_progress import Progress
 from .._evolution._convert._unknown_fields import UnknownFields
 from .._log._backend import Backend, Call, backend_of
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
 from .._log._transaction_context import DIRECT_CALLS
-from .._progress import Progress
 from .._tables._table import Table, frozen_state_error
 from .._wire._headers import ObjectCommand, command_header
 from ._guarded_commands import Guards, call_guarded, call_in_steps
-from ._key_types import warn_of_set_elements, warn_of_table_keys
+from ._key_type_warnings import warn_of_set_elements, warn_of_table_keys
 from ._round_trip_warnings import RoundTripWarnings
 from ._signature import Signature
 from ._traced_commands import send_traced

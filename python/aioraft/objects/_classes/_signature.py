@@ -31,7 +31,7 @@ from ..._binding._memory import check_read
 from ..._binding._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._core import weigh_msgpack
 from .._codec._memory_overhead import Surplus, surplus_of
-from .._evolution._convert._results import PackedSchema, is_typed, packed_schema_of, result_decoder
+from .._evolution._convert._stored_results import PackedSchema, is_typed, packed_schema_of, result_decoder
 from .._wire._expiry import ttl_on_wire
 from ._memory_estimate import SMALL_BYTES, check_decodable
 

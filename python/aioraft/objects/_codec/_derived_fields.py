@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from ..._binding._codec._composite_decoding import native_decoder
 from ..._binding._codec._lowering import revealing_encoder
-from ..._binding._codec._records import attempt
+from ..._binding._codec._record_construction import attempt
 from ..._binding._codec._schemas import Schema
 from ..._binding._codec._type_hints import field_names, hook_of, setter_of, style_of
 from ..._binding._codec._values import decoder, writer

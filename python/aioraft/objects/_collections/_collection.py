@@ -10,9 +10,9 @@ from ..._binding._codec._validation import looks_up
 from ..._binding._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
 from ..._binding._runtime._deadline import Deadline
 from .._classes._memory_estimate import grows
-from .._classes._options import command, query
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
+from .._classes._typed_decorators import command, query
 from .._evolution._convert._stored_values import token_of, value_in, with_value
 from .._tables._table import Table
 from .._wire._queries import OTHER_TYPES

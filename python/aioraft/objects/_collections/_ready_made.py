@@ -1,5 +1,5 @@
 """The ready-made objects `Counter`, `Set`, `List` and `Map`. For the command line, a new class needs a row in
-`_cli/_data/_kinds.py`. CONTRIBUTING.md lists what a new command needs.
+`_cli/_data/_object_kinds.py`. CONTRIBUTING.md lists what a new command needs.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from ..._binding._codec._utc_offsets import in_utc
 from ..._binding._codec._validation import looks_up
 from ..._binding._codec._values import writer
 from .._classes._memory_estimate import grows, is_no_longer
-from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
-from .._evolution._describe._keys import has_members
-from .._tables._listing import Selection
+from .._classes._typed_decorators import Reads, Writes, command, query
+from .._evolution._describe._key_types import has_members
+from .._tables._large_results import Selection
 from .._tables._scan import Scan, page_of
 from .._tables._table import Table
 from .._wire._feature_levels import gated

@@ -24,12 +24,12 @@ from ..._binding._wire._outcomes import ENVELOPE, Envelope
 from .._classes._memory_estimate import check_decodable
 from .._classes._signature import Signature
 from .._compat.classes import with_short_calls
-from .._evolution._convert._history import unpack_history
+from .._evolution._convert._schema_history import unpack_history
 from .._evolution._convert._schema_prefix import has_prefix, split_prefix
 from .._evolution._convert._stored_values import unreadable_error
 from .._evolution._convert._translation import Misfit
 from .._evolution._describe._error_hints import WHOLE_VALUE
-from .._evolution._describe._keys import has_members
+from .._evolution._describe._key_types import has_members
 from .._watching._waiting import Update
 from ._unknown_keys import raise_for_unknown_keys
 

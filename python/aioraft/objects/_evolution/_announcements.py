@@ -13,7 +13,7 @@ from typing import Any
 
 from ..._binding._codec._values import encoder
 from ..._binding._wire._digest_reports import decode_report
-from .._classes._methods import Method
+from .._classes._bound_command import Method
 from .._wire._announcements import Announcement, Versions, decode_announcement, encode_announcement
 from ._custom_classes._initial_fields import InitialFields
 from ._custom_classes._member_types import MemberTypes

@@ -21,13 +21,13 @@ from ..._binding._log._route import Route, not_sent_error
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._wire._entries import OBJECT
 from ..._core import ProposalOptions
-from .._wire._pages import Page
 from .._wire._queries import Browse
+from .._wire._row_pages import Page
 from .._wire._transactions import Commit, Guarded, Reading, ReadRequest
 from .._wire._type_ids import TypeId
 
 if TYPE_CHECKING:  # an object calls its back end, which encodes the call by the class of that object
-    from .._classes._methods import Method
+    from .._classes._bound_command import Method
     from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 

@@ -11,7 +11,7 @@ from ..._binding._log._log import Log
 from ..._binding._runtime import runtime
 from ..._binding._runtime._failure_backoff import back_off_after_failures
 from ._backend import Backend, Call, backend_of
-from ._wait_queues import WaitQueues
+from ._contention_queues import WaitQueues
 
 T = TypeVar("T")
 

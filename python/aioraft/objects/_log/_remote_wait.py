@@ -1,6 +1,6 @@
 """`RemoteWait`: how an object on a client waits for a change of its state.
 
-`_replica._serving._client_waits` is the node's side.
+`_replica._serving._long_polls` is the node's side.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
-from ..._binding._background._loops import OF_ONE_CALL
+from ..._binding._background._handler_loops import OF_ONE_CALL
 
 
 class _DirectCalls(Protocol):

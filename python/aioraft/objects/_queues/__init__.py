@@ -6,7 +6,7 @@
 | `_jobs` | the types of their results |
 | `_state` | on the replica: the queue's tables, and the life cycle of a job |
 | `_wakeups` | on the replica: chooses the waiters to wake |
-| `_calls` | the methods of a queue that a consumer uses |
+| `_consumer_calls` | the methods of a queue that a consumer uses |
 | `_consumer` | on the caller: the loop of `consume` |
 | `_job_fetcher` | on the caller: leases jobs for that loop |
 | `_running_job` | on the caller: finishes, fails or postpones a leased job |

@@ -13,9 +13,9 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from ..._binding._background._loops import LoopTask, is_temporary_error, retry_delay_s
-from ..._binding._background._skipped_time import time_listeners
+from ..._binding._background._handler_loops import LoopTask, is_temporary_error, retry_delay_s
 from ..._binding._background._supervisor import Handler, HandlerCall, HandlerError, warn_if_sigterm_kills
+from ..._binding._background._test_clock import time_listeners
 from ..._binding._config import Duration
 from ..._binding._errors import ConfigError, RaftError, safe_repr
 from ..._binding._log._claims import check_seconds
@@ -23,7 +23,7 @@ from ..._binding._runtime import runtime
 from ..._binding._runtime._tasks import start_task
 from ..._binding._runtime._tracing import Delivery, tracing
 from .._watching._query_watch import watch_query
-from ._calls import QueueCalls
+from ._consumer_calls import QueueCalls
 from ._job_fetcher import JobFetcher
 from ._running_job import HELD_JOB, HeldJob, log_of
 

@@ -16,7 +16,7 @@ from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
 from .._watching._waiting import Limit
 from .._wire._type_ids import ByFingerprint
-from ._calls import QueueCalls
+from ._consumer_calls import QueueCalls
 from ._jobs import Job
 from ._running_job import CompletionBatcher, HeldJob, log_of
 from ._state import SUSPECT, new_lease

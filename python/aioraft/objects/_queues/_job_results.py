@@ -6,7 +6,7 @@ from typing import Any, TypeAlias
 
 from ..._binding._errors import ConfigError, JobError, ReadTimeoutError, safe_repr
 from .._classes._commands import QueryCall
-from .._evolution._convert._results import result_decoder
+from .._evolution._convert._stored_results import result_decoder
 from .._watching._query_watch import wait_until
 from .._watching._waiting import Limit
 from .._wire._transactions import RESULT_BYTES_MAX

@@ -17,18 +17,18 @@ from ..._binding._runtime._tracing import trace_context
 from ..._binding._wire._status import NO_LEADER
 from ..._core import ReadyItems
 from .._classes._memory_estimate import decoded_bytes, grows, handles
-from .._classes._options import Reads, Seconds, Writes, command, query
+from .._classes._typed_decorators import Reads, Seconds, Writes, command, query
 from .._collections._caller_steps import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills
-from .._evolution._convert._results import SCHEMA_ID_BYTES, bare, parcel_of
 from .._evolution._convert._schema_prefix import NIL
+from .._evolution._convert._stored_results import SCHEMA_ID_BYTES, bare, parcel_of
 from .._log._transaction_context import DIRECT_CALLS
-from .._tables._listing import Selection
+from .._tables._large_results import Selection
 from .._watching._waiting import Limit, current, wait_at
 from .._wire._feature_levels import GATE_LEVEL, gated, since_level
-from ._calls import Leased
 from ._consumer import Consumer
+from ._consumer_calls import Leased
 from ._job_results import wait_for_result
 from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
 from ._running_job import SHORT_RESULT_BYTES

@@ -17,7 +17,7 @@
 | `_snapshot_mismatch` | defines the errors for a snapshot that this build cannot restore |
 | `_memory_gate` | admits a command only if the voters have the memory for it |
 | `_eviction` | removes the keys whose date has come, and the oldest keys of a full cache |
-| `_journal` | records what entries have changed, for conflicts, past states and watched queries |
-| `_shared_watches` | lets every replica record the changes of a watched `Dict` |
+| `_change_journal` | records what entries have changed, for conflicts, past states and watched queries |
+| `_watch_announcements` | lets every replica record the changes of a watched `Dict` |
 | `_object_factory` | creates unused objects for each run of a node |
 """

@@ -20,11 +20,11 @@ from .._classes._stale_read_guard import hide_state
 from .._evolution._custom_classes._types import local_types_of
 from .._evolution._registry._declarations import declaration_of
 from .._evolution._rollout._compatibility import CompatibilityCheck
-from .._tables._listing import Listing
+from .._tables._large_results import Listing
 from ._local_backend import LocalBackend
 from ._lost_changes import find_lost_changes
 from ._objects import Objects
-from ._serving._browsing import describe_object
+from ._serving._row_browsing import describe_object
 
 _DRY_RUN_POLL_S: Final = 0.02
 

@@ -10,7 +10,7 @@ from ..._binding._codec._values import decoder_of
 from ..._binding._errors import BuildRefusal, ConfigError
 from ..._binding._replica._checks._state_comparison import StateComparison
 from ..._importing import publish_errors
-from .._classes._methods import Method
+from .._classes._bound_command import Method
 from .._classes._replicated import Replicated
 from .._evolution._announcements import Announcements
 from .._evolution._describe._migrations import TypeChanged
@@ -18,7 +18,7 @@ from .._evolution._registry._lookup import Lookup, ObjectGoneError
 from .._ready_made_bases import ready_made_methods
 from .._wire._headers import split_header
 from .._wire._transactions import Decision, Receipt
-from ._journal import Trail
+from ._change_journal import Trail
 
 Step: TypeAlias = "tuple[Method, Sequence[Any]]"
 """A command, and its decoded arguments."""

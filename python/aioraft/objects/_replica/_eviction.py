@@ -14,13 +14,13 @@ from typing import Any, Final
 
 from ..._binding._runtime import runtime
 from ..._binding._wire._entries import TIME
+from .._apply_progress import Progress
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._collections._dict import Dict, EvictionHooks
-from .._progress import Progress
 from .._ready_made_bases import ready_made_methods
 from .._replica_context import ObjectContext
-from .._transactions._scopes import scope_of
+from .._transactions._read_scopes import scope_of
 from .._wire._transactions import KEY, PREFIX, WHOLE
 from ._drafts._draft import Draft
 

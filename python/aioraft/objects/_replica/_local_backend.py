@@ -11,7 +11,7 @@ from ..._binding._log._log import Log
 from ..._binding._log._proposal import Proposal
 from ..._binding._replica._replica import Replica
 from ..._binding._runtime._deadline import Deadline
-from .._classes._methods import Method
+from .._classes._bound_command import Method
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._log._backend import (
@@ -24,15 +24,15 @@ from .._log._backend import (
     back_off_for_admission,
 )
 from .._log._object_log import ObjectLog
-from .._tables._listing import Listing
-from .._wire._pages import Page
+from .._tables._large_results import Listing
 from .._wire._queries import Browse, RunQuery
+from .._wire._row_pages import Page
 from .._wire._transactions import Reading, ReadRequest, entry_of
 from .._wire._type_ids import TypeId
 from ._objects import Objects
 from ._running_replica import RunningReplica
-from ._serving._browsing import browse
 from ._serving._client_queries import ClientQueries
+from ._serving._row_browsing import browse
 from ._serving._watched_queries import LOCAL_TYPES
 
 T = TypeVar("T")

@@ -15,7 +15,7 @@ from typing import Any, Final
 from ..._binding._codec._lowering import revealing_encoder
 from ..._binding._codec._values import PLAIN
 from ..._binding._errors import ConfigError, safe_repr
-from .._classes._methods import Method
+from .._classes._bound_command import Method
 from .._classes._replicated import Replicated, tables_of
 from .._tables._table import Table
 

@@ -14,8 +14,8 @@ from ..._binding._errors import MemoryLimitError
 from ..._binding._log._route import before_sending
 from ..._binding._memory import ROW_BYTES, Need, Size
 from ..._core import Entry
+from .._classes._bound_command import Method
 from .._classes._memory_estimate import ENTRY_COPIES, SMALL_BYTES
-from .._classes._methods import Method
 from .._classes._replicated import Replicated
 from .._queues._state import QueueState
 from .._replica_context import ObjectContext

@@ -34,7 +34,8 @@ from ..._binding._state_machine import (
 from ..._binding._wire._entries import OBJECT, TIME
 from ..._binding._wire._outcomes import IMMUTABLE, Encoded
 from ..._core import Entry, TrackedEntries
-from .._classes._methods import Method
+from .._apply_progress import Progress
+from .._classes._bound_command import Method
 from .._classes._replicated import Replicated, check_objects, check_target
 from .._collections._dict import Dict
 from .._evolution._announcements import Announcements
@@ -46,34 +47,33 @@ from .._evolution._describe._migrations import TypeChanged
 from .._evolution._handover._switch import OperatorChanges
 from .._evolution._handover._to_custom_class import release
 from .._evolution._registry._lookup import Lookup
+from .._evolution._registry._object_states import has_rows
 from .._evolution._registry._registry import Registry
-from .._evolution._registry._states import has_rows
 from .._evolution._rollout._negotiator import Negotiator
 from .._evolution._rollout._rollout import Rollout
 from .._log._backend import Backend
 from .._log._object_log import ObjectLog
-from .._progress import Progress
 from .._queues._queue import Queue
 from .._replica_context import ObjectContext
 from .._wire._feature_levels import OPEN_COMMAND_GATE
 from .._wire._headers import split_header
 from .._wire._registry import DROP, OPEN_TYPE_GATE, REGISTER, RELEASE, Registration, TypeGate
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded
-from ._checks._defects import log_if_defect
+from ._change_journal import Journal
 from ._checks._digests import ObjectDigests
+from ._checks._unexpected_errors import log_if_defect
 from ._dispatcher import IN_STEPS, Dispatcher, ObjectsMismatch, Step, Wrap
 from ._drafts._undo_log import UndoLog
 from ._eviction import Eviction
-from ._journal import Journal
 from ._memory_gate import MemoryGate
 from ._running_replica import RunningReplica
 from ._serving._client_queries import ClientQueries
-from ._serving._client_waits import ObjectWaits
+from ._serving._long_polls import ObjectWaits
 from ._serving._watched_queries import WatchedObjectQueries
-from ._shared_watches import WatchAnnouncer, changes_of, restore_watches
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
+from ._watch_announcements import WatchAnnouncer, changes_of, restore_watches
 
 _KEYS_SWEPT_S: Final = 2.0
 """Idempotency keys that expire within this time are removed together, so that an idle log needs few entries."""

@@ -17,10 +17,10 @@ from .._evolution._command_gate import CommandGate
 from .._evolution._convert._unknown_fields import UnknownFields
 from .._evolution._custom_classes._initial_fields import Fields, check_fields, read_fields, write_fields
 from .._evolution._custom_classes._types import local_types_of
-from ._shared_watches import save_watches
 from ._snapshot_mismatch import SnapshotMismatch, SnapshotNeedsMachine
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
+from ._watch_announcements import save_watches
 
 
 class SnapshotCodec:

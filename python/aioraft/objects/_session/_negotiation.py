@@ -17,7 +17,7 @@ from ..._binding._runtime._futures import ignore_failure
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._status import NO_LEADER
 from ..._core import DriverHandle
-from .._classes._methods import Method
+from .._classes._bound_command import Method
 from .._evolution._custom_classes._argument_losses import describe_unknown_version, why_call_must_wait
 from .._evolution._custom_classes._types import EncodedTypes
 from .._log._backend import CHECK_AGAIN_S

@@ -40,7 +40,8 @@ from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._outcomes import await_query, encode_result
 from ..._core import DriverHandle
-from .._classes._methods import Method
+from .._apply_progress import Progress
+from .._classes._bound_command import Method
 from .._classes._replicated import Replicated, check_object_name, check_objects, check_target
 from .._classes._stale_read_guard import hide_state
 from .._evolution._rollout._session_type_ids import SessionTypeIds
@@ -58,10 +59,8 @@ from .._log._backend import (
 )
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
-from .._progress import Progress
-from .._tables._listing import Listing
+from .._tables._large_results import Listing
 from .._wire._headers import split_header
-from .._wire._pages import Page
 from .._wire._queries import (
     AdmitRecord,
     Browse,
@@ -77,6 +76,7 @@ from .._wire._queries import (
     encode_reads,
 )
 from .._wire._registry import Plan
+from .._wire._row_pages import Page
 from .._wire._transactions import Commit, Decision, Reading, ReadRequest, Receipt, entry_of, steps_of
 from .._wire._type_ids import TypeId
 from ._negotiation import Negotiation

@@ -22,7 +22,7 @@ from .._classes._replicated import Replicated
 from .._collections._value_signature import V
 from .._log._backend import Call
 from .._log._object_log import ObjectLog
-from .._watching._prefixes import Prefixes
+from .._watching._prefix_index import Prefixes
 from .._watching._waiting import Limit
 from ._messages import END, Heads, Message, Page
 from ._subscribers import Listening

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
-from .._watching._prefixes import Prefixes
+from .._watching._prefix_index import Prefixes
 from .._watching._waiting import Waiters
 from ._messages import END
 

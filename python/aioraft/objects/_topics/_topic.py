@@ -14,8 +14,8 @@ from ..._binding._errors import ConfigError, RaftError, safe_repr
 from ..._binding._runtime._tracing import trace_context
 from ..._core import drop_from_subjects
 from .._classes._memory_estimate import grows, is_no_longer
-from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local, Unattached
+from .._classes._typed_decorators import Reads, Writes, command, query
 from .._collections._collection import Collection
 from .._collections._value_signature import V, fills
 from .._evolution._convert._schema_prefix import NIL

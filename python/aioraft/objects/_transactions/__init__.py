@@ -13,14 +13,14 @@ has the rules, X1 to X7. The replica's side is in `_replica._transactions`, and 
 | `_steps` | the commands that an attempt wants to commit |
 | `_prefetch` | requests reads before the function needs them |
 | `_contention` | priority, wait queues and backoff after repeated conflicts (rule X4) |
-| `_direct` | the calls of the function that lack `t.on` (rules X6, X7) |
+| `_direct_calls` | the calls of the function that lack `t.on` (rules X6, X7) |
 | `_errors` | builds errors that say what was written |
-| `_scopes` | what each method of a ready-made object reads |
-| `_keys` | converts the keys of reads between builds with different key types |
+| `_read_scopes` | what each method of a ready-made object reads |
+| `_key_conversion` | converts the keys of reads between builds with different key types |
 | `_fingerprints` | distinguishes a retry from a different call with the same idempotency key |
 | `_kept_results` | encodes the result that an idempotency key keeps |
 | `_result_size` | detects a result that is too long to keep |
-| `_options` | warns of a keyword of `transact` that was meant for the function |
+| `_option_warnings` | warns of a keyword of `transact` that was meant for the function |
 | `_using` | gives a single command an idempotency key or a fence |
 | `_handlers` | `transactional`: completes a job in its handler's transaction |
 """

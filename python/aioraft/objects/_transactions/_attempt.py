@@ -17,7 +17,7 @@ from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._tracing import tracing
 from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._outcomes import SHORT_ANSWER_BYTES, error_of
-from .._classes._methods import Method
+from .._classes._bound_command import Method
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._classes._traced_commands import as_submit
@@ -40,8 +40,8 @@ from .._wire._transactions import (
 from .._wire._type_ids import ByFingerprint, parse_type_number
 from ._errors import TransactionErrors
 from ._prefetch import AnswerKey, EncodedCall, Prefetch, encode_queries, subject_of
+from ._read_scopes import scope_of
 from ._reads import Conflict, ReadSet
-from ._scopes import scope_of
 from ._steps import Steps
 
 _NO_RESULT: Final = type(None)

@@ -19,10 +19,10 @@ from ..._binding._errors import ProposalTimeoutError, RaftError, safe_repr
 from ..._binding._runtime import runtime
 from ..._binding._runtime._deadline import Deadline
 from .._log._backend import Compound
+from .._log._contention_queues import Place
 from .._log._object_log import ObjectLog
-from .._log._wait_queues import Place
-from .._tables._history import shortened
-from .._wire._ranges import Ranges
+from .._tables._key_change_history import shortened
+from .._wire._key_ranges import Ranges
 from .._wire._transactions import KEY, KEYS, PREFIX, RANGE, WHOLE, Age, Commit, Read, Verdict
 from ._attempt import Attempt
 

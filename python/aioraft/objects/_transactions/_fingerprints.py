@@ -24,7 +24,7 @@ from ..._binding._codec._values import builtin, decoder_of, encoder, raw
 from ..._binding._errors import ConfigError, KeyReusedError, describe_type
 from ..._binding._runtime._sync_adapter import SyncObject
 from ..._binding._wire._outcomes import of_error
-from .._classes._methods import Method
+from .._classes._bound_command import Method
 from .._classes._replicated import Replicated
 from .._ready_made_bases import ready_made_methods
 from .._wire._transactions import KEY, RECEIPTS, Read, Receipt

@@ -9,7 +9,7 @@ from typing import Any, TypeVar, TypeVarTuple, cast
 
 from ..._binding._background._supervisor import HandlerError
 from ..._binding._errors import ConfigError, NotCommittedError, describe_type
-from ..._binding._hooks import takes_arguments
+from ..._binding._hook_detection import takes_arguments
 from .._log._transaction_context import DIRECT_CALLS
 from .._queues._queue import Queue
 from .._queues._running_job import HeldJob, held_job, log_of

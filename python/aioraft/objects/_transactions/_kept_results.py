@@ -15,7 +15,7 @@ from typing import Any
 from ..._binding._codec._type_hints import hints_of
 from ..._binding._codec._values import writer
 from ..._binding._errors import ConfigError
-from .._evolution._convert._results import PackedSchema, packed_schema_of, result_decoder
+from .._evolution._convert._stored_results import PackedSchema, packed_schema_of, result_decoder
 from .._wire._transactions import RESULT_BYTES_MAX
 
 

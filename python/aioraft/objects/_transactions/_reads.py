@@ -13,7 +13,7 @@ from ..._binding._runtime._deadline import Deadline
 from .._classes._replicated import Replicated
 from .._log._backend import Backend
 from .._log._object_log import ObjectLog
-from .._wire._ranges import Ranges
+from .._wire._key_ranges import Ranges
 from .._wire._transactions import (
     AS_PARCEL,
     KEY,

@@ -32,7 +32,7 @@ from .._log._transaction_context import DIRECT_CALLS
 from .._wire._transactions import APPLIED, Age, Commit, Decision, RequestKey, Verdict, digest_key, reads_objects
 from ._attempt import Attempt
 from ._contention import Contention
-from ._direct import DirectCalls
+from ._direct_calls import DirectCalls
 from ._errors import TransactionErrors
 from ._fingerprints import FunctionDigests, as_read, digest_fingerprint, digests_of_function
 from ._kept_results import decoder_for, encode_for_retries

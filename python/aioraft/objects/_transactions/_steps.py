@@ -9,14 +9,14 @@ from __future__ import annotations
 from typing import Any, Final, cast
 
 from ..._binding._runtime import runtime
-from .._classes._methods import Method
+from .._classes._bound_command import Method
 from .._classes._replicated import Replicated
 from .._collections._dict import Dict
 from .._collections._ready_made import Set
 from .._ready_made_bases import ready_made_base, ready_made_methods
 from .._topics._topic import Topic
 from .._wire._transactions import KEY, NEW_DRAFT_BYTES, RANGE_SCOPES, Read, draft_after
-from ._scopes import has_one_key
+from ._read_scopes import has_one_key
 
 _SENT_STEPS_MAX: Final = 8
 """Once reads have carried this many steps, the replica is asked to keep its draft. It then runs each step only

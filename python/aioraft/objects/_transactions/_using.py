@@ -7,9 +7,9 @@ from typing import Any, TypeVar, cast
 
 from ..._binding._errors import ConfigError, describe_type
 from ..._binding._log._fences import Holding
+from .._classes._bound_command import Method
 from .._classes._commands import Command
 from .._classes._guarded_commands import Guards
-from .._classes._methods import Method
 from .._classes._replicated import GUARDS, Replicated, members_of
 from .._log._backend import Call
 from .._wire._type_ids import NO_MIGRATIONS

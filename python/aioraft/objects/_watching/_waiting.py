@@ -22,7 +22,7 @@ from ..._core import DriverHandle
 from .._classes._replicated import Replicated
 from .._tables._scan import first_page, page_of
 from .._tables._table import Table
-from ._prefixes import Prefixes
+from ._prefix_index import Prefixes
 
 
 class Waiters:

@@ -9,7 +9,7 @@
 | `_transactions` | defines the requests, entries and answers of transactions |
 | `_registry` | defines the entries that change the registry |
 | `_expiry` | encodes a `ttl`, which may be a date |
-| `_ranges` | encodes the ranges of keys that transactions read |
+| `_key_ranges` | encodes the ranges of keys that transactions read |
 | `_queries` | defines the requests of clients about objects |
-| `_pages` | defines the rows of an object as operators see them |
+| `_row_pages` | defines the rows of an object as operators see them |
 """

@@ -15,7 +15,7 @@ import threading
 from collections.abc import Generator, Sequence
 from typing import Final
 
-from ..._binding._memory._process import Gauge
+from ..._binding._memory._process_usage import Gauge
 from ..._binding._runtime import runtime
 from ..._binding._shortages import ThreadShortage
 from ._errors import SQLError

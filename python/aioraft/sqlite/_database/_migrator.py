@@ -15,7 +15,7 @@ import math
 import sqlite3
 from typing import Any, Final
 
-from ..._binding._background._loops import retry_delay_s
+from ..._binding._background._handler_loops import retry_delay_s
 from ..._binding._cluster._calls import Calls
 from ..._binding._errors import (
     AppliedWithoutResultError,

@@ -7,10 +7,10 @@ Here a *machine* is a simulated host. A *run* is one call of `World.run` or `Wor
 | `_world` | `World`: sets up a run, executes it, and reports the result |
 | `_machines` | `Machine` and `Process`: how they start, fail and exit |
 | `_faults` | injects faults at random times, and deploys builds |
-| `_calls` | intercepts the application's calls, to trace them and to inject faults |
+| `_call_interception` | intercepts the application's calls, to trace them and to inject faults |
 | `_call_faults` | injects faults just before or after a write of the application |
 | `_call_sites` | finds where in the application's code a call is made |
-| `_readiness` | checks that each deployed build starts |
+| `_deployment_readiness` | checks that each deployed build starts |
 | `_sql_migrations` | tracks whether a build's SQL migrations have run |
 | `_rollbacks` | tracks which builds a version upgrade has ruled out |
 | `_snapshot_exchange` | checks that builds restore each other's snapshots |
@@ -20,7 +20,7 @@ Here a *machine* is a simulated host. A *run* is one call of `World.run` or `Wor
 | `_loop` | the event loop of a simulated process |
 | `_os_patches` | gives a process simulated clocks and randomness, and forbids sockets and threads |
 | `_application` | imports a web application in a process, and serves it |
-| `_modules` | gives each process its own copy of the application's modules |
+| `_module_isolation` | gives each process its own copy of the application's modules |
 | `_servers` | aiohttp and ASGI servers without sockets |
 | `_web_client` | `WebClient`: sends requests to those servers |
 | `_http_workload` | sends requests throughout a run, and checks the responses |

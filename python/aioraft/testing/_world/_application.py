@@ -15,11 +15,11 @@ from typing import Any, Final, TypeAlias
 from unittest import mock
 
 from ..._binding._errors import RaftError, describe_type
-from ..._binding._hooks import takes_arguments
+from ..._binding._hook_detection import takes_arguments
 from ..._binding._runtime import runtime
 from ._loop import leaf_exceptions
 from ._machines import Process
-from ._modules import Modules
+from ._module_isolation import Modules
 from ._servers import server_for
 
 App: TypeAlias = str | Callable[[], object]

@@ -16,8 +16,8 @@ import random
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from typing import Final
 
+from ._deployment_readiness import Readiness
 from ._machines import Machine, Main
-from ._readiness import Readiness
 from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
 from ._verdict import LIMIT_S

@@ -17,12 +17,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, TypeAlias, cast
 
 from ..._binding._cluster._node import Node
-from ..._binding._cluster._state_folder import StateFolder
+from ..._binding._cluster._state_machine_folder import StateFolder
 from ..._binding._config import Duration, as_seconds
 from ..._binding._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
-from ..._binding._hooks import takes_arguments
+from ..._binding._hook_detection import takes_arguments
 from ...objects._evolution._describe._migrations import TypeChanged
-from .._folders import SimulatedFolder
+from .._simulated_folders import SimulatedFolder
 from ._loop import Loop, leaf_exceptions
 from ._scheduler import Scheduler
 from ._servers import Server

@@ -28,12 +28,12 @@ from unittest import mock
 
 from ..._binding._cluster._env_settings import VARIABLE_PREFIX
 from ..._binding._cluster._node import Node
-from ..._binding._cluster._state_folder import StateFolder
+from ..._binding._cluster._state_machine_folder import StateFolder
 from ..._binding._cluster._workers._environment import CONNECT
 from ..._binding._errors import ConfigError
 from ..._binding._runtime import runtime
 from ..._binding._system import files
-from ..._web._recorder import Recorder
+from ..._web._status_history import Recorder
 from .._builtin_patches import redirected
 from .._clocks import Clocks
 from ._application import Application

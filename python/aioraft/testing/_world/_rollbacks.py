@@ -12,7 +12,7 @@ from typing import Any
 
 from ..._binding._replica._replica import Replica
 from ..._binding._replica._upgrades import Upgrades
-from ..._binding._wire._versions import VersionReport
+from ..._binding._wire._version_reports import VersionReport
 from ..._core import Entry
 from ._machines import Machine, Main, RunContext
 from ._os_patches import on_this_thread

@@ -16,7 +16,7 @@ from collections.abc import AsyncGenerator, Callable
 from typing import Any, Final, NamedTuple, cast
 
 from ..._binding._errors import describe_type
-from ..._binding._hooks import takes_arguments
+from ..._binding._hook_detection import takes_arguments
 
 _DRAIN_S: Final = 20.0
 """How long a server that stops waits for its last requests."""

@@ -15,7 +15,7 @@ from ..._binding._replica._compared_machine import digests_of
 from ..._binding._replica._replica import Replica
 from ...objects._queues._state import QueueState
 from ...objects._replica._objects import Objects
-from .._digests import replicas_by_log
+from .._divergence_check import replicas_by_log
 from .._replicas import describe_difference
 from ._machines import Machine, Process, RunContext
 

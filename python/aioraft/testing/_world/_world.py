@@ -14,18 +14,18 @@ from typing import Any, Final, cast
 from ..._binding._cluster._node import Node
 from ..._binding._config import Duration, as_seconds
 from ..._binding._errors import RemovedError, describe_type
-from ..._binding._hooks import takes_arguments
+from ..._binding._hook_detection import takes_arguments
 from ..._binding._runtime import runtime
 from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock
 from ._application import App, Application, isolated_modules
 from ._call_faults import CALL_FAULTS
-from ._calls import Calls
+from ._call_interception import Calls
+from ._deployment_readiness import Readiness
 from ._faults import FAULTS, FaultInjector, network_partition
 from ._http_workload import HttpWorkload, Visitor, advice_for
 from ._machines import Machine, Main, RunContext
 from ._os_patches import simulated
-from ._readiness import Readiness
 from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
 from ._snapshot_exchange import SnapshotExchange

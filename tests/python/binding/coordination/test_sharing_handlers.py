@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._binding._background._loops import LoopTask
+from aioraft._binding._background._handler_loops import LoopTask
 from aioraft._binding._background._supervisor import Handler
 from aioraft._binding._coordination._shards import Share
 from aioraft.testing import Cluster

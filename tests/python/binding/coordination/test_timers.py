@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._binding._coordination import _last_ticks, _timer
+from aioraft._binding._coordination import _tick_retention, _timer
 from aioraft._binding._coordination._schedules import Interval
 from aioraft._binding._log._claims import Claims
 from aioraft.coordination import Missed, Tick
@@ -144,7 +144,7 @@ async def test_the_last_tick_is_remembered_until_the_next_one_is_due() -> None:
     """If the cluster forgot the last tick sooner, the timer would count as new and tick early."""
     for seconds in (0.001, 3600.0, 1e9):
         interval_ns = round(seconds * 1e9)
-        keep_ns = _last_ticks.keep_ns(Interval(seconds), runs_missed=False)
+        keep_ns = _tick_retention.keep_ns(Interval(seconds), runs_missed=False)
         assert interval_ns < keep_ns <= interval_ns + 60 * 10**9
 
 

@@ -6,7 +6,7 @@ import json
 import pytest
 
 import aioraft
-from aioraft._binding._replica import _machine_health
+from aioraft._binding._replica import _state_machine_health
 from aioraft.objects import Counter
 from aioraft.testing import Cluster
 from typed import Typed
@@ -59,7 +59,7 @@ async def until_all_show(logs, **fields):
 
 @pytest.mark.parametrize("objects", [None, {"hits": Counter()}])
 async def test_every_node_counts_the_undeclared_exceptions(objects, monkeypatch):
-    monkeypatch.setattr(_machine_health, "_RECENT_NS", 10 * 10**9)
+    monkeypatch.setattr(_state_machine_health, "_RECENT_NS", 10 * 10**9)
     async with Cluster(3, Shop, objects=objects, groups={"shops": Shop}) as cluster, cluster.connect() as client:
         node, everyone = await cluster.leader(), (*cluster.nodes, client)
         _, error = await node.propose_many([b"refuse", b"secret"], return_exceptions=True)

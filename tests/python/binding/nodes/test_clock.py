@@ -1,4 +1,4 @@
-"""aioraft._binding._runtime._clock: the clock for leases is not slewed, and includes the time that the machine sleeps.
+"""aioraft._binding._runtime._lease_clock: the clock for leases is not slewed, and includes the time that the machine sleeps.
 
 Tests rule L1 of docs/internals.md.
 """
@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from aioraft._binding._runtime import _clock, runtime
+from aioraft._binding._runtime import _lease_clock, runtime
 
 pytestmark = pytest.mark.unit
 
@@ -51,21 +51,21 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setattr(sys, "platform", "linux")
     monkeypatch.setattr(time, "CLOCK_BOOTTIME", BOOTTIME, raising=False)
     monkeypatch.setattr(time, "clock_gettime_ns", machine.read)
-    monkeypatch.setattr(_clock, "_slept_ns", 0)
+    monkeypatch.setattr(_lease_clock, "_slept_ns", 0)
     return machine
 
 
 def test_macos_needs_only_the_raw_monotonic_clock(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "platform", "darwin")
     monkeypatch.delattr(time, "CLOCK_BOOTTIME")
-    assert _clock.steady_ns() == machine.awake
+    assert _lease_clock.steady_ns() == machine.awake
 
 
 @pytest.mark.parametrize("gain", [1 / 12, -1 / 12])
 def test_slewing_does_not_affect_the_lease_clock(machine: Machine, gain: float) -> None:
-    began = _clock.steady_ns()
+    began = _lease_clock.steady_ns()
     machine.advance(10, gain=gain)
-    assert _clock.steady_ns() - began == 10 * SECOND
+    assert _lease_clock.steady_ns() - began == 10 * SECOND
 
 
 def test_the_lease_clock_includes_system_sleep(machine: Machine) -> None:
@@ -76,7 +76,7 @@ def test_the_lease_clock_includes_system_sleep(machine: Machine) -> None:
 
 def test_a_thread_that_is_interrupted_between_two_readings_has_not_slept(machine: Machine) -> None:
     machine.interruptions = [0, 0, 0, 0, 4 * SECOND, 0, 0, 0]
-    began = _clock.steady_ns()
+    began = _lease_clock.steady_ns()
     assert began == machine.awake + 3 * SECOND
     machine.interruptions = [0, 2 * SECOND, 0]
-    assert _clock.steady_ns() - began == 2 * SECOND
+    assert _lease_clock.steady_ns() - began == 2 * SECOND

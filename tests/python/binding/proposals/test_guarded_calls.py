@@ -228,7 +228,9 @@ async def test_the_number_of_keys_is_limited_only_until_an_entry_lifts_the_limit
     async with shops() as it:
         hits, node = it.own.hits, cast("Any", it.own.calls)
         with monkeypatch.context() as beside:
-            beside.setattr("aioraft.objects._replica._serving._admission.Admission._lift_limit", mock.AsyncMock())
+            beside.setattr(
+                "aioraft.objects._replica._serving._entry_validation.Admission._lift_limit", mock.AsyncMock()
+            )
             assert [await using(hits, key=key).add() for key in "aba"] == [1, 2, 1]
             for call in (using(hits, key="c").add(), node.transact(pay, it.own, key="c")):
                 with pytest.raises(aioraft.NotCommittedError, match="key_lifetime"):

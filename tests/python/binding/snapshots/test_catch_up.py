@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 import aioraft
-from aioraft._binding._memory import _process
+from aioraft._binding._memory import _process_usage
 from aioraft.testing import TEST_CONFIG, Cluster
 from databases import Statements, fill, sql
 from machines import Kept
@@ -26,7 +26,7 @@ async def test_p6_missed_entries_are_weighed_against_the_database(
     tmp_path, monkeypatch, kilobytes, trail, lacks_memory, snapshots
 ):
     if lacks_memory:
-        monkeypatch.setattr(_process, "_ENTRY_INDEX_BYTES", 2**40)
+        monkeypatch.setattr(_process_usage, "_ENTRY_INDEX_BYTES", 2**40)
     config = dataclasses.replace(TEST_CONFIG, snapshot_entries=1000, snapshot_trail=trail)
     async with Cluster(3, Statements, config=config, data_dir=tmp_path) as cluster:
         await cluster.nodes[0].propose(sql(fill(kilobytes)))

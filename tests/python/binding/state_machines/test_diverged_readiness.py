@@ -7,7 +7,7 @@ import random
 import pytest
 
 import aioraft
-from aioraft._binding._replica._checks import _pass_schedule
+from aioraft._binding._replica._checks import _row_scan_schedule
 from aioraft._web._report import why_not_ready
 from aioraft.testing import Cluster
 from databases import Statements, configured, fill, sql
@@ -254,7 +254,7 @@ async def test_an_exception_from_before_the_states_were_equal_does_not_count_lat
 
 
 async def test_a_pass_that_began_before_an_exception_does_not_make_the_node_ready(tmp_path, monkeypatch):
-    monkeypatch.setattr(_pass_schedule, "BUDGET_MAX_BYTES", 20_000)
+    monkeypatch.setattr(_row_scan_schedule, "BUDGET_MAX_BYTES", 20_000)
     complete = configured(lambda db: db.create_function("new", 0, int))
     async with Cluster(3, builds(Statements, complete), data_dir=tmp_path, config=aioraft.Config()) as cluster:
         await cluster.nodes[1].propose_many([sql(fill(80)), sql("SELECT new()")])

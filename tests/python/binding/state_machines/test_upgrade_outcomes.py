@@ -12,7 +12,7 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft._binding._wire._entries import UPGRADE
-from aioraft._binding._wire._versions import encode_upgrade
+from aioraft._binding._wire._version_reports import encode_upgrade
 from waiting import until
 from warehouses import Deployment, Lenient, Stock, Stock2, without_snapshots
 

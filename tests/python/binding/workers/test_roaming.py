@@ -9,7 +9,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._cluster._endpoint_file import EndpointFile
-from aioraft._binding._cluster._workers._declaration import Build
+from aioraft._binding._cluster._workers._declared_state import Build
 from aioraft._binding._cluster._workers._forwarded_calls import ForwardedCalls
 from aioraft._web._report import why_not_ready
 from aioraft.testing import World

@@ -9,7 +9,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._cluster._workers import _orphaned_sessions
-from aioraft._binding._cluster._workers._declaration import Build
+from aioraft._binding._cluster._workers._declared_state import Build
 from aioraft.objects import Counter
 from aioraft.testing import World
 from machines import Kept

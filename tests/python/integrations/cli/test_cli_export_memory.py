@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from aioraft._binding._memory import _process, _system
+from aioraft._binding._memory import _process_usage, _system_limits
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._data._backup_objects import BackupObjects
 from aioraft.objects import Dict, Objects
@@ -79,7 +79,7 @@ async def test_a_moment_ends_with_a_sentence_before_a_container_would_kill_the_p
         await fill(node.objects, 2 if place == "tail" else 0)
         await typed("backup", "moment", "--base", "base", "--at", now(), "--node", node.address)
     assert len(lines_of(await typed("export", "prices", "--from", "moment"))) == 1
-    monkeypatch.setattr(_process, "_tightest_limit", lambda: _system.Limit(256 * MIB, 255 * MIB))
+    monkeypatch.setattr(_process_usage, "_tightest_limit", lambda: _system_limits.Limit(256 * MIB, 255 * MIB))
     assert "a point-in-time backup" in await typed("export", "prices", "--from", "moment", status=Status.UNREADABLE)
 
 

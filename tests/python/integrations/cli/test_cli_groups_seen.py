@@ -14,7 +14,7 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._web._lists import answer_locks, answer_metrics
+from aioraft._web._list_endpoints import answer_locks, answer_metrics
 from aioraft._web._report import lock_holders, report
 from aioraft.objects import Dict
 from aioraft.testing.plugin import RaftCluster

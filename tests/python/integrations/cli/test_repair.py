@@ -9,7 +9,7 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._binding._replica._checks import _pass_schedule
+from aioraft._binding._replica._checks import _row_scan_schedule
 from aioraft._cli._command import ExitStatus
 from aioraft._cli._disk import _repair
 from aioraft.sqlite import _store
@@ -92,8 +92,8 @@ async def test_a_restart_finishes_a_failed_restore_at_the_index_that_the_databas
 
 
 async def test_a_difference_stays_reported_until_a_repair_succeeds(repair, tmp_path, monkeypatch):
-    monkeypatch.setattr(_pass_schedule, "_BYSTANDER_DELAY_S", 1)
-    monkeypatch.setattr(_pass_schedule, "_PASS_INTERVAL_S", 1)
+    monkeypatch.setattr(_row_scan_schedule, "_BYSTANDER_DELAY_S", 1)
+    monkeypatch.setattr(_row_scan_schedule, "_PASS_INTERVAL_S", 1)
     async with Cluster(3, Statements, data_dir=tmp_path) as cluster:
         await cluster.nodes[0].propose(sql("INSERT INTO shelf (name) VALUES ('right')"))
         await cluster.wait_agreement()

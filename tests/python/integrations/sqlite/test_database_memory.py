@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from aioraft._binding._memory._process import Gauge, Usage
+from aioraft._binding._memory._process_usage import Gauge, Usage
 from aioraft.sqlite import Database
 from aioraft.sqlite._database._errors import SQLError
 from databases import numbers

@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 import aioraft
-from aioraft._binding._database import UNFINISHED
+from aioraft._binding._embedded_database import UNFINISHED
 from aioraft.testing import Cluster
 from databases import Statements, configured, fill, run, sql, with_versions
 from waiting import until

@@ -8,8 +8,8 @@ import uuid
 import pytest
 
 import aioraft
-from aioraft._binding._database import START, Position
-from aioraft._binding._replica._checks import _pass_schedule
+from aioraft._binding._embedded_database import START, Position
+from aioraft._binding._replica._checks import _row_scan_schedule
 from aioraft._binding._runtime import runtime
 from aioraft._binding._wire._row_checks import REQUEST_PART, RangeRequest
 from aioraft.sqlite import _wal
@@ -27,7 +27,7 @@ WRONG, RIGHT = (f"UPDATE shelf SET name = {name} WHERE id = 95" for name in ("'w
 
 @pytest.fixture(autouse=True)
 def small_ranges(monkeypatch):
-    monkeypatch.setattr(_pass_schedule, "BUDGET_MAX_BYTES", 40_000)
+    monkeypatch.setattr(_row_scan_schedule, "BUDGET_MAX_BYTES", 40_000)
 
 
 @pytest.fixture
@@ -131,7 +131,7 @@ async def test_a_repair_ends_the_difference_before_the_next_pass_and_a_replay_do
 
 
 async def test_an_idle_cluster_finishes_one_pass_and_then_one_in_each_period(make, tmp_path, monkeypatch):
-    monkeypatch.setattr(_pass_schedule, "_IDLE_PASS_INTERVAL_S", 200)
+    monkeypatch.setattr(_row_scan_schedule, "_IDLE_PASS_INTERVAL_S", 200)
     async with make() as cluster:
         scans = record_scans(cluster.nodes[0])
         await write(cluster, fill(100))
@@ -232,7 +232,7 @@ async def test_a_restore_and_a_shutdown_end_a_running_scan(make, tmp_path):
 
 
 async def test_many_tables_and_long_keys_are_checked_with_small_entries(make, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(_pass_schedule, "BUDGET_MAX_BYTES", 1 << 20)
+    monkeypatch.setattr(_row_scan_schedule, "BUDGET_MAX_BYTES", 1 << 20)
     async with make(max_entry_bytes=1024) as cluster:
         await write(cluster, fill(100), "CREATE TABLE long (key PRIMARY KEY) WITHOUT ROWID")
         await write(cluster, f"{numbers(100)} INSERT INTO long SELECT printf('%09000d', i) FROM n")
@@ -296,7 +296,7 @@ async def test_only_a_current_request_begins_a_scan(make, case):
 
 async def test_a_node_that_has_missed_a_range_needs_another_pass():
     for table, needs_pass in ("b", False), ("c", True):
-        schedule = _pass_schedule.PassSchedule(0)
+        schedule = _row_scan_schedule.PassSchedule(0)
         schedule.begin_range(RangeRequest(START, 1, 0), 0)
         schedule.continue_at(Position("b"), 0)
         schedule.begin_range(RangeRequest(Position(table), 1, 0), 0)

@@ -9,8 +9,8 @@ from unittest import mock
 import pytest
 
 import forking_programs
-from aioraft._binding._runtime import _fork_gate
-from aioraft._binding._runtime._fork_gate import ForkGate, fork_gate
+from aioraft._binding._runtime import _sqlite_fork_gate
+from aioraft._binding._runtime._sqlite_fork_gate import ForkGate, fork_gate
 from databases import configured, fill, numbers, run
 from processes import DEADLINE_S
 from sql_requests import copy_state
@@ -36,7 +36,7 @@ def test_a_fork_waits_only_for_a_bounded_time(caplog):
     thread = threading.Thread(target=stay_inside)
     thread.start()
     entered.wait(DEADLINE_S)
-    with mock.patch.multiple(_fork_gate, _PAUSE_WAIT_S=0.01, _FINAL_WAIT_S=0.01):
+    with mock.patch.multiple(_sqlite_fork_gate, _PAUSE_WAIT_S=0.01, _FINAL_WAIT_S=0.01):
         gate.close()
     assert "may deadlock" in caplog.text
     released.set()

@@ -5,7 +5,7 @@ import sqlite3
 
 import pytest
 
-from aioraft._binding._database import START, UNREADABLE, Position, RangeDigests
+from aioraft._binding._embedded_database import START, UNREADABLE, Position, RangeDigests
 from aioraft._binding._replica._checks._apply_failures import History
 from aioraft._binding._replica._checks._table_differences import ScannedRange, TableDifferences
 from aioraft.sqlite._compared_tables import Tables

@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from aioraft._binding._database import UNFINISHED
+from aioraft._binding._embedded_database import UNFINISHED
 from aioraft._binding._runtime import runtime
 from aioraft.sqlite import Database
 from aioraft.sqlite._database._requests import RequestBuilder

@@ -15,8 +15,8 @@ import pytest
 from aiohttp import ClientResponse, ClientSession, ClientTimeout
 
 import aioraft
-from aioraft._web import _recorder
-from aioraft._web._recorder import Recorder
+from aioraft._web import _status_history
+from aioraft._web._status_history import Recorder
 from aioraft.testing import TEST_CONFIG
 from driver_help import on_every_loop
 from machines import Kept, Stopping
@@ -138,7 +138,7 @@ async def test_events_are_in_order_after_the_clock_was_set_back(server: str, mon
         recorder = Recorder.of(node)
         await until(lambda: len(recorder._samples) > 1, "there are samples")
         clock = types.SimpleNamespace(**vars(time) | {"time": lambda: time.time() - 3600})
-        monkeypatch.setattr(_recorder, "time", clock)
+        monkeypatch.setattr(_status_history, "time", clock)
         await until(lambda: recorder._state["now"] < time.time() - 3000, "the new time is known")
         async with session.get(url + "events") as response:
             event = await anext(read_events(response))

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from aioraft._web._recorder import Recorder
+from aioraft._web._status_history import Recorder
 from aioraft.objects import Counter
 from aioraft.sqlite import Database, connect
 from aioraft.testing import Cluster

@@ -11,7 +11,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Counter, Objects, Set
-from aioraft.objects._replica._serving._admission import Admission
+from aioraft.objects._replica._serving._entry_validation import Admission
 from aioraft.testing import Cluster
 from processes import DEADLINE_S
 from relay import Relay

@@ -132,7 +132,7 @@ async def test_an_older_node_gets_one_admission_query_per_command(
         raise aioraft.ConfigError("the client asks for something that a newer aioraft has written")
 
     monkeypatch.setattr(
-        "aioraft.objects._replica._serving._admission.Admission.admits_all", refuse_like_an_older_release
+        "aioraft.objects._replica._serving._entry_validation.Admission.admits_all", refuse_like_an_older_release
     )
     async with connect(cluster) as client:
         hits = Counter.on(client, "hits")

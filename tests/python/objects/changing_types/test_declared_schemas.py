@@ -12,8 +12,8 @@ import aioraft
 from aioraft._binding._codec._schemas import schema_of
 from aioraft._binding._codec._values import decoder, writer
 from aioraft.objects._evolution._convert._conversion import Conversion
-from aioraft.objects._evolution._convert._history import SchemaHistory
-from aioraft.objects._evolution._convert._results import packed_schema_of, parcel_of_declared, result_decoder
+from aioraft.objects._evolution._convert._schema_history import SchemaHistory
+from aioraft.objects._evolution._convert._stored_results import packed_schema_of, parcel_of_declared, result_decoder
 from aioraft.objects._evolution._describe._encoding import describe, parse_description, with_gate
 from aioraft.objects._evolution._describe._migrations import TypeChanged
 from records import added, migrated, record, removed, renamed

@@ -9,7 +9,7 @@ import pytest
 import aioraft
 from aioraft._binding._runtime._background_proposals import BackgroundProposals
 from aioraft.objects import Dict, Queue, Set
-from aioraft.objects._evolution._describe import _keys
+from aioraft.objects._evolution._describe import _key_types
 from aioraft.objects._evolution._rollout import _dry_run
 from records import Item, migrated, record
 from services import played
@@ -51,13 +51,13 @@ async def test_the_event_loop_turns_during_a_trial_which_reads_each_value_once(s
 
 @played(1)
 async def test_the_event_loop_turns_while_keys_are_tried(service, monkeypatch):
-    def losses(*arguments, real=_keys.losses):
+    def losses(*arguments, real=_key_types.losses):
         events.append("key")
         asyncio.get_running_loop().call_soon(events.append, "turn")
         return real(*arguments)
 
     events = []
-    monkeypatch.setattr(_keys, "losses", losses)
+    monkeypatch.setattr(_key_types, "losses", losses)
     await (await service.deploy(Set[Literal[*ITEMS]])).update([*ITEMS])
     with pytest.raises(aioraft.FatalError, match="keep that member"):
         await service.deploy(Set[Literal[*[*ITEMS][:-1]]])

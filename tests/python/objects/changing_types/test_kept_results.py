@@ -8,7 +8,7 @@ import pydantic
 import pytest
 
 from aioraft._binding._codec._values import encoder
-from aioraft.objects._evolution._convert._results import (
+from aioraft.objects._evolution._convert._stored_results import (
     SCHEMA_ID_BYTES,
     bare,
     encode_typed,

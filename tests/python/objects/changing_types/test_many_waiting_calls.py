@@ -10,7 +10,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Counter, Dict, Objects
-from aioraft.objects._evolution._rollout._members import Members
+from aioraft.objects._evolution._rollout._member_builds import Members
 from aioraft.objects._log._shared_polling import SharedPolling, Turn
 from aioraft.objects._session._polling import Poll
 from aioraft.testing import TEST_CONFIG, Cluster

@@ -3,7 +3,7 @@
 import pytest
 
 from aioraft.objects import Dict, Map, Objects
-from aioraft.objects._evolution._registry._states import ObjectState
+from aioraft.objects._evolution._registry._object_states import ObjectState
 from deployments import Deployment
 from previous_logs import founded_before_the_registry
 from records import OwnDict

@@ -6,8 +6,8 @@ import pytest
 
 from aioraft.objects import Dict, Map, Queue
 from aioraft.objects._evolution._registry._declarations import declaration_of
+from aioraft.objects._evolution._registry._object_states import ObjectState
 from aioraft.objects._evolution._registry._registered_object import RegisteredObject, revision_of
-from aioraft.objects._evolution._registry._states import ObjectState
 from aioraft.objects._evolution._rollout._planner import Member, Release, Situation, next_proposals
 from aioraft.objects._wire._registry import Limits, Registration, TypeGate
 from records import OwnDict, added, record, removed

@@ -69,7 +69,7 @@ async def test_a_node_that_stops_does_not_record_its_refused_build_as_ready(tmp_
         await until(lambda: len([*tmp_path.glob("*/READY")]) == 3, "the old build to be ready")
         ready_builds = (tmp_path / "node-3/READY").read_text()
         # Its groups end a moment before the node does, and their refusals with them. A poll must fall in between.
-        monkeypatch.setattr("aioraft._binding._cluster._groups._ready_builds._POLL_S", 0)
+        monkeypatch.setattr("aioraft._binding._cluster._groups._build_readiness._POLL_S", 0)
         for _ in range(3):
             await until_refused(await deployment.deploy(3, deployment.new))
             await cluster.crash(3)

@@ -13,7 +13,7 @@ import pytest
 import aioraft
 from aioraft._binding._codec._schemas import schema_of
 from aioraft._binding._codec._values import argument_writer, decoder
-from aioraft.objects._evolution._convert._history import Revision, SchemaHistory
+from aioraft.objects._evolution._convert._schema_history import Revision, SchemaHistory
 from aioraft.objects._evolution._convert._schema_prefix import prefix_of, split_prefix
 from aioraft.objects._evolution._convert._translation import Misfit
 from aioraft.objects._evolution._describe._encoding import describe

@@ -4,9 +4,9 @@ import pytest
 
 from aioraft.objects import Dict, Queue
 from aioraft.objects._classes._signature import Signature
-from aioraft.objects._evolution._registry._adapters import SchemaAdapter
 from aioraft.objects._evolution._registry._declarations import declaration_of
 from aioraft.objects._evolution._registry._registered_object import RegisteredObject, revision_of
+from aioraft.objects._evolution._registry._schema_adapters import SchemaAdapter
 
 pytestmark = pytest.mark.unit
 

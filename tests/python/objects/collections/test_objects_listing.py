@@ -10,7 +10,7 @@ import aioraft
 import aioraft.sync
 from aioraft.objects import Dict, Set
 from aioraft.objects._tables import _scan
-from aioraft.objects._wire._ranges import Range, Ranges
+from aioraft.objects._wire._key_ranges import Range, Ranges
 from aioraft.objects._wire._transactions import RANGE, Read
 from deployments import Deployment, side_by_side
 from shops import PLACES, shops

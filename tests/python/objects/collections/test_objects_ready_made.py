@@ -15,7 +15,7 @@ import pytest_asyncio
 
 import aioraft
 from aioraft.objects import Counter, Dict, Job, List, Map, Objects, Queue, Set
-from aioraft.objects._tables._listing import Listing
+from aioraft.objects._tables._large_results import Listing
 from aioraft.objects._tables._table import Table
 from aioraft.objects._watching import _waiting
 from aioraft.objects._wire._headers import command_header

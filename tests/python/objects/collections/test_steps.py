@@ -11,7 +11,7 @@ import time
 import pytest
 
 import aioraft
-from aioraft._binding._replica._client_waits import ClientWaits
+from aioraft._binding._replica._client_long_polls import ClientWaits
 from aioraft.objects import Dict, Objects, Queue, watch_query
 from aioraft.objects._replica import _objects
 from aioraft.testing import TEST_CONFIG, Cluster

@@ -13,14 +13,14 @@ from aiohttp import test_utils, web
 import aioraft
 from aioraft import MemoryLimitError
 from aioraft._binding._codec._values import encoder
-from aioraft._binding._memory import _process, _system
+from aioraft._binding._memory import _process_usage, _system_limits
 from aioraft._cli._server._app import _error_middleware
 from aioraft._cli._server._keys import key_routes
 from aioraft._cli._server._objects import object_routes
 from aioraft._cli._server._transaction import transaction_routes
 from aioraft.objects import Dict, List, Map, Queue, Set, watch_query
 from aioraft.objects._queues._running_job import _is_lack_of_room
-from aioraft.objects._tables import _listing
+from aioraft.objects._tables import _large_results
 from aioraft.objects._transactions._result_size import is_longer_than
 from deployments import Deployment
 
@@ -56,8 +56,8 @@ def leave_free(monkeypatch):
     """Of a limit of 80 MiB, long reads leave 16 MiB free, and others 8 MiB."""
 
     def pretend(mib):
-        monkeypatch.setattr(_system, "limits", lambda: [_system.Limit(80 * MIB, (80 - mib) * MIB)])
-        monkeypatch.setattr(_process.runtime, "given_memory", lambda: None)
+        monkeypatch.setattr(_system_limits, "limits", lambda: [_system_limits.Limit(80 * MIB, (80 - mib) * MIB)])
+        monkeypatch.setattr(_process_usage.runtime, "given_memory", lambda: None)
 
     return pretend
 
@@ -115,9 +115,9 @@ async def test_a_host_without_memory_adds_no_long_answer_to_its_sockets(leave_fr
 async def test_a_read_takes_its_size_once_and_a_refusal_next_to_nothing(monkeypatch):
     async with Deployment(None, it=Dict[str]) as cluster, cluster.connect() as client:
         await cluster[1].update(ROWS)
-        monkeypatch.setattr(_listing, "ANSWER_BYTES_MAX", 2 * MIB)
-        monkeypatch.setattr(_listing, "_PART_BYTES", 50_000)
-        monkeypatch.setattr(_listing, "_WHOLE_BYTES", 0)
+        monkeypatch.setattr(_large_results, "ANSWER_BYTES_MAX", 2 * MIB)
+        monkeypatch.setattr(_large_results, "_PART_BYTES", 50_000)
+        monkeypatch.setattr(_large_results, "_WHOLE_BYTES", 0)
         await (rows := Dict[str].on(client, "it")).size()
         tracemalloc.start()
         try:
@@ -143,8 +143,8 @@ async def test_a_node_keeps_room_for_the_copies_of_its_workers(leave_free, tmp_p
 @pytest.mark.virtual
 async def test_values_that_the_reader_converts_or_cannot_read_are_in_any_part(monkeypatch, tmp_path):
     old, new = (dataclasses.make_dataclass("Item", [("size", it)]) for it in (int, int | None))
-    monkeypatch.setattr(_listing, "_PART_ROWS", 2)
-    monkeypatch.setattr(_listing, "_WHOLE_BYTES", 0)
+    monkeypatch.setattr(_large_results, "_PART_ROWS", 2)
+    monkeypatch.setattr(_large_results, "_WHOLE_BYTES", 0)
     async with Deployment(tmp_path, it=List[old]) as cluster:
         await cluster[1].extend([*map(old, range(5))])
         await (await cluster.deploy(it=List[new])).extend([*map(new, [None, 6, 7, 8])])
@@ -158,8 +158,8 @@ async def test_values_that_the_reader_converts_or_cannot_read_are_in_any_part(mo
 
 @pytest.mark.parametrize("count", [15, 16, 65_535, 65_536])
 async def test_the_head_of_a_result(count):
-    assert encoder()([0] * count) == _listing._head(count, is_map=False) + bytes(count)
-    assert encoder()(dict.fromkeys(range(count))).startswith(_listing._head(count, is_map=True) + b"\0")
+    assert encoder()([0] * count) == _large_results._head(count, is_map=False) + bytes(count)
+    assert encoder()(dict.fromkeys(range(count))).startswith(_large_results._head(count, is_map=True) + b"\0")
 
 
 @pytest.mark.slow
@@ -273,4 +273,4 @@ async def test_a_client_with_many_unread_answers_is_not_cut_off():
 async def test_a_result_of_ordinary_size_is_read_once():
     async with Deployment(None, it=Set[int]) as cluster:
         await cluster[1].update(numbers := [*range(5000)])
-        assert _listing.Selection.under(cluster[1].elements).keys() == numbers
+        assert _large_results.Selection.under(cluster[1].elements).keys() == numbers

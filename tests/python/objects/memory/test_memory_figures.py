@@ -16,8 +16,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import aioraft
-from aioraft._binding._memory import _process, _system, fit_to_memory
-from aioraft._binding._memory._system import Limit, cgroup_limits
+from aioraft._binding._memory import _process_usage, _system_limits, fit_to_memory
+from aioraft._binding._memory._system_limits import Limit, cgroup_limits
 from aioraft._core import weigh_json, weigh_msgpack
 from aioraft.objects import Dict, List, Map, Objects, Queue, Set, Topic
 from aioraft.objects._classes._memory_estimate import SMALL_BYTES, growth_of
@@ -91,7 +91,7 @@ def test_an_rlimit_is_compared_with_what_the_kernel_counts_for_it(
 
     limited = getattr(resource, name)
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (MIB, MIB) if kind == limited else (-1, -1))
-    limit = _process._tightest_limit()
+    limit = _process_usage._tightest_limit()
     status = pathlib.Path("/proc/self/status").read_text().split()
     assert limit.limit_bytes == MIB
     kib = sum(int(status[status.index(figure) + 1]) for figure in figures.split())
@@ -100,23 +100,23 @@ def test_an_rlimit_is_compared_with_what_the_kernel_counts_for_it(
 
 def test_macos_has_only_the_memory_of_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "platform", "darwin")
-    monkeypatch.setattr(_system, "read_kernel_file", None)
-    [limit] = _system.limits()
+    monkeypatch.setattr(_system_limits, "read_kernel_file", None)
+    [limit] = _system_limits.limits()
     assert 0 < limit.used_bytes < limit.limit_bytes
 
 
 def test_the_memory_of_this_process_counts_against_that_of_the_machine() -> None:
     data = b"x" * (64 * MIB)
-    machine = _system.limits()[0]
+    machine = _system_limits.limits()[0]
     assert len(data) < machine.used_bytes < machine.limit_bytes < 1 << 46
 
 
 def test_freed_memory_that_the_process_keeps_is_room_until_it_is_returned(monkeypatch: pytest.MonkeyPatch) -> None:
-    gauge = _process.Gauge()
-    monkeypatch.setattr(_system, "free_heap_bytes", lambda _: 0)
+    gauge = _process_usage.Gauge()
+    monkeypatch.setattr(_system_limits, "free_heap_bytes", lambda _: 0)
 
     def room(state: int, used: int) -> int:
-        monkeypatch.setattr(_system, "limits", lambda: [Limit(1000 * MIB, used * MIB)])
+        monkeypatch.setattr(_system_limits, "limits", lambda: [Limit(1000 * MIB, used * MIB)])
         return gauge.read(state * MIB).room_bytes // MIB
 
     assert room(state=700, used=800) == 0
@@ -132,20 +132,20 @@ def test_freed_memory_that_the_process_keeps_is_room_until_it_is_returned(monkey
 def test_free_heap_is_room_while_a_tenth_of_the_limit_is_left(
     monkeypatch: pytest.MonkeyPatch, used_mib: int, room_mib: int
 ) -> None:
-    monkeypatch.setattr(_system, "limits", lambda: [Limit(1000 * MIB, used_mib * MIB, counts_addresses=True)])
-    monkeypatch.setattr(_system, "free_heap_bytes", lambda _: 700 * MIB)
-    assert _process.Gauge().read(0).room_bytes == room_mib * MIB
+    monkeypatch.setattr(_system_limits, "limits", lambda: [Limit(1000 * MIB, used_mib * MIB, counts_addresses=True)])
+    monkeypatch.setattr(_system_limits, "free_heap_bytes", lambda _: 700 * MIB)
+    assert _process_usage.Gauge().read(0).room_bytes == room_mib * MIB
 
 
 def test_the_heap_is_checked_at_once_after_a_large_deletion(monkeypatch: pytest.MonkeyPatch) -> None:
-    gauge, free_bytes = _process.Gauge(), [0, 600 * MIB]
-    monkeypatch.setattr(_system, "limits", lambda: [Limit(1000 * MIB, 800 * MIB, counts_addresses=True)])
-    monkeypatch.setattr(_system, "free_heap_bytes", lambda _: free_bytes.pop(0))
+    gauge, free_bytes = _process_usage.Gauge(), [0, 600 * MIB]
+    monkeypatch.setattr(_system_limits, "limits", lambda: [Limit(1000 * MIB, 800 * MIB, counts_addresses=True)])
+    monkeypatch.setattr(_system_limits, "free_heap_bytes", lambda _: free_bytes.pop(0))
     assert [gauge.read(state * MIB).room_bytes // MIB for state in (600, 0)] == [0, 300]
 
 
 def test_buffers_fit_a_small_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_system, "limits", lambda: [Limit(256 * MIB, 0)])
+    monkeypatch.setattr(_system_limits, "limits", lambda: [Limit(256 * MIB, 0)])
     fitted = fit_to_memory(aioraft.Config(entry_cache_bytes=MIB))
     assert fitted == aioraft.Config(entry_cache_bytes=MIB, max_unapplied_bytes=8 * MIB, max_inflight_messages=4)
 
@@ -202,7 +202,7 @@ def test_any_bytes_can_be_weighed(data: bytes) -> None:
 
 
 def test_small_arguments_need_no_weighing() -> None:
-    assert weigh_msgpack(b"\x81\x80" * (SMALL_BYTES // 2))[0] <= _process.UNCHECKED_BYTES
+    assert weigh_msgpack(b"\x81\x80" * (SMALL_BYTES // 2))[0] <= _process_usage.UNCHECKED_BYTES
 
 
 KEYS = [f"key {number}" for number in range(3000)]

@@ -20,7 +20,7 @@ from prometheus_client import CollectorRegistry
 import aioraft
 import aioraft.sync
 from aioraft import MemoryLimitError
-from aioraft._binding._memory import _budget, _system
+from aioraft._binding._memory import _budget, _system_limits
 from aioraft._cli._command import ExitStatus
 from aioraft._web._error_responses import refusal_for
 from aioraft._web._report import report
@@ -91,7 +91,7 @@ def quick_reports(monkeypatch: pytest.MonkeyPatch) -> None:
 @contextlib.asynccontextmanager
 async def alone_with(monkeypatch: pytest.MonkeyPatch, limit_mib: int) -> AsyncIterator[Cluster[Any]]:
     """Yield a cluster of one node, whose process pretends to use nothing of this limit."""
-    monkeypatch.setattr(_system, "limits", lambda: [_system.Limit(limit_mib * MIB, 0)])
+    monkeypatch.setattr(_system_limits, "limits", lambda: [_system_limits.Limit(limit_mib * MIB, 0)])
     async with Cluster(1, make) as cluster:
         await Counter.on(cluster.nodes[0], "hits").add()
         yield cluster
@@ -381,7 +381,7 @@ async def test_large_replacements_at_the_limit_are_sent_a_few_at_a_time(monkeypa
         node, value = cluster.nodes[0], "v" * (MIB // 2)
         keys = Dict[Any].on(node, "dict")
         await keys.put("key", value)
-        monkeypatch.setattr(_system, "limits", lambda: [_system.Limit(64 * MIB, 44 * MIB)])
+        monkeypatch.setattr(_system_limits, "limits", lambda: [_system_limits.Limit(64 * MIB, 44 * MIB)])
         with pytest.raises(MemoryLimitError):
             await keys.put("other", value)
         calls = asyncio.gather(*(keys.put("key", value) for _ in range(20)))
@@ -410,13 +410,13 @@ async def test_new_data_waits_for_the_memory_of_a_large_deletion(monkeypatch: py
         for number in range(8):
             await keys.put(str(number), value)
         # As while a snapshot holds the deleted rows, the process keeps its size.
-        monkeypatch.setattr(_system, "limits", lambda: [_system.Limit(128 * MIB, 120 * MIB)])
-        monkeypatch.setattr(_system, "free_heap_bytes", lambda _: 0)
+        monkeypatch.setattr(_system_limits, "limits", lambda: [_system_limits.Limit(128 * MIB, 120 * MIB)])
+        monkeypatch.setattr(_system_limits, "free_heap_bytes", lambda _: 0)
         await keys.clear()
         await until(lambda: (it := node.status().memory) is not None and it.state_bytes < MIB, "a report")
         put = asyncio.ensure_future(keys.put("new", value))
         assert not (await asyncio.wait([put], timeout=0.1))[0], "it was refused"
-        monkeypatch.setattr(_system, "limits", lambda: [_system.Limit(128 * MIB, 0)])
+        monkeypatch.setattr(_system_limits, "limits", lambda: [_system_limits.Limit(128 * MIB, 0)])
         await put
 
 

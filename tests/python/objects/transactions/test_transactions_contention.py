@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from aioraft.objects import Dict
-from aioraft.objects._log._wait_queues import WaitQueues
-from aioraft.objects._wire._ranges import Range
+from aioraft.objects._log._contention_queues import WaitQueues
+from aioraft.objects._wire._key_ranges import Range
 from aioraft.objects._wire._transactions import KEY, RANGE, Read
 from deployments import Deployment
 

@@ -10,7 +10,7 @@ import pytest
 
 import aioraft
 from aioraft import Transaction
-from aioraft.objects._tables import _history
+from aioraft.objects._tables import _key_change_history
 from aioraft.testing import Cluster
 from rooms import has_copy
 from shops import PLACES, Shop, make, shops
@@ -56,7 +56,7 @@ async def test_x2_a_restored_node_decides_as_the_others_do(is_tracked: bool, tmp
 
 @pytest.mark.slow
 async def test_x1_a_read_that_is_older_than_the_history_conflicts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_history, "_KEYS_MAX", 256)
+    monkeypatch.setattr(_key_change_history, "_KEYS_MAX", 256)
     async with shops() as it:
         shop, pause = it.own, asyncio.Barrier(2)
         await shop.calls.transact(copy, shop, "a", "b")

@@ -6,7 +6,7 @@ import contextvars
 import pytest
 
 import aioraft
-from aioraft.objects._replica import _journal
+from aioraft.objects._replica import _change_journal
 from aioraft.objects._replica._transactions._reader import Reader
 from aioraft.objects._tables import _scan
 from aioraft.objects._transactions import _contention
@@ -184,7 +184,7 @@ async def test_beyond_its_limits_a_state_is_dropped_and_the_reader_runs_again(mo
             assert it.own.stock._home._running.context.budget.undo_bytes <= 2000
         return first, await t.on(it.own.stock).get("1")
 
-    monkeypatch.setattr(_journal, limit, value)
+    monkeypatch.setattr(_change_journal, limit, value)
     async with shops() as it:
         other, runs = beside(), []
         assert (await it.own.calls.transact(report), runs) == ((1, 1), [None, 1])
@@ -196,7 +196,7 @@ async def test_a_scan_that_runs_again_still_reads_a_page_at_a_time(monkeypatch, 
             if item == ("d", 0):
                 await other(it.own.stock.update, dict.fromkeys("abcde", 1))
 
-    monkeypatch.setattr(_journal, "_BYTES_MAX", 0)
+    monkeypatch.setattr(_change_journal, "_BYTES_MAX", 0)
     monkeypatch.setattr(_scan, "PAGE_ROWS", 1)
     async with shops() as it:
         other = beside()
@@ -213,7 +213,7 @@ async def test_what_another_log_has_replaced_earlier_leaves_room_for_a_reader(mo
             await other(it.own.stock.put, "a", 1)
         return first, await t.on(it.own.stock).get("a")
 
-    monkeypatch.setattr(_journal, "_BYTES_MAX", 2000)
+    monkeypatch.setattr(_change_journal, "_BYTES_MAX", 2000)
     async with shops("group") as it:
         other, node = beside(), it.cluster.nodes[0]
         await node.objects["stock"].clear()

@@ -7,8 +7,8 @@ from unittest import mock
 
 import aioraft
 import bank_bugs
-from aioraft.objects._transactions._scopes import narrowed
-from aioraft.objects._wire._ranges import Range
+from aioraft.objects._transactions._read_scopes import narrowed
+from aioraft.objects._wire._key_ranges import Range
 from aioraft.testing import World
 from bank_callers import ACCOUNTS, Teller, make_bank
 from bank_notes import check_notes
@@ -50,11 +50,11 @@ BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items
         "phantom in its range",
     ),
     "direct-reads-forgotten": (
-        mock.patch("aioraft.objects._transactions._direct.DirectCalls._record_reads", lambda *_: None),
+        mock.patch("aioraft.objects._transactions._direct_calls.DirectCalls._record_reads", lambda *_: None),
         "is_serializable",
     ),
     "changes-not-undone": (
-        mock.patch("aioraft.objects._replica._journal.Journal._add", lambda *_: None),
+        mock.patch("aioraft.objects._replica._change_journal.Journal._add", lambda *_: None),
         "did not exist",
     ),
 }

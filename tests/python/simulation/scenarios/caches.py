@@ -22,7 +22,7 @@ BUGS = {
         "too many",
     ),
     "half-an-entry-shown": (
-        mock.patch("aioraft.objects._progress.Progress.wait_until_fully_applied", mock.AsyncMock()),
+        mock.patch("aioraft.objects._apply_progress.Progress.wait_until_fully_applied", mock.AsyncMock()),
         "a part",
     ),
 }

@@ -96,5 +96,5 @@ def run(seed):
             await change(victim, correction.format(**row), None)
 
     world = World(seed, main=main)
-    with mock.patch("aioraft._binding._replica._checks._pass_schedule.BUDGET_MAX_BYTES", 20_000):
+    with mock.patch("aioraft._binding._replica._checks._row_scan_schedule.BUDGET_MAX_BYTES", 20_000):
         return world.run(seconds=80, check=planted_rows_are_found)

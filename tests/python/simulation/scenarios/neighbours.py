@@ -14,7 +14,7 @@ from . import Outcomes, despite_faults
 
 BUGS = {
     "node-shares-a-loop": (
-        mock.patch("aioraft._binding._cluster._workers._declaration.Build.runs_own_code", True),
+        mock.patch("aioraft._binding._cluster._workers._declared_state.Build.runs_own_code", True),
         "has waited for a neighbour|has lost its lock",
     ),
 }

@@ -10,7 +10,7 @@
 | `_remote_group` | uses a group through a session on a node that has a replica |
 | `_handle` | keeps a node's `Group` usable while its replica moves here or away |
 | `_arrival` | makes a node's readiness wait for its group replicas |
-| `_ready_builds` | keeps a node from being ready while a group rejects its new build |
+| `_build_readiness` | keeps a node from being ready while a group rejects its new build |
 """
 
 from ._group import Group

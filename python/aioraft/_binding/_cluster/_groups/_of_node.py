@@ -24,16 +24,16 @@ from ..._replica._checks._replay_check import ReplayCheck
 from ..._replica._replica import GroupPlacement, Replica
 from ..._replica._upgrades import upgrade_digest
 from ..._runtime._failure_backoff import methods_with_failure_backoff
-from ..._runtime._job_queue import JobQueue
+from ..._runtime._time_sliced_jobs import JobQueue
 from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_driver
 from .._calls import Calls
 from ._arrival import ReplicaArrival
+from ._build_readiness import BuildOfKind, ReadyBuilds
 from ._group import Group, display_name
 from ._group_table import check_group_id, outcome_timeout, remove_group
 from ._handle import Handle
-from ._ready_builds import BuildOfKind, ReadyBuilds
 from ._remote_group import GroupConnections, RemoteGroup, close_all
 from ._state_factory import StateFactory, machine_of
 

@@ -10,7 +10,7 @@ socket (`Session.log_here`).
 | `_worker` | defines `Worker`, the public class |
 | `_environment` | reads the settings from environment variables |
 | `_socket` | names the socket through which the workers reach the node |
-| `_declaration` | collects the objects, state machine and groups of all `from_env` calls in a process |
+| `_declared_state` | collects the objects, state machine and groups of all `from_env` calls in a process |
 | `_data_directory` | creates the data directory, and checks that this process may write to it |
 | `_lock_file` | provides files whose lock shows that their process is alive |
 | `_host_eligibility` | keeps a process that lacks the directory's state machine from running the node |
@@ -20,14 +20,14 @@ socket (`Session.log_here`).
 | `_node_supervisor` | starts the node when this process is selected, and retries after failures |
 | `_hosting` | runs the node once, from its start to its close |
 | `_startup_errors` | tells temporary startup errors from permanent ones |
-| `_shared_lifetime` | stores what must survive a takeover: a drain, and whether the member has just joined |
+| `_takeover_markers` | stores what must survive a takeover: a drain, and whether the member has just joined |
 | `_roaming` | lists the members to which a worker may fail over while its node is unavailable |
 | `_admission_record` | records that the cluster has admitted this node, which failover requires |
 | `_forwarded_calls` | forwards a worker's calls of methods that only a `Node` has |
 | `_orphaned_sessions` | frees the locks of killed workers |
 """
 
-from ._declaration import Declaration
+from ._declared_state import Declaration
 from ._environment import Defaults
 from ._worker import Worker
 

@@ -23,12 +23,12 @@ from ..._wire._members import MemberInfo, members_from_status
 from ..._wire._queries import HasCode, Operate
 from .._endpoint_file import EndpointFile
 from ._admission_record import AdmissionRecord
-from ._declaration import Build
+from ._declared_state import Build
 from ._environment import member_of
 from ._forwarded_calls import ForwardedCalls
 from ._host_lock import HostLock
 from ._orphaned_sessions import end_sessions_of_killed
-from ._shared_lifetime import SharedLifetime
+from ._takeover_markers import SharedLifetime
 
 _POLL_S: Final = 0.2
 

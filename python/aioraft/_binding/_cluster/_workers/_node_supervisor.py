@@ -28,15 +28,15 @@ from .._failure_log import log_stops_once
 from .._node import Node
 from .._voter_policy import MembershipIntent
 from ._data_directory import is_log_locked, prepare_directory
-from ._declaration import Build
+from ._declared_state import Build
 from ._environment import Environment
 from ._host_eligibility import Eligibility, WaitForHost, eligibility_of
 from ._host_lock import HostLock
 from ._host_selection import MACHINE_KEY, WorkerProfile, select_hosts
 from ._hosting import HostedNode
-from ._shared_lifetime import SharedLifetime
 from ._socket import prepare_socket
 from ._startup_errors import StartupErrors
+from ._takeover_markers import SharedLifetime
 from ._takeover_signal import TakeoverSignal
 
 _POLL_S: Final = 0.05

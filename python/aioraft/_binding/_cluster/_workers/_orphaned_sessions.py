@@ -13,7 +13,7 @@ import re
 from typing import Any, Final
 
 from .... import _core
-from ..._background._loops import LockClaims
+from ..._background._handler_loops import LockClaims
 from ..._errors import RaftError
 from .._endpoint_file import EndpointFile
 from .._node import Node

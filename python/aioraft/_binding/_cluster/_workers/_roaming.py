@@ -21,7 +21,7 @@ from ..._session._session import Session
 from ..._wire._queries import HasCode, encode_query
 from .._endpoint_file import EndpointFile
 from ._admission_record import AdmissionRecord
-from ._declaration import Build
+from ._declared_state import Build
 
 _REFRESH_S: Final = 1.0
 _POLL_S: Final = 0.05

@@ -30,7 +30,7 @@ from .._groups import ClientGroups
 from .._groups._arrival import host_has_replicas, wait_for_replicas
 from .._node import Node
 from ._data_directory import why_must_not_host
-from ._declaration import Build, Declaration
+from ._declared_state import Build, Declaration
 from ._environment import member_of
 from ._forwarded_calls import operate
 from ._node_supervisor import NodeSupervisor

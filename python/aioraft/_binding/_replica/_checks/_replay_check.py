@@ -26,7 +26,7 @@ from ...._core import DriverHandle
 from ..._compat.checks import parts_for_check, parts_in_check
 from ..._errors import WrongLoopError
 from ..._runtime import runtime
-from ..._runtime._job_queue import JobQueue
+from ..._runtime._time_sliced_jobs import JobQueue
 from ..._wire._entries import UNREACHABLE_INDEX
 from ._digests import Digests
 from ._snapshot_check import SnapshotCheck

@@ -20,7 +20,7 @@ from typing import Final
 
 from ...._core import DriverHandle
 from ..._codec._type_hints import msgspec
-from ..._database import Position, RangeDigests, RowScanner
+from ..._embedded_database import Position, RangeDigests, RowScanner
 from ..._errors import WrongLoopError
 from ..._runtime import runtime
 from ..._runtime._futures import has_succeeded
@@ -28,8 +28,8 @@ from ..._runtime._timeouts import call_later_weakly
 from ..._wire._entries import plain_index
 from ..._wire._row_checks import REPORT_PART, REQUEST_PART, RangeReport, RangeRequest
 from ._apply_failures import ApplyFailures, History
-from ._paced_scan import BUDGET_MIN_BYTES, PacedScan
-from ._pass_schedule import RANGE_INTERVAL_S, PassSchedule
+from ._paced_row_scan import BUDGET_MIN_BYTES, PacedScan
+from ._row_scan_schedule import RANGE_INTERVAL_S, PassSchedule
 from ._state_comparison import StateComparison
 from ._table_differences import ScannedRange, TableDifferences
 

@@ -34,7 +34,7 @@ from ..._wire._entries import NOTE, plain_index
 from ..._wire._status import describe_missing_report, is_only_missing_report
 from ._apply_failures import ApplyFailures, History
 from ._digests import DIFFERING_PART, RAISED_PART, Digests, differs, has_equal_digest, history_in
-from ._idle_check import IdleCheck
+from ._idle_comparison_timer import IdleCheck
 from ._post_migration_check import PostMigrationCheck
 
 FindKey: TypeAlias = Callable[[str, int], "str | int | None"]

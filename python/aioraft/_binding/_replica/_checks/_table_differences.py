@@ -10,7 +10,7 @@ import json
 from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
-from ..._database import START, UNREADABLE, Position, RangeDigests
+from ..._embedded_database import START, UNREADABLE, Position, RangeDigests
 from ._apply_failures import History
 
 _NAMED_TABLES_MAX: Final = 5

@@ -18,9 +18,9 @@ from ...._binding._codec._lowering import as_key
 from ...._binding._codec._schemas import TAG, UNSET_KEY, FieldHistory, Schema
 from ...._binding._codec._values import builtin, encoder
 from .._describe._field_identity import is_removed, matching_keys, matching_records
-from .._describe._pairing import counterpart
+from .._describe._schema_pairing import counterpart
 from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation
-from ._values import fields_in, is_map, member_of, record_of
+from ._value_traversal import fields_in, is_map, member_of, record_of
 
 FieldSet: TypeAlias = Set[tuple[Schema, str]]
 """Fields, each as its record and its key."""

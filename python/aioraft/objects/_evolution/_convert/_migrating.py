@@ -17,12 +17,12 @@ from .._describe._encoding import schema_digest
 from .._describe._error_hints import Place, change_message, missing_migration_message, remedy_for
 from .._describe._field_identity import matching_keys, previous_names
 from .._describe._migrations import TypeChanged, base_with_migration, retired
-from .._describe._pairing import counterpart, moved_members, paired_parts, present_form
+from .._describe._schema_pairing import counterpart, moved_members, paired_parts, present_form
 from ._migration_call import MigrationCall
 from ._migration_runner import MigrationRunner
 from ._removed_fields import unlist_old_fields, with_fields_of_subclass, with_old_fields, with_present_keys
 from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation, values_of
-from ._values import Converter, fields_in, is_map, over_records, without
+from ._value_traversal import Converter, fields_in, is_map, over_records, without
 
 
 class Migrating(Translation):

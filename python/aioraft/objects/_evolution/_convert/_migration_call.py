@@ -19,7 +19,7 @@ from ...._binding._codec._values import builtin
 from .._describe._migrations import TypeChanged
 from ._removed_fields import deep_copy, old_fields_of, successors_of, with_old_fields
 from ._translation import KEPT_SUFFIX
-from ._values import is_map, over_records
+from ._value_traversal import is_map, over_records
 
 _UNKNOWN: Final = Schema("Any")
 

@@ -20,7 +20,7 @@ from .._describe._error_hints import missing_migration_message
 from .._describe._migrations import TypeChanged
 from ._migration_call import MigrationCall
 from ._removed_field_errors import error_location, merely_rejects_fields
-from ._values import is_map
+from ._value_traversal import is_map
 
 _PACKAGE_FOLDER: Final = Path(__file__).parents[3]
 

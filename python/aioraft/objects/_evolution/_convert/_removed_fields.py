@@ -11,7 +11,7 @@ from typing import Any
 
 from ...._binding._codec._schemas import TAG, Schema
 from .._describe._field_identity import previous_names
-from ._values import is_map, without
+from ._value_traversal import is_map, without
 
 
 class _RecordWithFormerFields(dict[Any, Any]):

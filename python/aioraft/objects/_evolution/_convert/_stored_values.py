@@ -12,7 +12,7 @@ from typing import Any, Final
 from ...._binding._codec._values import builtin, decoder, encoder, raw, trusting_writer
 from ...._binding._errors import UnknownFieldError, UnreadableValueError, safe_repr
 from ...._binding._wire._outcomes import digest_of
-from ._history import SchemaHistory
+from ._schema_history import SchemaHistory
 from ._schema_prefix import NIL, has_prefix, prefix_of, split_prefix
 from ._translation import Misfit, NeedsReadersCode
 

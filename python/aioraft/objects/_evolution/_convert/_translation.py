@@ -29,8 +29,8 @@ from .._describe._error_hints import (
 )
 from .._describe._field_identity import is_removed, matching_keys, unmatched_keys
 from .._describe._losses import SCALARS, losses
-from .._describe._pairing import counterpart, may_fit, moved_members, paired_parts
-from ._values import Converter, by_member, fields_in, over_parts, record_of, without
+from .._describe._schema_pairing import counterpart, may_fit, moved_members, paired_parts
+from ._value_traversal import Converter, by_member, fields_in, over_parts, record_of, without
 
 DistinctNames: TypeAlias = Set[tuple[str, str]]
 """Pairs of names of which one must not be taken for a new name of the other: two classes that some union has had

@@ -17,10 +17,10 @@ from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import encoder
 from ...._core import Rows
 from .._describe._encoding import describe, describe_loaded, parse_description, schema_digest, with_gate
-from ._history import Revision, history_of
+from ._schema_history import Revision, history_of
 from ._schema_prefix import prefix_of, split_prefix
 from ._translation import Misfit
-from ._values import is_map
+from ._value_traversal import is_map
 
 
 @functools.lru_cache(1024)

@@ -7,7 +7,7 @@ from typing import Any
 
 from ...._binding._codec._values import builtin
 from ...._binding._errors import name_nodes
-from ..._classes._methods import Method
+from ..._classes._bound_command import Method
 from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, split_version
 from .._describe._losses import Loss, losses
 from ._build_reader import reader_for

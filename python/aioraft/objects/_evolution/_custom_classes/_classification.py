@@ -9,7 +9,7 @@ from typing import Any
 from ...._binding._codec._schemas import schema_of
 from ..._classes._replicated import ClassSchema, Replicated, class_schema_of, members_of
 from ..._ready_made_bases import key_hint, ready_made_base
-from .._describe._keys import has_members, needs_no_code
+from .._describe._key_types import has_members, needs_no_code
 from ._types import local_types_of
 
 

@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin
 from ...._binding._errors import name_nodes
-from ..._classes._methods import Method
+from ..._classes._bound_command import Method
 from ..._classes._replicated import Replicated
 from ..._wire._type_ids import NO_MIGRATIONS
 from .._describe._migrations import TypeChanged

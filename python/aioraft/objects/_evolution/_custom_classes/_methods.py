@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ..._classes._methods import Method
+from ..._classes._bound_command import Method
 from ..._classes._replicated import Replicated
 from ..._wire._announcements import Versions
 from ..._wire._type_ids import ByMigrations

@@ -17,7 +17,7 @@ from ..._wire._type_ids import ByMigrations
 from .._convert._conversion import Conversion
 from .._describe._encoding import dump, load
 from .._describe._migrations import migrations_of
-from .._describe._traits import add_traits, reused_keys, traits_in
+from .._describe._type_traits import add_traits, reused_keys, traits_in
 
 EncodedTypes: TypeAlias = bytes | None
 """`LocalTypes.encoded` of some build. It also serves to identify that build. None if its release stores no types."""

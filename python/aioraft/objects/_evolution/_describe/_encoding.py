@@ -15,7 +15,7 @@ from typing import Any, Final
 from ...._binding._codec._schemas import FieldHistory, Origin, Schema, schema_of
 from ...._binding._codec._values import builtin, encoder
 from ._migrations import removals_of
-from ._traits import add_traits, traits_in
+from ._type_traits import add_traits, traits_in
 
 _GATE_POSITION: Final = -1
 """A description has the traits of each part by the part's position. No part has this one, so earlier releases ignore

@@ -11,7 +11,7 @@ import functools
 from collections.abc import Iterator
 
 from ...._binding._codec._schemas import FieldHistory, Schema
-from ._pairing import counterpart, paired_parts
+from ._schema_pairing import counterpart, paired_parts
 
 # A new schema and its parent
 

@@ -5,13 +5,13 @@ them depends on the log alone, and builds with different types can run side by s
 
 | module | job |
 |---|---|
-| `_states` | defines the states of an object, and the transitions between them |
+| `_object_states` | defines the states of an object, and the transitions between them |
 | `_registry` | holds the replicated state of the registry, and applies its entries |
 | `_registered_object` | holds one object, with its schema history |
 | `_declarations` | derives what this build declares about a ready-made object |
-| `_ancestry` | finds the schemas from which a new one descends |
+| `_schema_ancestry` | finds the schemas from which a new one descends |
 | `_lookup` | finds the method that an entry or a call names, for the caller's types |
-| `_adapters` | runs a method for the callers with one schema |
+| `_schema_adapters` | runs a method for the callers with one schema |
 | `_legacy_clients` | runs a method for the clients that name no schema |
 | `_subclass_queries` | runs the queries that a subclass adds, on decoded values |
 | `_accepted_defaults` | records the defaults with which each schema has run |

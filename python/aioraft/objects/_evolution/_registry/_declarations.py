@@ -15,7 +15,7 @@ from ..._wire._type_ids import fingerprint_from
 from .._custom_classes._classification import is_registrable, subclass_queries
 from .._custom_classes._types import local_types_of
 from .._describe._encoding import describe, dump, load, parse_description, schema_digest
-from .._describe._keys import builtin_hint
+from .._describe._key_types import builtin_hint
 
 
 @functools.cache

@@ -15,12 +15,12 @@ from ...._binding._codec._utc_offsets import ZONED, encode_in_utc
 from ...._binding._codec._values import builtin, checked_decoder, encoder, writer
 from ..._ready_made_bases import key_hint, value_hint
 from ..._wire._queries import Converted, Exported
-from .._convert._history import Revision, SchemaHistory, history_of, unpack_history
+from .._convert._schema_history import Revision, SchemaHistory, history_of, unpack_history
 from .._convert._schema_prefix import Writers
 from .._convert._translation import LosesField, Mode
 from .._describe._encoding import describe, describe_loaded, dump, first_version_of, load, parse_description, with_gate
 from .._describe._losses import losses
-from .._describe._traits import reused_keys
+from .._describe._type_traits import reused_keys
 from ._declarations import declaration_of
 from ._lookup import Lookup
 from ._registered_object import revision_of

@@ -12,8 +12,8 @@ from ...._binding._codec._schemas import TAG, UNSET_KEY, Schema
 from ...._binding._codec._values import builtin, encoder
 from .._convert._schema_prefix import prefix_of, split_prefix, with_prefix
 from .._convert._translation import Mode
-from .._convert._values import is_map, member_of, over_parts
-from ._adapters import UntypedAdapter
+from .._convert._value_traversal import is_map, member_of, over_parts
+from ._schema_adapters import UntypedAdapter
 
 
 class LegacyClientAdapter(UntypedAdapter):

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 from ...._binding._codec._values import builtin
 from ...._binding._errors import ConfigError
-from ..._classes._methods import Method
+from ..._classes._bound_command import Method
 from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
 from ..._ready_made_bases import ready_made_methods
@@ -19,17 +19,17 @@ from ..._wire._headers import command_header
 from ..._wire._queries import OTHER_TYPES, Introduce
 from ..._wire._registry import NEEDS_REGISTRY, Declaration
 from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, ByMigrations, TypeId, split_version, version_on_wire
-from .._convert._history import SchemaHistory
-from .._convert._unmigrated import unmigrated_fields
+from .._convert._schema_history import SchemaHistory
+from .._convert._unmigrated_fields import unmigrated_fields
 from .._custom_classes._methods import Methods
 from .._custom_classes._types import local_types_of
 from .._describe._encoding import load
-from .._describe._keys import why_keys_misread
-from ._adapters import AdaptedSignature, SchemaAdapter
-from ._ancestry import path_to
+from .._describe._key_types import why_keys_misread
+from ._object_states import ObjectState
 from ._registered_object import RegisteredObject
 from ._registry import Registry
-from ._states import ObjectState
+from ._schema_adapters import AdaptedSignature, SchemaAdapter
+from ._schema_ancestry import path_to
 from ._subclass_queries import check_caller, on_decoded_values
 
 _CLIENT_SCHEMAS_MAX: Final = 256

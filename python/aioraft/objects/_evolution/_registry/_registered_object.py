@@ -16,13 +16,13 @@ from ..._tables._table import Table
 from ..._topics._topic import Topic
 from ..._wire._registry import NO_LIMITS, Declaration, Limits
 from ..._wire._type_ids import ByFingerprint, TypeId
-from .._convert._history import REVISIONS_MAX, Revision, SchemaHistory, history_of
+from .._convert._schema_history import REVISIONS_MAX, Revision, SchemaHistory, history_of
 from .._convert._stored_values import StoredValues
 from .._describe._encoding import describe, parse_description, with_gate
-from .._describe._keys import key_form, key_problems
-from ._adapters import SchemaAdapter, UntypedAdapter
+from .._describe._key_types import key_form, key_problems
 from ._declarations import declaration_of, replica_class
 from ._legacy_clients import LegacyClientAdapter
+from ._schema_adapters import SchemaAdapter, UntypedAdapter
 
 
 def revision_of(declaration: Declaration, parent: int, *, is_gate_open: bool = True) -> Revision:

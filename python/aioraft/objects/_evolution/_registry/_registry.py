@@ -1,6 +1,7 @@
 """`Registry`: the ready-made objects that each replica holds, whether its build declares them or not (rule E6).
 
-It is replicated state: only entries and snapshots change it. `_states` says which states an object passes through.
+It is replicated state: only entries and snapshots change it. `_object_states` says which states an object passes
+through.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from .._custom_classes._initial_fields import InitialFields, read_fields
 from .._describe._migrations import TypeChanged
 from ._accepted_defaults import AcceptedDefaults
 from ._declarations import declaration_of, replica_class
+from ._object_states import ObjectStates, has_rows
 from ._registered_object import RegisteredObject, revision_of
 from ._skipped_migrations import SkippedMigrations
-from ._states import ObjectStates, has_rows
 from ._used_features import UsedFeatures
 
 

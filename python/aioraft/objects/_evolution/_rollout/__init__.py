@@ -6,10 +6,10 @@ Nothing here is replicated, and no entry's effect depends on it. It decides only
 |---|---|
 | `_rollout` | creates the other components for one log, and passes them its events |
 | `_announcer` | proposes this node's announcement |
-| `_members` | finds the members that a command waits for, and what they have announced |
+| `_member_builds` | finds the members that a command waits for, and what they have announced |
 | `_compatibility` | accepts or refuses this build |
 | `_dry_run` | reads the stored values with a new schema, before that enters the log |
-| `_defaults` | finds the fields whose default for older values is unclear |
+| `_ambiguous_defaults` | finds the fields whose default for older values is unclear |
 | `_startup_warnings` | logs likely mistakes in an accepted build |
 | `_planner` | decides what to propose next, as a pure function |
 | `_registrar` | proposes what the planner has decided, and holds commands back until it is applied |

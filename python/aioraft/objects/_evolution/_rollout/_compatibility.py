@@ -16,14 +16,14 @@ from typing import Final
 from ..._replica_context import ObjectContext
 from ..._wire._registry import Declaration
 from ..._wire._type_ids import ByFingerprint, TypeId
-from .._convert._history import REVISIONS_MAX, SchemaHistory
+from .._convert._schema_history import REVISIONS_MAX, SchemaHistory
 from .._handover._to_custom_class import why_no_successor
 from .._registry._lookup import Lookup
 from .._registry._registered_object import RegisteredObject
 from .._registry._registry import Registry
-from ._defaults import added_with_other_defaults, lost_declarations
+from ._ambiguous_defaults import added_with_other_defaults, lost_declarations
 from ._dry_run import DryRun
-from ._members import Members
+from ._member_builds import Members
 from ._node_registries import NodeRegistries
 
 _log: Final = logging.getLogger("aioraft.objects")

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from ...._binding._log._route import before_sending
 from ...._binding._runtime import runtime
 from ...._binding._wire._status import Status, why_no_leader
-from ..._classes._methods import Method
+from ..._classes._bound_command import Method
 from ..._classes._replicated import Replicated
 from ..._log._backend import CHECK_AGAIN_S
 from ..._log._shared_polling import SharedPolling, Turn
@@ -24,10 +24,10 @@ from .._announcements import Announcements
 from .._custom_classes._argument_losses import describe_unknown_version
 from .._custom_classes._member_types import Builds
 from .._registry._lookup import Lookup
-from .._registry._states import ObjectState
+from .._registry._object_states import ObjectState
 from ._announcer import Announcer
 from ._compatibility import CompatibilityCheck
-from ._members import Members
+from ._member_builds import Members
 from ._registrar import Registrar
 
 _SILENCE_S: Final = 4 * CHECK_AGAIN_S

@@ -9,7 +9,7 @@ from typing import Final
 
 from ...._core import DriverHandle
 from ..._replica_context import ObjectContext
-from .._convert._history import SchemaHistory
+from .._convert._schema_history import SchemaHistory
 from .._describe._migrations import SkippedMigration
 from ._dry_run import DryRuns
 

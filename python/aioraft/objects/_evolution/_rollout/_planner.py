@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
 from ..._wire._registry import NO_LIMITS, Declaration, Limits, Registration, TypeGate
+from .._registry._object_states import ObjectState
 from .._registry._registered_object import RegisteredObject
-from .._registry._states import ObjectState
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

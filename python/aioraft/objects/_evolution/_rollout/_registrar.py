@@ -14,7 +14,7 @@ from ...._binding._errors import FatalError, NodeClosedError, ProposalTooLargeEr
 from ...._binding._runtime import runtime
 from ...._binding._runtime._futures import failure_of
 from ...._binding._wire._entries import OBJECT
-from ..._classes._methods import Method
+from ..._classes._bound_command import Method
 from ..._classes._replicated import Replicated
 from ..._replica_context import ObjectContext
 from ..._wire._feature_levels import OPEN_COMMAND_GATE
@@ -23,12 +23,12 @@ from ..._wire._type_ids import ByFingerprint
 from .._announcements import Announcements
 from .._command_gate import CommandGate
 from .._handover._to_custom_class import why_unreadable
-from .._registry._adapters import AdaptedSignature
 from .._registry._lookup import Lookup
+from .._registry._object_states import ObjectState
 from .._registry._registered_object import RegisteredObject
-from .._registry._states import ObjectState
+from .._registry._schema_adapters import AdaptedSignature
 from ._compatibility import CompatibilityCheck
-from ._members import Members
+from ._member_builds import Members
 from ._node_registries import NodeRegistries, Permission
 from ._planner import (
     GetMembers,

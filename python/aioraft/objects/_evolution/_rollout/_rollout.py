@@ -16,10 +16,10 @@ from .._command_gate import CommandGate
 from .._describe._migrations import TypeChanged
 from .._handover._switch import OperatorChanges
 from .._registry._lookup import Lookup
-from .._registry._states import ObjectState, has_rows
+from .._registry._object_states import ObjectState, has_rows
 from ._announcer import Announcer
 from ._compatibility import CompatibilityCheck
-from ._members import Members
+from ._member_builds import Members
 from ._negotiator import Negotiator
 from ._node_registries import NodeRegistries, Permission
 from ._registrar import Registrar

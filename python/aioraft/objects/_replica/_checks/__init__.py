@@ -3,5 +3,5 @@
 | module | job |
 |---|---|
 | `_digests` | computes the digests of the objects' state |
-| `_defects` | logs the exceptions that no ready-made command should raise |
+| `_unexpected_errors` | logs the exceptions that no ready-made command should raise |
 """

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 
 from ...._core import Rows
-from ..._tables._listing import in_parts
+from ..._tables._large_results import in_parts
 
 Row: TypeAlias = tuple[int, bytes]
 """A row's place in the table's order, and its value."""

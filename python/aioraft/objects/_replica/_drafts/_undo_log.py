@@ -12,7 +12,7 @@ from typing import Any, Final
 from ...._binding._memory import Budget
 from ...._core import Rows
 from ..._classes._replicated import Replicated
-from .._journal import Change, Journal, recorded_attributes
+from .._change_journal import Change, Journal, recorded_attributes
 from ._overlay import Overlay
 
 _PAST_STATES_MAX: Final = 32

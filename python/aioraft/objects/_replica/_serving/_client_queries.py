@@ -13,7 +13,7 @@ from ..._classes._signature import Signature
 from ..._evolution._registry._import_conversion import convert_exported
 from ..._evolution._registry._lookup import Lookup
 from ..._evolution._rollout._negotiator import Negotiator
-from ..._tables._listing import Listing
+from ..._tables._large_results import Listing
 from ..._wire._queries import (
     AdmitCall,
     AdmitEntries,
@@ -37,8 +37,8 @@ from .._eviction import Eviction
 from .._running_replica import RunningReplica
 from .._transactions._ledger import Ledger
 from .._transactions._reader import Reader
-from ._admission import Admission, known_versions
-from ._browsing import browse
+from ._entry_validation import Admission, known_versions
+from ._row_browsing import browse
 
 _REASON_CHARS_MAX: Final = 1000
 

@@ -8,18 +8,18 @@ from typing import Any, Final, TypeAlias
 from ...._binding._replica._watch_refresh import RefreshRounds
 from ...._binding._replica._watch_result_cache import AnswerCache
 from ...._binding._wire._outcomes import digest_of
+from ..._apply_progress import Progress
 from ..._classes._replicated import Replicated
 from ..._collections._ready_made import Map
 from ..._evolution._registry._lookup import Lookup
-from ..._progress import Progress
 from ..._ready_made_bases import ready_made_base, ready_made_methods
-from ..._tables._listing import Listing
-from ..._transactions._scopes import scope_of
+from ..._tables._large_results import Listing
+from ..._transactions._read_scopes import scope_of
 from ..._watching._waiting import Waiters
 from ..._wire._queries import RunQuery
 from ..._wire._transactions import KEY
 from ..._wire._type_ids import parse_type_number
-from .._journal import Journal
+from .._change_journal import Journal
 
 LOCAL_TYPES: Final = -1
 """Stands for the type number of this build, which changes when an object enters the registry."""

@@ -20,7 +20,7 @@ from ...._binding._codec._values import decoder_of, encoder
 from ...._binding._errors import NotCommittedError
 from ...._binding._memory import Size
 from ...._core import Rows
-from ..._evolution._convert._results import SCHEMA_ID_BYTES, PackedSchema, parcel_of_declared
+from ..._evolution._convert._stored_results import SCHEMA_ID_BYTES, PackedSchema, parcel_of_declared
 from ..._transactions._fingerprints import ANY_CALL, reused_key_receipt
 from ..._wire._transactions import RECEIPTS, Receipt, RequestKey
 

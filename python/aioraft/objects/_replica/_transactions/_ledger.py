@@ -17,17 +17,17 @@ from ...._binding._state_machine import LOCAL_ERRORS
 from ...._binding._wire._entries import epoch_of
 from ...._binding._wire._outcomes import of_error
 from ...._core import Entry
-from ..._classes._methods import Method
+from ..._apply_progress import Progress
+from ..._classes._bound_command import Method
 from ..._classes._replicated import Replicated
 from ..._collections._dict import Dict
 from ..._evolution._registry._registry import Registry
-from ..._progress import Progress
 from ..._queues._queue import Queue
 from ..._ready_made_bases import ready_made_base, ready_made_methods
-from ..._tables._history import Recent, shortened
+from ..._tables._key_change_history import Recent, shortened
 from ..._transactions._fingerprints import ANY_CALL, call_digest_in, digest_of_command, result_schema_in
-from ..._transactions._scopes import is_about_one_job, keyed_table
-from ..._wire._ranges import Ranges
+from ..._transactions._read_scopes import is_about_one_job, keyed_table
+from ..._wire._key_ranges import Ranges
 from ..._wire._transactions import (
     KEY,
     KEYS,
@@ -44,10 +44,10 @@ from ..._wire._transactions import (
     RequestKey,
     Verdict,
 )
-from .._checks._defects import log_if_defect
+from .._change_journal import Journal
+from .._checks._unexpected_errors import log_if_defect
 from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
-from .._journal import Journal
 from ._idempotency_records import RESULT_SCHEMAS, IdempotencyRecords
 from ._priorities import Priorities, Priority, WrittenKeys
 

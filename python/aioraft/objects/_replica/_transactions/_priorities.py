@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ..._wire._ranges import Ranges
+from ..._wire._key_ranges import Ranges
 from ..._wire._transactions import KEY, KEYS, PREFIX, RANGE, SIZE, WHOLE, Age, Commit, Read
 
 _PRIORITIES_MAX: Final = 16

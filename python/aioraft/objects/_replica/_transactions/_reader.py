@@ -18,8 +18,8 @@ from ..._classes._signature import Signature
 from ..._collections._dict import Dict
 from ..._evolution._registry._lookup import Lookup
 from ..._ready_made_bases import ready_made_base, ready_made_methods
-from ..._tables._listing import Listing
-from ..._transactions._scopes import Earlier, narrowed, read_of
+from ..._tables._large_results import Listing
+from ..._transactions._read_scopes import Earlier, narrowed, read_of
 from ..._wire._transactions import (
     AS_PARCEL,
     KEY,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final, Protocol
 from weakref import WeakKeyDictionary
 
-from ._loops import Loops
+from ._handler_loops import Loops
 
 
 class Calendar(Protocol):

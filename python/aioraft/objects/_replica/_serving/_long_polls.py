@@ -12,9 +12,9 @@ from ...._binding._config import check_timeout
 from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._memory import check_read
 from ...._binding._wire._outcomes import SHORT_ANSWER_BYTES
+from ..._apply_progress import Progress
 from ..._collections._dict import Dict
 from ..._evolution._handover._switch import OperatorChanges
-from ..._progress import Progress
 from ..._queues._queue import Queue
 from ..._topics._subscribers import Listening
 from ..._topics._topic import Topic

@@ -8,7 +8,7 @@ from ...._binding._replica._missing_machine_guard import MissingMachineGuard
 from ..._replica_context import ObjectContext
 from ..._wire._registry import NO_LIMITS, Limits
 from .._announcements import Announcements
-from .._registry._states import has_data
+from .._registry._object_states import has_data
 from ._planner import Member
 
 

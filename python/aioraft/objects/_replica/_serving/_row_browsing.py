@@ -21,8 +21,8 @@ from ..._queues._queue import Queue
 from ..._ready_made_bases import key_hint, ready_made_base, value_hint
 from ..._tables._table import Table
 from ..._topics._topic import Topic
-from ..._wire._pages import Page, Row
 from ..._wire._queries import Browse
+from ..._wire._row_pages import Page, Row
 
 _ROWS_MAX: Final = 100
 _PAGE_BYTES: Final = 128 * 1024

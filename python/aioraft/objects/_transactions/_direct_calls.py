@@ -20,8 +20,8 @@ from .._wire._transactions import READS_MAX, WHOLE, Read
 from ._attempt import Attempt
 from ._errors import TransactionErrors
 from ._prefetch import subject_of
+from ._read_scopes import may_change
 from ._reads import Conflict, OutsideRead
-from ._scopes import may_change
 
 _PAIRS_MAX: Final = 20_000
 """With more pairs of a read and a written key, all reads of a written object count: comparing would block the loop."""

@@ -14,7 +14,7 @@ from .._config import DEFAULT_SNAPSHOT_TRAIL, Config
 from .._errors import MemoryLimitError, format_bytes
 from .._runtime import runtime
 from .._wire._status import reserve_bytes
-from . import _system
+from . import _system_limits
 
 UNCHECKED_BYTES: Final = 1 << 20
 """A call that does not grow the state may always take this much memory for a moment. So deletions go on."""
@@ -89,7 +89,7 @@ class Gauge:
         spare_bytes = left_bytes - reserve // 2 + min(reusable_bytes, reserve // 4)
         return Usage(limit_bytes, used_bytes, room_bytes, max(0, spare_bytes))
 
-    def _limit(self, state_bytes: int) -> _system.Limit:
+    def _limit(self, state_bytes: int) -> _system_limits.Limit:
         """Return the tightest limit with its current usage. Near that limit, first update how much of the heap is free.
 
         That check is slow, so it runs only periodically, or after the state has shrunk.
@@ -102,21 +102,22 @@ class Gauge:
         elif has_shrunk or runtime.monotonic() >= self._heap_due:
             began = runtime.monotonic()
             self._state_max_bytes = state_bytes
-            self._free_heap_bytes = _system.free_heap_bytes(limit)
+            self._free_heap_bytes = _system_limits.free_heap_bytes(limit)
             self._heap_due = began + max(_HEAP_INTERVAL_S, 200 * (runtime.monotonic() - began))  # 0.5 % of the time
             limit = _tightest_limit()
             self._used_at_heap_check_bytes = limit.used_bytes
         return limit
 
 
-def _tightest_limit() -> _system.Limit:
+def _tightest_limit() -> _system_limits.Limit:
     """Return the memory limit that leaves the least room, with its usage; in a simulation, the one that the test has
     set.
     """
     if (given := runtime.given_memory()) is not None:
-        return _system.Limit(*given)
+        return _system_limits.Limit(*given)
     return min(
-        _system.limits(), key=lambda limit: limit.limit_bytes - reserve_bytes(limit.limit_bytes) - limit.used_bytes
+        _system_limits.limits(),
+        key=lambda limit: limit.limit_bytes - reserve_bytes(limit.limit_bytes) - limit.used_bytes,
     )
 
 
@@ -156,7 +157,7 @@ def check_read(needed_bytes: int, *, is_long: bool = False) -> None:
     limit = _tightest_limit()
     kept_bytes = min(reserve_bytes(limit.limit_bytes), _READ_RESERVE_BYTES_MAX) // (2 if is_long else 4)
     if needed_bytes > limit.limit_bytes - limit.used_bytes - kept_bytes:
-        heap_bytes = _system.free_heap_bytes(limit)
+        heap_bytes = _system_limits.free_heap_bytes(limit)
         limit = _tightest_limit()
         left_bytes = limit.limit_bytes - limit.used_bytes
         if needed_bytes > (spare_bytes := max(0, left_bytes + min(heap_bytes // 2, left_bytes) - kept_bytes)):

@@ -19,11 +19,11 @@ from ...._binding._errors import ConfigError, ProposalTooLargeError, RaftError, 
 from ...._binding._memory import ROW_BYTES
 from ...._binding._runtime._tasks import start_task
 from ...._binding._wire._entries import OBJECT
+from ..._classes._bound_command import Method
 from ..._classes._memory_estimate import check_decodable
-from ..._classes._methods import Method
 from ..._evolution._custom_classes._argument_losses import has_unknown_fields
 from ..._evolution._registry._lookup import Lookup, unknown_method_error
-from ..._evolution._registry._states import ObjectState
+from ..._evolution._registry._object_states import ObjectState
 from ..._ready_made_bases import ready_made_methods
 from ..._wire._headers import command_header, split_header
 from ..._wire._queries import AdmitCall, Admitted, TryCall
@@ -45,7 +45,7 @@ from .._drafts._draft import NoSuchStateError
 from .._memory_gate import NO_CAPACITY_YET
 from .._running_replica import RunningReplica
 from .._transactions._ledger import Ledger
-from ._overwrites import check_overwrites
+from ._lossy_overwrites import check_overwrites
 
 _RESULT_BYTES: Final = 1024
 """What the result of a command counts for until it is known."""

@@ -16,11 +16,11 @@ from .._collections._ready_made import Map, Set
 from .._queues._queue import Queue
 from .._queues._state import key_of_job
 from .._ready_made_bases import ready_made_base, ready_made_methods
-from .._tables._history import shortened
+from .._tables._key_change_history import shortened
 from .._tables._scan import page_of
-from .._wire._ranges import Range
+from .._wire._key_ranges import Range
 from .._wire._transactions import KEY, KEYS, PREFIX, RANGE, SIZE, WHOLE, Read
-from ._keys import plain_key
+from ._key_conversion import plain_key
 
 
 @dataclasses.dataclass(frozen=True)

@@ -11,9 +11,9 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from ..._database import START, Position
+from ..._embedded_database import START, Position
 from ..._wire._row_checks import RangeRequest
-from ._paced_scan import BUDGET_MIN_BYTES
+from ._paced_row_scan import BUDGET_MIN_BYTES
 
 BUDGET_MAX_BYTES: Final = 4 << 20
 

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable, Generator
 from typing import Final
 
-from ..._database import Position, RangeDigests, RowScanner
+from ..._embedded_database import Position, RangeDigests, RowScanner
 from ..._runtime import runtime
 from ..._wire._row_checks import RangeRequest
 

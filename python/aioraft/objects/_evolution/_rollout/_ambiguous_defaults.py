@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from ...._binding._codec._schemas import Origin, Schema
 from ...._binding._codec._values import builtin
-from .._convert._history import SchemaHistory
+from .._convert._schema_history import SchemaHistory
 from .._describe._encoding import parse_description, schema_digest
 from .._describe._field_identity import matching_keys, matching_records
 

@@ -18,7 +18,7 @@ from .._evolution._convert._conversion import Conversion
 from .._evolution._custom_classes._types import local_types_of
 from .._evolution._describe._encoding import first_version_of
 from .._evolution._describe._migrations import TypeChanged
-from .._tables._history import shortened
+from .._tables._key_change_history import shortened
 
 
 def plain_key(target: Map[Any, Any] | Set[Any], key: Any) -> Any:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable
 
 from ..._wire._registry import Declaration
-from .._convert._history import Revision, SchemaHistory
+from .._convert._schema_history import Revision, SchemaHistory
 from .._describe._encoding import with_gate
 from ._registered_object import RegisteredObject, revision_of
 

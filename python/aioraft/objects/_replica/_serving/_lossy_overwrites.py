@@ -1,7 +1,8 @@
 """Refuses a command that would lose a field by overwriting a value from before a migration (rule E7).
 
-`_evolution/_convert/_unmigrated.py` says why no replica can keep that field. Which values a command overwrites depends
-on the state, and on the steps before it in a transaction. So the node that is to propose it first runs it on a draft.
+`_evolution/_convert/_unmigrated_fields.py` says why no replica can keep that field. Which values a command overwrites
+depends on the state, and on the steps before it in a transaction. So the node that is to propose it first runs it on a
+draft.
 
 That node's replica may lag a little. It has all such values nevertheless, since only builds without the migration write
 them, and the writes of a build with it wait until no member is without.
@@ -13,10 +14,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from ...._binding._errors import UnknownFieldError, safe_repr
-from ..._classes._methods import Method
+from ..._classes._bound_command import Method
 from ..._evolution._convert._schema_prefix import NIL, split_prefix
 from ..._evolution._convert._stored_values import StoredValues, key_for_errors
-from ..._evolution._convert._unmigrated import remedy_for_unmigrated, unmigrated_fields
+from ..._evolution._convert._unmigrated_fields import remedy_for_unmigrated, unmigrated_fields
 from .._transactions._ledger import Ledger
 
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from ...._binding._errors import RaftError
 from ...._binding._state_machine import LOCAL_ERRORS
-from ..._classes._methods import Method
+from ..._classes._bound_command import Method
 from ..._collections._ready_made import Set
 from ..._ready_made_bases import ready_made_methods
 

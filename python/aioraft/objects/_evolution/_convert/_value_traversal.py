@@ -10,7 +10,7 @@ from typing import Any, Final, TypeAlias
 
 from ...._binding._codec._lowering import as_key, unchanged
 from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
-from .._describe._pairing import CONTAINER_ENCODINGS
+from .._describe._schema_pairing import CONTAINER_ENCODINGS
 
 Converter: TypeAlias = Callable[[Any], Any]
 """Takes a stored value as builtin types, and returns it in another schema. `unchanged` is the one that does nothing:

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from ..._core import DriverHandle
-from .._database import EmbeddedDatabase
+from .._embedded_database import EmbeddedDatabase
 from .._runtime import runtime
 from .._state_machine import StateMachine, declared_classes
 from .._wire._status import MachineStatus, MigrationStatus
-from ._checks._readiness import Readiness
+from ._checks._divergence_readiness import Readiness
 
 _RECENT_NS: Final = 300 * 10**9
 """For how long after its entry an exception counts as recent."""

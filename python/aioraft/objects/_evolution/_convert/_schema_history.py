@@ -219,7 +219,7 @@ class SchemaHistory:
     def last_keeps_field_removed_by(self, number: int) -> bool:
         """Whether the last revision continues a field of its parent whose removal the revision `number` declares.
 
-        That tells a build from before a removal from one that adds a new field of that name: see `_ancestry`.
+        That tells a build from before a removal from one that adds a new field of that name: see `_schema_ancestry`.
         """
         parent, last = self.schemas[self.revisions[-1].parent], self.schemas[-1]
         continued = {(old, key) for old, new in matching_records(parent, last) for key in matching_keys(old, new)}

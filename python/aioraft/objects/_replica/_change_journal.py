@@ -20,13 +20,13 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeAlias
 
 from ..._binding._memory import Budget
+from .._apply_progress import Progress
 from .._classes._replicated import Attributes, Replicated, attributes_of
-from .._progress import Progress
 from .._ready_made_bases import ready_made_base
-from .._tables._history import History
+from .._tables._key_change_history import History
 from .._tables._table import How, Record, Table
-from .._transactions._keys import converter_of
-from .._transactions._scopes import keyed_table
+from .._transactions._key_conversion import converter_of
+from .._transactions._read_scopes import keyed_table
 from .._wire._transactions import KEY_CHARS_MAX
 
 _SPAN_S: Final = 10.0

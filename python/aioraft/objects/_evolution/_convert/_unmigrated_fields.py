@@ -15,11 +15,11 @@ from typing import Any
 from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin
 from .._describe._field_identity import matching_keys, matching_records
-from .._describe._pairing import counterpart, paired_parts
-from ._history import SchemaHistory
+from .._describe._schema_pairing import counterpart, paired_parts
 from ._merging import FieldSet, removed_by_all
+from ._schema_history import SchemaHistory
 from ._schema_prefix import split_prefix
-from ._values import member_of, parts_in
+from ._value_traversal import member_of, parts_in
 
 
 class UnmigratedFields:

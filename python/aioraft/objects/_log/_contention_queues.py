@@ -9,7 +9,7 @@ import asyncio
 import heapq
 from typing import Final, NamedTuple
 
-from .._wire._ranges import Range
+from .._wire._key_ranges import Range
 from .._wire._transactions import RANGE_SCOPES, Age, Read
 
 _TURN_MAX_S: Final = 1.0

@@ -17,7 +17,7 @@ from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin
 from ._encoding import load
 from ._losses import SCALARS, losses
-from ._pairing import moved_members
+from ._schema_pairing import moved_members
 
 
 def _builtin_kinds(schema: Schema) -> list[str]:

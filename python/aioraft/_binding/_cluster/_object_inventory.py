@@ -11,7 +11,7 @@ import zlib
 from collections.abc import Callable
 from typing import Final
 
-from .._coordination._last_ticks import last_and_next
+from .._coordination._tick_retention import last_and_next
 from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._cross_loop_calls import post_soon
