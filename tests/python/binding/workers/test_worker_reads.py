@@ -6,7 +6,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Dict
-from aioraft.objects._replica._serving._client_queries import Answers
+from aioraft.objects._replica._serving._client_queries import ClientQueries
 from aioraft.testing import World
 
 
@@ -58,7 +58,7 @@ def test_c6_a_direct_read_asks_no_question_but_needs_a_majority(read, monkeypatc
     async def script(world, workers):
         writer, reader, third = workers
         await writer.call(put, workers[writer], 0)
-        monkeypatch.delattr(Answers, "answer")
+        monkeypatch.delattr(ClientQueries, "answer")
         for count in range(5):
             await writer.call(put, workers[writer], count)
             assert await reader.call(read, workers[reader]) == count
