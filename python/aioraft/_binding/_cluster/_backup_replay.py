@@ -79,6 +79,7 @@ class BackupReplay(Iterator[ReplayedEntry[R]]):
                 outcome = error = raised
         if error is None:
             return ReplayedEntry(entry, cast("R", outcome), None)
+        # The base class's rule applies, even if the subclass has a method of this name for another purpose.
         if StateMachine[R].is_fault(machine, error, None if self._folder is None else self._folder.path):
             raise error
         return ReplayedEntry(entry, None, error)
@@ -138,6 +139,7 @@ def replay_backup(
     if group is not None and not name:
         raise ConfigError(f'group = {safe_repr(group)}: it must be "kind/name", such as "rooms/lobby"')
     state, is_chunked, version, tail = _core.open_backup(os.fspath(path), None if group is None else (kind, name))
+    # As for a node, the instance must be a valid state machine that was never used before.
     claim(machine)
     if _objects_layer.is_loaded() and isinstance(machine, _objects_layer.Objects):
         raise ConfigError("replay_backup takes your own state machine: read objects with `aioraft export --from`")
@@ -177,6 +179,8 @@ def _restore(machine: StateMachine[Any], chunks: Iterator[bytes], *, is_chunked:
             f"{type(machine).__name__} has no snapshot() and restore(), so a backup cannot be restored into it"
         )
     first = list(itertools.islice(chunks, 1))
+    # On a node with replicated objects, a snapshot begins with this marker and the objects. The state machine's part
+    # follows them, and has its own flag for whether it is chunked.
     if is_chunked and first and first[0].startswith(OBJECTS_MAGIC):
         if (is_single_value := _objects_layer.skip_to_state_machine(chunks)) is None:
             return  # its state machine came later, or never, and has begun with its initial state

@@ -159,6 +159,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     def _why_down(self) -> str | None:
         """Return why this process cannot serve until something restarts it or its node. Any thread may call this."""
         rejoining = self._loops.rejoining
+        # A removed node may rejoin as a new member. Its driver is stopped meanwhile, but it is down only if that fails.
         if rejoining.failure is not None:
             return f"{self._display_name} was removed, and cannot rejoin: see its log"
         driver = self._running
@@ -206,6 +207,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Enter the task group first: otherwise it would wait for the node to close, and the node would close only after
         the group. Cancellation only stops the wait. Raises `NodeClosedError` if the node is not started.
         """
+        # This raises if the node is not started. Only a later `NodeClosedError` means a normal end.
         self._log.driver()
         with contextlib.suppress(NodeClosedError):
             await self._log.wait(self._wait_for_end_of_core)
@@ -235,6 +237,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     async def _release_all_locks(self) -> float:
         """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
         began = runtime.monotonic()
+        # The background loops were stopped first, and have used `closing_s` of the timeout.
         seconds = (self._config.close_timeout - self._loops.closing_s) / 2
         if closing := [claims.close(seconds) for claims in self._all_claims()]:
             # `gather` yields to the loop, which could run new calls.
@@ -266,6 +269,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         remaining_s = max(0.0, self._config.close_timeout - spent_s)
         try:
             if self._running is not None:
+                # From here on, a call fails at once if it cannot succeed because the other nodes have closed too.
                 self._running.prepare_to_close()
             remaining_s = max(0.0, await self._release_all_locks() - spent_s)
             if unfinished := self._background_calls():
@@ -292,6 +296,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
         """Refuse new calls, and give pending ones `seconds` to end. Return the future of the close, if started."""
         if (held := self._log.nearest.held) is not None and not self._is_process_ending:
+            # Closing a client's session would free its locks, although work under them may still be running.
             held.keep_until_expiry()
         closed = None if self._running is None else self._running.close(seconds)
         self._closing = True  # last, because the calls above raise in the wrong loop, and must then change nothing
@@ -363,6 +368,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Cancellation stops the wait, but not the proposal.
         """
         try:
+            # Fast path: there is no result to convert, no version to wait for, and no span to record.
             if result is None and needs is None and not tracing.is_on:
                 return await self._log.propose(data, timeout, key, holding)
             read = result_reader(result, is_applied=True)
@@ -372,6 +378,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
                     timeout = await self._wait_to_propose(needs, resolve_timeout(timeout, self._config.propose_timeout))
                 return read(await self._log.propose(data, timeout, key, holding, result is not None))
         except Exception:
+            # This pauses only after repeated failures, so that a caller's retry loop cannot block the event loop.
             await back_off_after_failures()
             raise
 
@@ -519,7 +526,9 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         If it is cancelled after the function has returned, it may still be applied.
         """
         try:
+            # Transactions work on replicated objects, and a node with only a state machine has no back end for those.
             if self._log.route.backend is None:
+                # If the node is not running, that error takes precedence.
                 self._log.running_driver()
                 raise self._log.route.no_backend_error()
             result: V = await _objects_layer.begin_transaction(
@@ -719,6 +728,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Use it before a call that would block a server, so that requests fail fast during an outage instead of waiting
         for their deadline. Never blocks, and may be called from any thread.
         """
+        # Even for a group, the check uses the leader of the cluster's main log.
         driver = self._log.nearest.of_main_log.driver
         if driver is None or (absence := driver.leader_absence) is None:
             return
@@ -825,6 +835,7 @@ class ReplicaCalls(Calls[R]):
     def _snapshot(self, seconds: float | None) -> Awaitable[int]:
         """Make one attempt of `snapshot`, on the current replica. Raises `SnapshotError` if there is none."""
         if self._log.nearest.is_remote:
+            # If the session is not running, that error takes precedence.
             self._log.running_driver()
             raise SnapshotError(
                 f"this process has no replica of {self._display_name}: call snapshot() on a node that has one"

@@ -91,6 +91,7 @@ def encode(change: Change) -> EncodedChange:
     match change:
         case AddLearner(id, address, metadata):
             check_reachable("address", address)
+            # The driver takes the same four fields for each action. Only "add" and "update" use the last two.
             return "add", check_id("id", id), address, check_metadata(metadata)
         case Promote(id):
             return "promote", check_id("id", id), "", None

@@ -157,6 +157,7 @@ class Client(Calls[Any]):
         self._backend = _objects_layer.RemoteBackend(self._session, objects)  # a client can use any object of its nodes
         self._session.set_backend(self._backend)
         self._log = self._session.log
+        # `aioraft.testing` finds the clients of a test cluster by these addresses.
         self._loops.addresses = self._addresses
 
     def _renew(self) -> None:
@@ -204,6 +205,7 @@ class Client(Calls[Any]):
         calls to groups do so after half of it. `aclose` may be called again. If it is cancelled, it stops waiting, but
         the client still closes. For a task that holds a lock itself, see `Node.aclose`.
         """
+        # From here on, the application may pass this client's replicated objects to another client.
         self._session.has_ended = True
         await self._close_with_groups(lambda: close_all(self._open_groups()))
 

@@ -101,6 +101,7 @@ def parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any
     """Return the settings from the environment, by section. Raises `ConfigError` for unknown variables."""
     sections: dict[str, dict[str, Any]] = {}
     for variable, text in environment.items():
+        # If a setting has both its short and its long variable, the long one wins.
         if (long := LONG_NAMES.get(variable, variable)) != variable and long in environment:
             continue
         section, _, key = long.removeprefix(VARIABLE_PREFIX).lower().partition("_")
@@ -262,6 +263,8 @@ def make_config(
     `base` supplies the fields that they omit. `no_ca` begins the error message for a missing CA.
     """
     base = base or Config()
+    # The TLS settings override the base's field by field. If they turn TLS on, the base's `insecure` is dropped,
+    # because `Config` rejects the two together.
     if base.tls is not None:
         tls = base.tls._arguments() | tls
     elif tls:

@@ -265,7 +265,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._cluster = check_cluster(cluster)
         self._data_dir = check_data_dir(data_dir)
         self._seeds: Seeds | None = None
+        """Gets this node's ID and members from the cluster; None for a node with `id=` and `members=`."""
         self._discovery: asyncio.Task[InitialMembership] | None = None
+        """The running search for this node's ID, which `aclose` cancels."""
         if name is None and seeds is None and bootstrap_expect is None:
             if id is None and members is None:
                 raise ConfigError(
@@ -291,6 +293,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._client_socket = None if client_socket is None else check_socket_path("client_socket", client_socket)
         published = check_metadata(metadata)
         is_seed = self._seeds is not None and self._seeds.is_seed
+        # `voters=` and the related settings reach the other members as reserved keys of the metadata.
         if policy := check_policy(
             metadata, voters=voters, zone=zone, priority=priority, forget_after=forget_after, is_seed=is_seed
         ):
@@ -308,10 +311,17 @@ class Node(ReplicaCalls[R], ChangesMembers):
             check_metadata({**published, "name": self._seeds.name})  # the size limit includes the name
         self._is_starting = False
         self._checks: CheckSchedule | None = None
+        """Periodically stores digests of the states, against which the next start checks its replay of the log. None
+        without a data directory.
+        """
         self._members_check: asyncio.Task[None] | None = None
+        """The task that warns if `members=` lists nodes that the cluster does not have."""
         self._reminders: asyncio.Task[None] | None = None
+        """The task that announces this cluster to absent initial members, so that they do not bootstrap another."""
         self._faults: Faults | None = None
+        """The network faults that a test cluster injects; None outside of such a cluster."""
         self._host: HostingWorker | None = None
+        """The worker that runs this node under `Node.from_env`; otherwise None."""
         machine = None if state_machine is None else instantiate(state_machine)
         self._blueprint = _objects_layer.ObjectFactory(objects or {}) if machine is None else None
         """Resets the replicated objects for a restart or a rejoin. None with a state machine, which cannot be reset."""
@@ -324,6 +334,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if machine is not None:
             claim(machine)  # last, so that the state machine stays usable after a wrong argument
         if self._seeds is not None:
+            # A cluster whose state machine has a newer version than this must reject the node's request to join.
             self._seeds.known_version = self._state_machine._aioraft_version
         self._begin_log()
 
@@ -426,6 +437,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._inventory = Inventory(self._groups)
         self._groups.inherit(previous)
         self._checks = None
+        # Only `_use_in_test` sets this hook. The new state needs its checks too.
         if previous.before_start is not None:
             self._use_in_test(self._faults)
 
@@ -492,6 +504,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._members_check = start_task(check)  # it ends with the node, at the latest
         if self._seeds is not None and not self._closing:
             self._reminders = start_task(self._seeds.remind_initial_members(weakref.WeakMethod(self.status)))
+        # If the cluster removes this node while it runs, it rejoins as a new member, with empty objects.
         if self._joins_anew and self._seeds is not None and self._blueprint is not None and not self._closing:
             self._loops.rejoining.watch(self._core, functools.partial(self._join_anew, self._seeds, self._blueprint))
 
@@ -518,13 +531,16 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """
         handles: list[Any] = []
         while True:
+            # The seeds may all be gone by now, so the last known members are asked for a place too.
             seeds.also_ask(member.address for member in self.members().values())
             await self._core.close(0)
             if self._checks is not None:
                 self._checks.close(0)
+            # This archives the removed member's files, so that the new member starts with an empty directory.
             await seeds.give_up_place(self._data_dir)
             with await self._bind(self.address, insecure=True) as bound:  # `start` has checked the address
                 place = await self._discover_place(seeds)
+                # The reset drops the application's group handles. They are reconnected below.
                 handles += self._groups.handles()
                 self._reset_state(object_factory)
                 await self._start_core(bound, place)
@@ -633,6 +649,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         Returns once the state is restored and this build has passed its startup checks. After a failure from the
         driver's start on, the node is closed for good.
         """
+        # A directory that was restored from a backup must not serve before `_admit_restored_directory` has passed.
         is_restored = self._data_dir is not None and await has_yet_to_serve(self._data_dir)
         presence = self.__machine_presence()
         machine_check = None
@@ -641,14 +658,18 @@ class Node(ReplicaCalls[R], ChangesMembers):
             await machine_check.refuse_if_missing()
         if self._closing:
             raise self._closed_during_start_error()
+        # A node with a name gives the driver that name, and the identity of its directory if the directory is new.
         joins = None
         if place is not None:
             self._id = place.id
             self._members = place.members
             joins = (place.name, place.identity if place.is_new else None)
         self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
+        # Only a single-node cluster may have port 0, which stands for the port that the system has chosen.
         host, colon, port = self._members[self._id].rpartition(":")
         members = self._members if int(port) else {self._id: f"{host}{colon}{bound.getsockname()[1]}"}
+        # A state machine that stores its own state needs no replay up to this position. `plain_index` strips the high
+        # bits in which an index counts the cluster's forced recoveries.
         durable_applied = read_durable_applied(self._state_machine)
         durable_index = 0 if durable_applied is None else plain_index(durable_applied[0])
 
@@ -698,8 +719,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
             contextvars.copy_context(),
             MachineHealth(None if folder is None else folder.path),
         )
+        # The state machine's folder is closed and unlocked when the driver ends, for whatever reason.
         replica.on_end = None if folder is None else functools.partial(replica.close_state, folder.close)
         if presence is MachinePresence.ABSENT:
+            # The guard stops this node if a peer has a state machine, and a command for it arrives.
             replica.machine_guard = MissingMachineGuard(self._id, self._data_dir, may_be_script=self._host is not None)
         driver = replica.open(parts, make_driver, durable_index)
         if not is_restored:
@@ -714,12 +737,15 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 self._log.replace(replica)  # only now do the application's calls reach the driver
             if self._data_dir is not None and runtime.has_sockets:
                 status = driver.status()
+                # The next start compares this record with its own location, to detect a copied directory.
                 record_location(self._data_dir, status["address"], status["identity"])
             if self._host is not None:
                 self._host.on_driver(driver, has_joined=place is not None and place.is_new and place.is_final)
             replica.attach()
             self._groups.attach(replica)
             self._inventory.attach()
+            # Both waits raise `FatalError` if this build does not fit the stored data: the first if the replay gives
+            # another state than before, and the second if a new type cannot read the stored values.
             await replica.wait_for_state(durable_index)
             await replica.applier.check_build()
             if machine_check is not None:
@@ -737,6 +763,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         state = self._state_machine
         if not (_objects_layer.is_loaded() and isinstance(state, _objects_layer.Objects)):
             return MachinePresence.ALONE
+        # `Objects` wraps the replicated objects, and `own` is the application's state machine inside it.
         return MachinePresence.ABSENT if state.own is None else MachinePresence.WITH_OBJECTS
 
     async def _admit_restored_directory(self, driver: DriverHandle, data_dir: str) -> None:
@@ -760,6 +787,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
     def _answer(self, query: NodeQuery) -> object:
         """Answer a client's or worker's query about this node itself, as opposed to one about the replicated state."""
         match query:
+            # Only the worker that hosts this node knows its code digests, and runs forwarded calls (`Operate`).
             case HasCode():
                 return self._host is not None and self._host.answer(query)
             case Operate():
@@ -803,8 +831,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._reminders is not None:
             self._reminders.cancel()
         if self._checks is not None:
+            # This stores the outstanding digests for the next start's replay check, in case the final snapshots fail.
             self._checks.close(seconds / 10)
         if isinstance(replica := self._log.nearest, Replica):
+            # A durable state machine takes no final snapshot, so the record of its failed entries is stored now.
             replica.prepare_to_close()
         return super()._close_core(max(0.0, seconds - (runtime.monotonic() - began)))
 
@@ -842,6 +872,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             raise WrongLoopError(f"{self._display_name} is starting in another event loop: close it from that loop")
         self._leave_if(leave)
         try:
+            # A rejoin must not start a new driver during the close. Then other members take over this node's votes.
             await self._loops.rejoining.close()
             if self._running is not None and not self._is_starting:
                 await self._standing.hand_over(self._running, self._id, self._config.close_timeout)
@@ -903,6 +934,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         Can be called from any thread, and after the node has shut down. `aioraft.prometheus` exports all of these
         metrics.
         """
+        # The node's memory budget also counts the stored idempotency keys, and the commands that it has refused.
         budget = self._log.route.budget
         keys = 0 if budget is None else budget.keys
         metrics = dataclasses.replace(super().metrics(), groups=self._groups.metrics(), idempotency_keys=keys)

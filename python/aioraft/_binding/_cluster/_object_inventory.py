@@ -142,10 +142,13 @@ class _Listing:
         for group_id, lock, at_ns, is_done, keep_ns, holder, now_ns in await self._driver.timers(_TIMERS_MAX):
             await self.pace()
             group = self._groups.routes.name_of(group_id)
+            # Skip the timers of groups that this node no longer knows, and the unused extra locks of a `cron` timer.
             if (group is None and group_id != _MAIN_LOG) or (holder is None and _FURTHER_RECORD.fullmatch(lock)):
                 continue
             kind, _, name = lock.partition(":")
+            # An `every` timer ticks in cluster time, which this offset converts to Unix time. `cron` needs none.
             epoch_s = self.found["at"] - now_ns / 1e9 if kind == "every" else 0.0
+            # The cluster stores no schedule, so the next tick is derived from the last one and its retention time.
             last_at, next_at = (tick_ns and epoch_s + tick_ns / 1e9 for tick_ns in last_and_next(kind, at_ns, keep_ns))
             self.found["timers"].append(
                 {
@@ -164,6 +167,7 @@ class _Listing:
         await self.pace()
         if replica.context.driver.leads:
             self.found["led"].append(place["group"])
+        # The applier knows the replica's objects. It adds their rows to `found`, and calls `add_builds`.
         await replica.applier.describe(self, place)
 
     def add_builds(self, place: InGroup, digests_of: Callable[[int], dict[str, str] | None]) -> None:

@@ -28,6 +28,7 @@ async def is_retired(seed: AdminClient, name: str, node_id: int, initial_member:
     try:
         await seed.join(name, initial_member, "", {"former_id": str(node_id)}, _ASK_TIMEOUT_S)
     except AdminError as error:
+        # Older releases lack the kind "retired", and report a removed ID only in the text of a refusal.
         return error.kind == "retired" or (error.kind == "refused" and says_id_retired(error))
     finally:
         seed.give_up()

@@ -54,6 +54,7 @@ async def has_yet_to_serve(data_dir: str) -> bool:
     """Whether this is a restored directory that has never served. Raises `ConfigError` if its restore is unfinished."""
     if not _has_mark(data_dir):
         return False
+    # `recorded` reads what the node has stored about itself. It has "peers" only once it has met other nodes.
     found = await runtime.to_thread(recorded, data_dir)
     if found is not None and found["peers"]:  # 0.2.0 has served, and left the mark
         clear_restore_marker(data_dir)

@@ -38,6 +38,7 @@ class SplitBrainGuard:
         Return the address of the member that did, or None.
         """
         answer = await self._send(initial_member, {})
+        # The reply carries the announcing member's address in the field that normally names the leader.
         return None if answer is None else answer.leader_address
 
     async def has_cluster(self, address: str) -> bool:

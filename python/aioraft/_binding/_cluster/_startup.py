@@ -341,10 +341,13 @@ class Seeds:
 
         This must happen before the log is replayed: afterwards, the state machine could not begin again.
         """
+        # Files that were archived earlier show that this node has had a cluster, so it must never bootstrap one.
         self._cluster_exists |= await runtime.to_thread(finish_archiving, data_dir)
         found = await runtime.to_thread(recorded, data_dir)
+        # A directory that is empty, belongs to another cluster, or has never formed one has no member to remove.
         if found is None or found["cluster"] != self._cluster or not found["founders"]:
             return
+        # The identity of an initial member keeps another cluster with the same name from answering.
         initial_member = int(found["founders"][0]["identity"], 16)
         seeds = [AdminClient(seed, cluster=self._cluster, tls=self._tls) for seed in await self._addresses()]
         if any(await asyncio.gather(*(is_retired(seed, self.name, found["id"], initial_member) for seed in seeds))):
@@ -425,14 +428,17 @@ class Seeds:
                 f"data_dir = {safe_repr(data_dir)}: it belongs to cluster {found['cluster']!r}, not to "
                 f"{self._cluster!r}: check cluster= and data_dir="
             )
+        # This node has bootstrapped its cluster alone, and has never met another node.
         if len(found["founders"]) == 1 and not found["peers"]:
             await self._admit_lone_directory(data_dir)
         node_id = found["id"]
+        # The addresses only serve to start the driver: the log has the real membership.
         members = (
             self._initial_members
             if node_id in self._initial_members
             else self._members_with_self(node_id, self._initial_members)
         )
+        # Until its cluster's bootstrap has begun, the node may still get another ID from an existing cluster.
         is_final = found["stage"] != "unformed"
         return InitialMembership(
             node_id, self.name, dict(members), int(found["identity"], 16), is_new=False, is_final=is_final

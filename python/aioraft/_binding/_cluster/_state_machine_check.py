@@ -59,6 +59,7 @@ class StateMachineCheck:
         if self._has_machine:
             is_new_directory = record is None and not self._has_log
             return MachineRecord.REQUIRED if is_new_directory else MachineRecord.ADDED
+        # Without a state machine, a confirmed `NONE` is kept. Otherwise a later start may still bring one.
         return record if record is MachineRecord.NONE else MachineRecord.UNDECIDED
 
     async def _needs_machine(self) -> bool:
@@ -69,17 +70,21 @@ class StateMachineCheck:
         record = MachineRecord.read(self._data_dir)
         if record is MachineRecord.REQUIRED:
             return True
+        # `NONE` confirms that the cluster has no state machine. `UNDECIDED` means that only nodes without one have run
+        # here, which the folder of a failed start puts in doubt.
         if record is MachineRecord.NONE or (record is MachineRecord.UNDECIDED and not self._has_folder):
             return False
 
         traces = await runtime.to_thread(machine_traces, self._data_dir) if self._has_log else None
         if traces is None:
             return record is MachineRecord.ADDED
+        # Only a state machine leaves a snapshot that refers to its own durable state (a bookmark), or an upgrade.
         if traces["has_bookmark"] or traces["has_upgrade"]:
             return True
         if not traces["has_commands"]:
             # A refused start also stores its schema, but the objects that refuse it are in a snapshot.
             return record is None and traces["has_schema"] and not traces["has_snapshot"]
+        # Commands for a state machine follow the snapshot. They are its data if one has ever started here.
         if record is MachineRecord.ADDED or self._has_folder:
             return True
         # This directory is from an earlier release. A node without a state machine would have taken a snapshot within

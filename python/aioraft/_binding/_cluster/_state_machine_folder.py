@@ -79,6 +79,7 @@ def _open(machine: StateMachine[Any], path: pathlib.Path, release: weakref.final
     """
     release.atexit = False  # a forked child would delete its parent's folder at its own exit
     folder = StateFolder(machine, path, release)
+    # This is a hook for simulations, which track the folders of their processes. It does nothing in production.
     runtime.note_state_folder(folder)
     try:
         machine.open_folder(path)

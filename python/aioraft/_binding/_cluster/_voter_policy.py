@@ -71,6 +71,7 @@ def check_policy(
             f"forget_after = {safe_repr(forget_after)}: it must be a positive number of seconds, such as 3600; omit "
             "it to never remove unreachable members"
         )
+    # The values follow the order of `_KEYS`, whose last three keys have no argument.
     seed = 1 if is_seed and voters is not None else None
     values = zip(_KEYS, (voters, zone, priority, forget_after, seed), strict=False)
     return {key: str(value) for key, value in values if value is not None}

@@ -55,6 +55,7 @@ class ReadyBuilds:
         self._undecided: list[BuildOfKind] = []
         """The kinds whose types are not yet recorded as ready in this run."""
         self._seen: set[str] = set()
+        """The names of all kinds that were passed to `add`."""
         self._held_until: dict[str, float] = {}
         """For each kind, until when a member that was ready with other types still counts."""
 
@@ -83,6 +84,7 @@ class ReadyBuilds:
         if any(waits):
             return True
         for kind in self._undecided:
+            # The peers use this report to decide whether to hold back a build of their own.
             self._table.state_ready(kind.name, kind.types)
         self._record([kind.line for kind in self._undecided])
         self._undecided.clear()

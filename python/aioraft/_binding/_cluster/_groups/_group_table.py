@@ -21,6 +21,7 @@ async def remove_group(table: _core.Groups, kind: str, name: str, seconds: float
     async with outcome_timeout(seconds, f"{kind} {name!r} may still be removed: {advice}"):
         removing = table.remove(kind, name, force)
         while True:
+            # This error means that the command was applied, but that its result is not known here.
             with contextlib.suppress(AppliedWithoutResultError):
                 await removing
                 return
@@ -47,6 +48,7 @@ async def outcome_timeout(
         async with asyncio.timeout(seconds):
             yield
     except TimeoutError as error:
+        # One of aioraft's own timeouts has come from the body, and already states its outcome.
         if isinstance(error, RaftError):
             raise
         raise OutcomeUnknownError(f"there was no response within {seconds:g} s, and {obstacle() or what}") from error

@@ -43,8 +43,10 @@ class Handle(Group[S]):
         self._staying_replica = staying_replica
         self._session_for = session_for
         self._remote = None if isinstance(route, Replica) else route
+        """The last connection to the group on other nodes; None if this handle has only used a local replica."""
         first_route = route if isinstance(route, Replica) else route.session
         self._moving = MovingLog(first_route, self._find_replica, self._open_session)
+        # The group's replicated objects must call through the `MovingLog` too, so that they follow a move.
         first_route.serve(self._moving)
         super().__init__(node, self._moving, kind, name, is_object=is_object)
 

@@ -57,8 +57,11 @@ class ClientGroups(Generic[S]):
                 driver = self._client._log.running_driver()
                 if (group := self._connections.get_open(name)) is not None:
                     return group
+                # Check that `make` works before the group exists, and that a worker's own node knows the kind.
                 self._states.check(self._kind, name)
                 await self._client._wait_for_kind(self._kind)
+                # Creating a group is idempotent, and returns its ID. So the loop begins again if that result was lost,
+                # or if the group was removed before the client could connect.
                 with contextlib.suppress(AppliedWithoutResultError):
                     group_id = check_group_id(await _core.Groups(driver).create(self._kind, name))
                     group = await self._connections.get(name, group_id, self._addresses)

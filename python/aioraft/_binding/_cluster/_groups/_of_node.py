@@ -105,6 +105,7 @@ class Groups(Generic[S]):
 
     def __getitem__(self, name: str) -> Group[S]:
         """Return the group called `name`. Raises KeyError if this node has no replica of it."""
+        # A handle whose nearest route is a session on another node does not count as a replica.
         if (group := self._kind.get(name)) is None or group._log.nearest.is_remote:
             raise KeyError(name)
         return group
@@ -180,9 +181,11 @@ class Kind(Generic[S]):
         async with outcome_timeout(seconds, advice, lambda: self.connections.obstacle(name)):
             while True:
                 driver = self.node_groups.driver  # raises if the node has ended, also for a group that exists
+                # Only groups with `replicas=` move between nodes, so only they need an up-to-date table.
                 if self.replicas:
                     await self.node_groups.catch_up()
                 if (group := await self.find(name)) is not None:
+                    # A local replica is not handed out before its replay has been compared with its earlier state.
                     if isinstance(replica := group._log.nearest, Replica) and replica.replay is not None:
                         await _wait_for_replay(replica.replay)
                     return group
@@ -190,6 +193,7 @@ class Kind(Generic[S]):
                     cause = error.__cause__ or error
                     raise ConfigError(f"{self.name} {name!r} has no state on this node: {error}") from cause
                 self._states.check(self.name, name)
+                # Even if the result is lost, the group exists afterwards, and the next round finds it in the table.
                 with contextlib.suppress(AppliedWithoutResultError):
                     check_group_id(await driver.create(self.name, name, self.replicas))
 
@@ -208,6 +212,7 @@ class Kind(Generic[S]):
         handle = self.handles[name] = Handle(
             self.node_groups.node, self.name, name, route, self._staying_replica, self._session_for, is_object=is_object
         )
+        # The replica may already be arriving or leaving, so the handle checks its route at once.
         handle._moving.on_change()
         return handle
 
@@ -215,10 +220,12 @@ class Kind(Generic[S]):
         """Return the handle of a group, connecting to another node if necessary. None if there is no such group."""
         if (route := self.routes.route(self.name, name)) is None:
             return None
+        # The table says whether calls must use a session, and whether that session should try this node first.
         group_id, is_remote, is_here_first = route
         if (handle := self.get(name)) is not None or not is_remote:
             return handle
         remote = await self.connections.get(name, group_id, self._addresses(is_here_first))
+        # While this call was connecting, the group may have been removed, or another task may have made its handle.
         if remote is None or self.routes.name_of(remote.group_id) is None:
             return None
         handle = self.handles.get(name)
@@ -299,6 +306,9 @@ class Kind(Generic[S]):
             self.local_replicas[name] = self.node_groups.start(machine_of(state), group_id, self.name, name)
             if not isinstance(state, StateMachine):
                 self._single_objects.add(name)
+            # The node must not report ready while a group rejects the types of this build's replicated objects. The
+            # first replica of a kind shows these types, so it registers the kind for that readiness check. A plain
+            # state machine has no types: its digest is 0.
             builds = self.node_groups.ready_builds
             if not builds.knows(self.name) and (types := self.local_replicas[name].applier.types_digest()):
                 builds.add(BuildOfKind(self.name, types, self._has_unaccepted_build))
@@ -335,6 +345,7 @@ class Kind(Generic[S]):
         """Drop this node's replica of a group, or its pending or failed state, after a move, a removal or a rebuild."""
         if self.local_replicas.pop(name, None) is not None:
             self._single_objects.discard(name)
+            # The node's status must stop reporting that this replica has diverged from its peers.
             self.node_groups.main_replica.copies.forget_group(f"{self.name}/{name}")
         self._uninitialized_ids.pop(name, None)
         self.failed.pop(name, None)
@@ -346,6 +357,7 @@ class NodeGroups:
     main_replica: Replica
     """The node's replica of the main log, once it runs."""
     ready_builds: ReadyBuilds
+    """Keeps the node from being ready while a group rejects its new build, which stops a rolling deployment."""
 
     def __init__(self, node: Calls[Any]) -> None:
         self.node = node
@@ -359,6 +371,7 @@ class NodeGroups:
         """The lock claims that could not be released because a replica had moved away, by group ID."""
         self._has_caught_up = False
         self._arrival = ReplicaArrival()
+        """Keeps the node from being ready until the replicas that were assigned to it have arrived."""
         self.before_start: Callable[[object], None] | None = None
         """Gets the state machine of each replica. Set by `aioraft.testing`."""
 
@@ -376,6 +389,8 @@ class NodeGroups:
         self._driver = _core.Groups(main_replica.started_driver())
         self.ready_builds = ReadyBuilds(main_replica, self._driver)
         self._state_jobs = JobQueue(asyncio.get_running_loop())
+        # The peers upgrade the state machine only once all members have announced that they support the version. The
+        # empty kind stands for the main log.
         if main_replica.known_version > 1:
             self._driver.state_build("", main_replica.known_version, upgrade_digest(type(main_replica.state_machine)))
         self._driver.follow(self._on_group_changed, self._on_rebuilt)
@@ -459,6 +474,7 @@ class NodeGroups:
         """Make the `handles` of a removed node usable, once it has rejoined and caught up."""
         for handle in handles:
             with contextlib.suppress(FatalError):  # the group was removed meanwhile
+                # All routes of the removed member have ended, so the handle continues on a new session.
                 handle._moving.continue_on_new_member()
                 # If the application has opened the group again by now, the old handle stays with its session.
                 if self.kinds[handle.kind].handles.setdefault(handle.name, handle) is handle:
@@ -471,10 +487,12 @@ class NodeGroups:
         if self.before_start is not None:
             self.before_start(machine)
         leftovers = functools.partial(self.leftovers_of, group_id)
+        # The flag says that every node has a replica of this group, because its kind has no `replicas=`.
         placement = GroupPlacement(
             main_replica, group_id, kind, f"{kind}/{name}", not self.kinds[kind].replicas, leftovers
         )
         replica = Replica(machine, display_name(kind, name), main_replica.config, placement)
+        # The group's driver comes from `table.open`. Attaching then lets the replica's objects take calls.
         replica.open(main_replica.node, functools.partial(table.open, group_id, replica.name))
         replica.attach()
         return replica

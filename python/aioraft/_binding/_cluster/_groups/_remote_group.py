@@ -78,6 +78,7 @@ class RemoteGroup(Group[S]):
     def begin_to_connect(self, addresses: list[str]) -> None:
         """As `connect`, without waiting: calls wait for the session instead, and raise its errors."""
         driver = self._make_driver(addresses)
+        # Cancelling the future drops only the wait: the driver continues to connect.
         driver.start().cancel()
         self.session.attach()
 
@@ -127,6 +128,7 @@ class RemoteGroup(Group[S]):
         """Release locks, let pending calls end, and close the session. `open` connects again."""
         began = runtime.monotonic()
         try:
+            # The group's background loops stop first, while their work can still use the session.
             await self._loops.close_group(self.group_id)
         finally:
             await self._close(runtime.monotonic() - began)
@@ -136,6 +138,7 @@ class RemoteGroup(Group[S]):
         other half.
         """
         self._is_process_ending = self._owner._is_process_ending
+        # The argument is the time that counts as used: that of the owner's loops, and half of the rest.
         await self._close((self._config.close_timeout + self._loops.closing_s) / 2)
 
     async def _close(self, spent_s: float) -> None:
@@ -165,7 +168,9 @@ class GroupConnections(Generic[S]):
         self._opening: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """A lock for each name that is being opened, so that concurrent calls share one session."""
         self._sweep_at = _SWEEP_THRESHOLD_MIN
+        """The number of connections at which `_add` next drops the ended ones."""
         self._obstacles: dict[str, str] = {}
+        """By group name, the explanation for a timeout of `open` that was caused by a stopped replica."""
 
     def obstacle(self, name: str) -> str | None:
         """Return why the last attempt to connect to a group was cancelled, if it was waiting for a stopped replica."""

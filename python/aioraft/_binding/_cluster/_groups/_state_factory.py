@@ -90,5 +90,6 @@ def machine_of(state: object) -> StateMachine[Any]:
     if not isinstance(state, StateMachine):
         return _objects_layer.Objects({STATE: state})
     machine: StateMachine[Any] = cast(Any, state)
+    # Reserve the instance, so that `_check_state` notices if `make` returns it again.
     claim(machine)
     return machine

@@ -77,6 +77,7 @@ def _belongs_to_member(data_dir: str) -> bool:
     if endpoint is not None:
         return endpoint.has_peers and len(endpoint.members) > 1
     with contextlib.suppress(RaftError, OSError):
+        # No worker has published an endpoint here, so count the initial members that the node itself has stored.
         return (found := recorded(data_dir)) is not None and len(found["founders"]) > 1
     return False
 

@@ -57,6 +57,7 @@ class Declaration:
         """The data directory of its worker's last start."""
         self.is_closed = False
         self.last_failure = LastFailure()
+        """Keeps a failure that repeats at each start of the node from being logged each time."""
         self.is_main = False
         """Whether a web application uses its worker."""
         self.has_own_loop = False
@@ -66,7 +67,9 @@ class Declaration:
         self.master_pid: int | None = None
         """The process that has loaded the application only to fork its workers."""
         self._given = given
+        """The defaults that were passed to `from_env`."""
         self._program = runtime.program()
+        """Identifies the program that has made this declaration, among the programs of a simulation."""
         self._environment: Environment | None = None
         if (settings := self.environment().node) is not None:
             Node(**settings)  # checks the settings in every process, not only at a takeover
@@ -196,6 +199,7 @@ class Build:
         objects = {name: target for of_part in made for name, target in of_part.items()}
         machine: Any = next((part.make_machine() for part in self._declarations if part.make_machine is not None), None)
         node: Node[Any] = Node(**settings, objects=objects if made else None, state_machine=machine)
+        # Tests get the checks of the state that cost too much for production.
         if runtime.is_under_test():
             node._use_in_test()
         return node

@@ -189,6 +189,7 @@ def _refuse_near_misses(variables: Mapping[str, str]) -> None:
 
     `parse_environment` checks only those with the long prefix AIORAFT_SERVE_.
     """
+    # Map each plausible spelling of a setting, without the prefix, to the variable that was probably meant.
     meant = {CONNECT.removeprefix(_PREFIX): CONNECT}
     for section, keys in SECTIONS.items():
         for key in keys:

@@ -124,6 +124,7 @@ async def operate(session: Session, data_dir: str, hint: Any, seconds: float | N
         answer = None
         while answer is None:
             await asyncio.wait([polling], timeout=_REMOVAL_CHECK_S)
+            # A node that has removed itself never answers the poll, so its `EndpointFile` is checked meanwhile.
             is_answered = polling.done() and has_succeeded(polling)
             answer = polling.result() if is_answered else _answer_of_removed(data_dir, number)
             if answer is None and polling.done():

@@ -43,6 +43,7 @@ def eligibility_of(own: WorkerProfile, others: Iterable[WorkerProfile], data_dir
         record = MachineRecord.read(data_dir)
     except OSError:  # no file descriptor is free, so the node could not start here anyway
         return Eligibility.LAST_RESORT
+    # The directory has belonged to a state machine from its start.
     if record is MachineRecord.REQUIRED:
         return Eligibility.CLIENT_ONLY
     if any(other.has_machine and other.has_started for other in others):
@@ -50,6 +51,8 @@ def eligibility_of(own: WorkerProfile, others: Iterable[WorkerProfile], data_dir
         record = MachineRecord.ADDED
         with contextlib.suppress(OSError):
             record.write(data_dir)
+    # `ADDED` means that a state machine has started on an existing log, and may still be rolled back. Only a server can
+    # be that rollback; a script merely lacks the state machine.
     if record is not MachineRecord.ADDED:
         return Eligibility.HOST
     return Eligibility.LAST_RESORT if own.serves else Eligibility.CLIENT_ONLY
@@ -67,6 +70,7 @@ class WaitForHost:
     @property
     def reason(self) -> str | None:
         """The message for logs and health checks; None if the worker is closed, or connected to any member."""
+        # The driver has an `obstacle` only while no node serves the session.
         if not self._session.is_open or not self._session.started_driver().obstacle:
             return None
         return (

@@ -65,10 +65,12 @@ class HostedNode:
         self._forwarded_calls = ForwardedCalls(self.node, self._publish)
         self._admission = AdmissionRecord(settings)
         self._removal: str | None = None
+        """Why the node was removed from its cluster, if it cannot rejoin. The workers raise this as `RemovedError`."""
         # Keep the answers that a removed node has left: this run may begin before a worker has read them.
         previous = EndpointFile.read(settings["data_dir"])
         self._last_answers = [] if previous is None else previous.last_answers
         self.intent = self.node._use_in_worker(self)
+        # A member that was drained under the previous host must start drained, or it would vote again.
         self.intent.drain = lifetime.drain
         self.offer_kinds()
 
@@ -120,10 +122,12 @@ class HostedNode:
                 on_poll()
             running.result()
         except (RemovedError, SupersededError):
+            # The cluster no longer accepts this node, so its workers must stop failing over to other members.
             self._admission.delete()
             raise
         except asyncio.CancelledError:
             if self._host_lock.profile.has_started:
+                # If this is the last worker of a newly joined member, the leader may demote it until it returns.
                 self._lifetime.lend_if_last(self._host_lock.name, self.intent)
             raise
         finally:
@@ -166,6 +170,7 @@ class HostedNode:
         with contextlib.suppress(NodeClosedError, OSError):  # the next poll tries again
             listen = self.node.address
             status = self.node.status()
+            # Workers may fail over only while the peers accept this node, and do not refuse it as cloned or removed.
             if self.node._log.driver().is_refused:
                 self._admission.delete()
             elif any(peer.connected for peer in status.peers):

@@ -99,8 +99,10 @@ class NodeSupervisor:
                 f"data_dir = {data_dir!r} cannot be used ({error}): specify a writable directory"
             ) from error
         self._takeover_signal = TakeoverSignal(settings["client_socket"])
+        """Wakes this worker when the holder of the host lock releases it, which saves polling."""
         self._session = session
         self._startup_errors = StartupErrors(settings, build.code.get(MACHINE_KEY)) if self._has_peers else None
+        """Tells temporary errors of the node's start from permanent ones; None for a node without peers."""
         self._application_loop = asyncio.get_running_loop()
         """The application's event loop, to which `failure`, `settled` and `task` belong."""
         self._loop = self._application_loop
@@ -110,6 +112,7 @@ class NodeSupervisor:
         self._is_settled = False
         """Whether `Worker.start` has stopped waiting for this supervisor, or is about to: see `settled`."""
         self._is_client_only = False
+        """Whether this process has found that it must never run the node, because it lacks the state machine."""
         self._wait_for_host: WaitForHost | None = None
         """Set once this process has withdrawn, because it lacks the state machine."""
         self._backoff_s = 0.0
@@ -165,6 +168,7 @@ class NodeSupervisor:
             try:
                 if not self.task.done():
                     timeout = self._settings["config"].close_timeout
+                    # If all workers of a newly joined member are closing, its node lets the leader demote it first.
                     await self._lifetime.prepare_close(self._host_lock.name, self._intent, timeout)
             finally:
                 self.task.cancel()
@@ -181,6 +185,8 @@ class NodeSupervisor:
         The thread returns if the build later gains application code, such as a new kind of groups. The supervision then
         continues on the application's loop.
         """
+        # A thread is needless if the loop runs no application tasks, and impossible if gevent or eventlet has replaced
+        # threads. A node that calls the application's code must stay on the application's loop.
         if not (self._build.own.has_own_loop or self._build.runs_own_code or runtime.green_threads()):
             await run_on_thread("aioraft-node", self._supervise)
         _supervisor_counts[self._application_loop] = _supervisor_counts.get(self._application_loop, 0) + 1
@@ -195,6 +201,7 @@ class NodeSupervisor:
         Returns when `_wait_for_turn` gives up.
         """
         self._loop = asyncio.get_running_loop()
+        # A node that fails in the same way at each restart logs that only once.
         log_stops_once(self._build.own.last_failure)
         self._socket_scans_at = [self._loop.time() + delay_s for delay_s in SOCKET_SCANS_S]
         while not self._is_client_only and await self._wait_for_turn():
@@ -213,6 +220,7 @@ class NodeSupervisor:
                     self._startup_errors.check_disk_space()
                 await self._run_node(self._hosting)
             except Exception as error:
+                # If the data needs a state machine that this process lacks, the node is left to another one.
                 if isinstance(error.__cause__, MachineMissing) and not self._host_lock.profile.has_machine:
                     self._withdraw()
                 else:
@@ -221,6 +229,7 @@ class NodeSupervisor:
                         await self._end_process(error)
                     self._report(error)
             self._hosting = None
+            # This worker's reads must stop using the closed node's replica directly.
             self._session.forget_log_here()
             self._takeover_signal.close()
             self._host_lock.leave()
@@ -279,6 +288,8 @@ class NodeSupervisor:
                 if eligibility is Eligibility.CLIENT_ONLY:
                     self._withdraw()
                     return False
+                # A last resort, such as a possible rollback without the state machine, counts as failed. So it is never
+                # selected, and takes the lock only if that stays vacant.
                 self._host_lock.publish(has_failed=has_failed or eligibility is Eligibility.LAST_RESORT)
                 own = self._host_lock.profile
                 if self._is_master and any(own.pid in other.parents for other in others):
@@ -383,6 +394,7 @@ class NodeSupervisor:
         """Let the worker's `start` or `wait_stopped` raise the node's error, unless the error is likely to be
         temporary, or another worker can run the node instead.
         """
+        # A removed node that can rejoin does so at its next start.
         if isinstance(error, RemovedError) and self._hosting is not None and self._hosting.node._can_join_anew:
             return
         is_temporary_at_start = (
@@ -391,6 +403,8 @@ class NodeSupervisor:
         needs_new_process = isinstance(error, FatalError) and error.needs_new_process
         if is_temporary_at_start and not needs_new_process:
             return self._settle()
+        # After the worker's start, only errors that a retry will not fix are raised. During the start, none is raised
+        # if another worker can run the node, and this one then stays unselected.
         if self._is_settled:
             is_temporary = isinstance(error, ConfigError)  # a killed process has lost the lock, but not yet its port
             is_temporary |= mentions_shortage(error) and not needs_new_process

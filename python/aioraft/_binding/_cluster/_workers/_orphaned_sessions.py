@@ -60,6 +60,7 @@ class OrphanedSessions:
                 self._appends_left = len(self._records) + _SPARE_MARKS
                 if previous is not None:
                     previous.close()
+                # The file begins with its own device and inode, so that the node can tell it from a copy.
                 self._file.append(self._file.id + b"".join(record for _, record in self._records.values()))
             self._file.append(new_record)
             self._records[claims] = session, new_record
@@ -78,6 +79,7 @@ async def end_sessions_of_killed(node: Node[Any], data_dir: str) -> None:
         for path, content, is_alive in list(read_all(data_dir, _SUFFIX)):
             if not is_alive:
                 with contextlib.suppress(RaftError, OSError):
+                    # A copied file is unlocked even while its worker is alive, so only the original counts.
                     if content.startswith(file_id(path)):
                         await _end_sessions(node, content)
                     remove(path)
@@ -86,6 +88,7 @@ async def end_sessions_of_killed(node: Node[Any], data_dir: str) -> None:
 
 async def _end_sessions(node: Node[Any], content: bytes) -> None:
     """Close the sessions that a dead worker's file lists, which frees their locks. Skip those of another directory."""
+    # The node catches up first, so that it knows the groups that the records name.
     await node.read_barrier(timeout=None)
     own_identity = node.status().identity.encode()
     closing: list[asyncio.Future[int]] = []

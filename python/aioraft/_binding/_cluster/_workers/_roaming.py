@@ -59,9 +59,11 @@ class FailoverTargets:
         """Read the `EndpointFile`, and pass the failover targets to the driver if they have changed, or the node has
         restarted. Any thread may call this.
         """
+        # The driver belongs to the session's loop. The cluster's ID (`lineage`) is 0 until the cluster has formed.
         if asyncio._get_running_loop() is not self._loop:
             post_soon(self._loop, self.refresh)
         elif self._session.is_open and (endpoint := EndpointFile.read(self._data_dir)) is not None and endpoint.lineage:
+            # Later calls of `from_env` may have added code, which a peer must run too before the worker uses it.
             self._build.refresh()
             arguments = *self._members_to_use(endpoint), endpoint.id, encode_query(HasCode(self._build.code))
             if (arguments, endpoint.secret) != (self._failover_arguments, self._node_run):

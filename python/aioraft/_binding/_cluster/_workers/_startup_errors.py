@@ -69,6 +69,7 @@ class StartupErrors:
         with contextlib.suppress(OSError):
             if isinstance(error, ConfigError):
                 return self._digest_file.read_bytes() == self._digest.encode()
+            # The driver reports a failed write only as text, so the free space must show whether the disk is full.
             if type(error) is FatalError and error.__cause__ is None:
                 return shutil.disk_usage(self._data_dir).free < _SCARCE_BYTES
         return is_disk_full(error.__cause__)

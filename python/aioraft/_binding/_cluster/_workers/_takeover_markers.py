@@ -102,6 +102,7 @@ class SharedLifetime:
 
     def on_driver(self, intent: MembershipIntent, driver: DriverHandle, *, has_joined: bool) -> None:
         """Record whether the node, whose driver has just started, is a new member. Then keep recording its drains."""
+        # With `voters=`, a closing node hands its vote over anyway, so it need not lend it.
         if has_joined and not intent.hands_over:
             with contextlib.suppress(OSError):
                 self._marker_path(_JOINED).touch()
@@ -114,6 +115,8 @@ class SharedLifetime:
         recorded = intent.drain
         with contextlib.suppress(RaftError):  # the driver has ended
             while True:
+                # This confirms `recorded`, and waits for another drain. `leaves` is empty if the drain was cancelled,
+                # and otherwise has one flag: whether the member leaves permanently.
                 _, leaves = await driver.watch_drain(recorded)
                 drain = intent.drain = _DRAINS[leaves[0]] if leaves else None  # it may rejoin
                 try:

@@ -38,6 +38,8 @@ class TakeoverSignal:
             remove(self._path)
             listener.bind(self._path)
             listener.listen(socket.SOMAXCONN)
+            # Forked children close a registered descriptor. Otherwise they would keep the socket open after this
+            # process has died.
             self._listener = runtime.own_file(listener.detach())
 
     async def wait(self, seconds: float) -> bool:

@@ -68,6 +68,7 @@ class Worker(Client, ChangesMembers):
         self._session_records: OrphanedSessions | None = None
         """Records the sessions that hold locks, so that the node can free them if this process is killed."""
         self._failover: FailoverTargets | None = None
+        """Tells the session which other members it may use while this machine's node is unavailable."""
         self._was_ready = False
         super().__init__(environment.addresses, objects=objects, cluster=environment.cluster, config=environment.config)
 
@@ -94,10 +95,12 @@ class Worker(Client, ChangesMembers):
         why_client_only = (
             None if data_dir is None else why_must_not_host(data_dir, environment, is_main=declaration.is_main)
         )
+        # A process that must not run the node may also lack its settings, so it uses those that the node has published.
         if why_client_only and data_dir and (endpoint := EndpointFile.read(data_dir)):
             cluster = endpoint.cluster
             if endpoint.is_current(data_dir):  # a copied directory's file names the live node's socket
                 addresses = [f"unix:{endpoint.socket}"]
+        # A closed worker, or one whose settings have changed since it was created, needs a new session.
         if self._closing or (environment, addresses, cluster) != (self._environment, self._addresses, self._cluster):
             self._addresses, self._cluster = _check_addresses(addresses), check_cluster(cluster)
             self._environment = environment
@@ -110,6 +113,7 @@ class Worker(Client, ChangesMembers):
         try:
             if environment.node is not None and not why_client_only:
                 await self._start_supervisor(environment.node, deadline)
+            # This only begins to connect, so that the wait for a session can end at the deadline without an error.
             connected = self._start_for_stale_queries()
             self._address = ", ".join(self._addresses)
             if environment.node is not None and environment.has_peers and not why_client_only:
@@ -124,6 +128,7 @@ class Worker(Client, ChangesMembers):
                     f"no node responds in {data_dir}, and this process must not run it, because {why_client_only}"
                 )
             elif environment.node is None:
+                # No caller waits for the connection any more, so a refusal by all nodes must not stop the client.
                 self._session.started_driver().keep_dialling()
         except BaseException:
             await self.aclose()
@@ -176,6 +181,8 @@ class Worker(Client, ChangesMembers):
         finally:
             if supervisor is not None and supervisor.task.get_loop() is asyncio.get_running_loop():
                 if session_records is not None:
+                    # The locks are released, so the node no longer needs the records by which it would free them after
+                    # a kill.
                     session_records.close()
                 await supervisor.aclose()
 
@@ -245,6 +252,7 @@ class Worker(Client, ChangesMembers):
         if (supervisor := self._supervisor) is not None and not supervisor.task.done():
             supervisor.offer_kinds()
         if self._failover is not None:
+            # A member to which this worker fails over must have the new kind's code too.
             self._failover.refresh()
         return super().groups(kind, make)
 
