@@ -77,6 +77,7 @@ async def propose_slices(
     try:
         for part in slices:
             if unsent:
+                # An earlier slice could not be sent, so this one is skipped, and its items get the same error.
                 unsent += unsent[:1] * len(part)
                 continue
             try:

@@ -280,6 +280,7 @@ class Leftovers:
     def __init__(self, numbers_for_replica: Callable[[], ClaimNumbers]) -> None:
         self._numbers_for_replica = numbers_for_replica
         self._newest: tuple[ClaimNumbers, Table] | None = None
+        """The claim numbers and the lock table of this node's latest replica of the group."""
 
     def use(self, table: Table) -> ClaimNumbers:
         """Release the claims through a new replica, and return the numbers for its own claims."""
@@ -466,6 +467,7 @@ class Claims:
                 self.drop(claim)
             delay_s = self._delay_s
             renewals = 0
+            # Work may begin only with a margin of the lease left, which depends on how late this loop runs.
             while not token or claim.seconds_left() <= lease_initial_margin(claim.ttl, delay_s, renewals):
                 if token:
                     # Too little of the lease is left, so renew it. The claim may have expired before the renewal: then
@@ -523,6 +525,7 @@ class Claims:
         if self.driver.stopped is not None:  # raises if called from the wrong thread, before anything changes
             return
         self._is_closing = True
+        # `is_work_past_its_lease` looks there for bodies that continue after the close.
         _closed[self] = None
         claims = list(self._claims.values())
         self._slices.add(claim.mark_lost if claim.token else functools.partial(self.drop, claim) for claim in claims)
@@ -676,6 +679,7 @@ class Claims:
             return
         if self._unrenewed:
             self._slices.add(self._watch_jobs())
+        # The due time follows from the last applied and the last sent renewal, and allows for this loop's delay.
         if now >= lease_renewal_due(shortest_ttl, self._delay_s, self._leases.renewed_at, self._renewal_sent_at):
             with contextlib.suppress(RaftError):  # the node has ended, which `_watch_node` handles
                 self._renew()

@@ -192,6 +192,8 @@ class Commits(AsyncIterator["Entry"]):
         """Return the next applied entries, and advance `_fetched_index`. The list may be empty."""
         self._follow_move()
         applied = self._driver.applied
+        # An iteration that has caught up takes the next entries as they are applied, which saves a read of the log. The
+        # driver returns None if they must be read from there anyway, as when they are large.
         if applied <= self._fetched_index and epoch_of(applied) == epoch_of(self._fetched_index):
             just_applied = await self._driver.wait_entries(self._fetched_index)
             if just_applied is not None:
@@ -222,6 +224,7 @@ def read_index(log: Log, _: object) -> Coroutine[object, None, int]:
     """
 
     async def read(route: Route) -> int:
+        """Run the read barrier on one route."""
         driver = route.started_driver()
         if not (route.is_remote or log.id.group):  # a hibernating group may need the read to find its leader
             await wait_until_leader_known(driver)  # unlike a pending read, this does not delay the node's close

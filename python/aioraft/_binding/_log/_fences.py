@@ -40,6 +40,7 @@ class TermClaim:
         """Whether this node knows that it no longer leads in this term."""
         if self.driver.stopped is not None:
             return True
+        # The last field is the term in which this node leads, or None if it does not.
         *_, leading_term = self.driver.leadership
         return leading_term != self.number
 

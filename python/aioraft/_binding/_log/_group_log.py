@@ -33,6 +33,7 @@ class MovingLog(Log):
         super().__init__(route)
         self.can_move = True
         self.has_had_replica = not route.is_remote
+        """Whether a local replica has ever served this log. Closing the group's handle then does nothing."""
         self._staying_replica = staying_replica
         self._session = session
         self._arriving: Route | None = None
@@ -95,6 +96,7 @@ class MovingLog(Log):
     def _reroute(self) -> None:
         """Make the routes match the node's table of groups. Raises if a session is needed and cannot be opened."""
         staying = self._staying_replica()
+        # The replica in use stays, so any move that had begun is cancelled.
         if staying is self.nearest:
             self._set_diverted(False)
             self.route = self.nearest
@@ -142,6 +144,7 @@ class MovingLog(Log):
         driver = replica.started_driver()
 
         def adopt(barrier: asyncio.Future[int]) -> None:
+            """Switch to the replica if its read barrier has succeeded, and it is still meant to stay on this node."""
             if self._arriving is replica:
                 self._arriving = None
             has_caught_up = has_succeeded(barrier)
@@ -150,7 +153,10 @@ class MovingLog(Log):
                 self._adopt(replica)
 
         def read_once_leader_is_known(change: asyncio.Future[None] | None = None) -> None:
-            """An earlier barrier would wake a hibernating group before its turn to send the state (rule G3)."""
+            """Start the replica's read barrier if it knows a leader, and otherwise check again at the next change.
+
+            An earlier barrier would wake a hibernating group before its turn to send the state (rule G3).
+            """
             if change is not None and not has_succeeded(change):
                 if self._arriving is replica:  # it has ended
                     self._arriving = None

@@ -90,6 +90,7 @@ class Leading(AsyncIterator["Term"]):
         await self._log.wait_for_replica()
         driver = self._log.driver()
         while True:
+            # `leading` is the term in which this node leads and has caught up, or None. `version` counts the changes.
             version, _, _, leading = driver.leadership
             if leading is not None and leading != self._last:
                 self._last = leading
@@ -101,12 +102,14 @@ async def lead(log: Log, terms: Leading, work: Handler) -> None:
     """Run `work` in each of `terms`, and again after a backoff if it raises. This implements `Node.lead`."""
 
     async def work_in_next_term(worker: LoopTask) -> None:
+        """Wait for this node's next term, and call `work` until it returns or the term ends."""
         if (term := await anext(terms, None)) is None:
             raise NodeClosedError("the node is closed")
         claim = term._claim
         async with term:
             while not worker.is_stopping:
                 call = worker.prepare(work, lambda: claim.is_lost)
+                # A fenced write that is refused because the term has ended does not count as a failure of the work.
                 call.is_expected = claim.explains
                 # The work gets a `Term` of its own, so that it may enter one, as it would under `leading()`.
                 if await call.run(Term(claim.driver, claim.number, claim.log)):
@@ -115,6 +118,7 @@ async def lead(log: Log, terms: Leading, work: Handler) -> None:
                 # the leadership would go round in circles.
                 await worker.pause()
 
+    # The step runs as one of the node's background loops, which repeats it until the node or group closes.
     await log.id.home.run("lead()", log.id.group, work_in_next_term)
 
 
@@ -152,6 +156,7 @@ class Term:
         self._claim = TermClaim(log, core, number)
         self._body: CancelScope | None = None
         self._change: asyncio.Future[None] | None = None
+        """The pending wait for the next change of leadership, while the body runs."""
 
     @property
     def number(self) -> int:

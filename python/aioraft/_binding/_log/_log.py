@@ -139,6 +139,8 @@ class Log:
     ) -> Awaitable[Any]:
         """Send a command to the application's state machine. The caller must await the returned object at once."""
         driver = self.route.driver
+        # `PENDING_STARTS` is empty unless a new subscription in this process is finding its first position. Writes must
+        # wait for that.
         if key is None and holding is None and not (driver is None or self.can_move or PENDING_STARTS):
             # No other step of `send` applies, and its coroutine would cost a tenth of such a proposal.
             seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
@@ -165,6 +167,8 @@ class Log:
                 else:
                     proposal = (route.backend or route.required_backend()).encode(request)
 
+                # Submit at once unless the request must wait: for its encoding, for memory, for capacity
+                # (backpressure), or for the start of a subscription.
                 if (
                     proposal is not None
                     and proposal.memory_bytes is not None
@@ -180,6 +184,7 @@ class Log:
                 if not (self.can_move and isinstance(error, CopyMovedError)):
                     await back_off_after_failures()
                     raise
+                # The replica has moved away. A retry is safe only if the request has not left this process.
                 error.raise_if_sent()
             self._follow_move()
             timeout = Deadline(seconds, began).seconds()
@@ -211,6 +216,7 @@ class Log:
         driver = route.driver or route.started_driver()
         backend = None if type(proposal.request) is PlainCommand else route.backend
         options = proposal.options if holding is None else self._add_fence(proposal.options, holding, driver)
+        # While the proposal is in flight, its memory counts against what the node may still admit.
         budget = route.budget
         memory_bytes = proposal.memory_bytes or 0
         if budget is not None:
@@ -230,6 +236,8 @@ class Log:
         finally:
             if budget is not None:
                 budget.ended_bytes += memory_bytes
+        # A host sends the result of an object's command encoded. A local replica returns the value itself, or an
+        # `Encoded`, which has both the value and the bytes for a client.
         if backend is not None and route.is_remote:
             return backend.decode(proposal, result)
         return result.value if type(result) is Encoded else result
@@ -260,6 +268,7 @@ class Log:
         first = await route.first_call(digest_in(key), error.index, deadline)
         if first is None:
             raise error
+        # The outcome is kept only with `keeps_results=True`, and if it is small. The verdict is known even without it.
         if first.outcome is None:
             error.accepted = first.is_accepted
             verdict = "accepted" if first.is_accepted else "refused"
@@ -275,6 +284,7 @@ class Log:
         self, items: list[Data], seconds: float | None, holding: Holding | None, has_typed_result: bool
     ) -> list[Any]:
         """Propose several commands, and return a result or an exception for each. If this raises, none was proposed."""
+        # A new `commits()` in this process must know its first position before later writes are sent.
         if PENDING_STARTS and items:
             first = PlainCommand(items[0], key=None)  # all items wait for the same subscriptions
             if self.held_writes.must_wait(self, first):
@@ -282,6 +292,8 @@ class Log:
                 seconds = await self.held_writes.wait(self, first, Deadline(seconds))
         options = plain_options(has_typed_result=has_typed_result)
         results = await self.read(lambda left_s: self._submit_many(items, left_s, holding, options), seconds)
+        # A `CopyMovedError` is a `FatalError`, which would claim that the node has stopped. The caller gets a
+        # `ProposalError` with the same outcome instead.
         if self.can_move:
             return [result.for_caller() if isinstance(result, CopyMovedError) else result for result in results]
         return results
@@ -294,6 +306,9 @@ class Log:
         driver = route.started_driver()
 
         def submit_slice(part: list[Data], left_s: float | None) -> asyncio.Future[list[Any]]:
+            """Propose one slice. Its fence is made only now, so that this raises if the lock or term has ended
+            meanwhile.
+            """
             slice_options = options if holding is None else self._add_fence(options, holding, driver)
             return driver.propose_many(part, left_s, slice_options)
 
@@ -312,6 +327,7 @@ class Log:
         try:
             return run(seconds, functools.partial(driver.propose_for_thread, data=data, timeout=seconds))
         except CopyMovedError as error:
+            # The replica has moved away. If the command was not sent, it is retried on the event loop.
             error.raise_if_sent()
         return run(None if seconds is None else max(0.0, seconds - (clock() - began)), None)
 
@@ -321,6 +337,7 @@ class Log:
         """Run a query of the state machine once it has the version `needs`, and convert its answer to `result`."""
 
         async def run(left_s: float | None) -> Any:
+            """Make one attempt on the current route, within `left_s` seconds."""
             convert = result_reader(result, is_applied=False)
             if needs is not None:
                 left_s = await self.wait_for_version(needs, left_s)
@@ -360,6 +377,7 @@ class Log:
         """Run an action that waits for an event without a deadline. It begins again on each new route."""
         while True:
             try:
+                # If the node is removed and rejoins its cluster, `outlast` waits for that, and repeats the action.
                 return await self.id.home.rejoining.outlast(action)
             except CopyMovedError as moved:
                 self._continue_after(moved)
@@ -393,6 +411,7 @@ class Log:
         try:
             async with asyncio.timeout(seconds):
                 rows = await self.read(lambda _: self.running_driver().locks(limit, name), None)
+                # Claims of the kind `JOINING` are internal: they only order the processes that join a share.
                 return [holder for holder in map(holder_from_driver, rows) if holder.kind != JOINING]
         except TimeoutError as error:
             raise ReadTimeoutError(

@@ -46,6 +46,7 @@ class AnswerWatch(AsyncIterator[T]):
         except NodeClosedError:
             raise StopAsyncIteration from None
         self._seen_index = answer.applied_index
+        # An exception of `query` does not count as seen, so the next step asks again.
         if is_result(answer.outcome):
             self._seen = answer.digest  # first, so that the iteration can go on after an answer that does not fit
         result: T = self._decode(answer)
@@ -58,9 +59,12 @@ class AnswerWatch(AsyncIterator[T]):
 
     def _decode(self, answer: Answer) -> Any:
         """Return a copy of the result for this watcher alone, or raise the exception that `query` has raised."""
+        # The outcome is an encoded result or exception. `restore_result` raises the latter, and otherwise prefers the
+        # pickle, if there is one, to builtin types.
         if self._read_typed is None or not is_result(answer.outcome):
             return restore_result(answer.pickled, answer.outcome)
         try:
+            # The result is already encoded, so the wrapper lets the reader skip that step.
             return self._read_typed(CopiedResult(None, unwrap_result(answer.outcome)))
         except UnreadableValueError as error:
             error.values = {None: decode(answer.outcome)}  # only now, because it would double the cost of each answer

@@ -41,8 +41,11 @@ class Route(abc.ABC):
         self.name = name
         self.config = config
         self.log_id: LogId = LogId(Loops(config.close_timeout) if beside is None else beside.log_id.home, group)
+        """Identifies the log in this process: the background loops of its node or client, and its group."""
         self.lock_totals: LockCounts = LockCounts() if beside is None else beside.lock_totals
+        """The lock metrics of the whole node or client."""
         self.of_main_log: Route = beside.of_main_log if beside is not None and group else self
+        """The route to the main log of the same node or client, which is this route unless it serves a group."""
         self.driver: DriverHandle | None = None
         self.is_remote = False
         self.is_closing = False
@@ -51,6 +54,7 @@ class Route(abc.ABC):
         self.budget: Budget | None = None
         """Counts the memory of the commands in flight. For a remote route, the host does that."""
         self.session_ttl = math.inf
+        """The seconds without contact after which a session expires, with its locks. A replica never does."""
         self.held: Claims | None = None
         """The locks that are held or awaited through this route. Created at the first use."""
         self.backend: Backend | None = None
@@ -107,6 +111,7 @@ class Route(abc.ABC):
             self.held = Claims(
                 driver, _core.Claims(driver), timeout, self.session_ttl, leftovers, self.lock_totals, self.log_id
             )
+            # A worker uses this hook to record its session, so that the node can free its locks if it is killed.
             self.held.on_claim = functools.partial(self.log_id.home.on_claim, self.log_id.group)
         return self.held
 

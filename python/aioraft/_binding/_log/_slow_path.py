@@ -50,6 +50,7 @@ class SlowPath:
     async def _negotiate(self, declined: bytes | None) -> Proposal:
         """Encode a request that depends on the cluster: on the lifetime of keys, or on the members' versions."""
         request = self._request
+        # The objects layer waits until all members can apply the request in some version, and encodes it in that one.
         if type(request) is not PlainCommand:
             return await self.route.required_backend().negotiate(request, declined, self.deadline)
         if request.key is not None:

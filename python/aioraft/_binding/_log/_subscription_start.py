@@ -100,6 +100,7 @@ class SubscriptionStart(Generic[P]):
         """Return the task that reads the position through `log`, and start one unless it is running."""
 
         async def read() -> None:
+            """Read the subject's current position, and record it."""
             self.has_begun_reading = True
             self._record_position(log, await self._read(log, subject))
 

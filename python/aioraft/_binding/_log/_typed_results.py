@@ -27,6 +27,8 @@ def result_reader(hint: object, *, is_applied: bool) -> Callable[[object], Any]:
         raise ConfigError(f"result={safe_repr(hint)}: give a type, such as a dataclass or a pydantic model") from error
 
     def read(result: object) -> Any:
+        """Return a copy of `result` with the type `hint`. Raises `UnreadableValueError` if it does not fit."""
+        # A `CopiedResult` was encoded right after `apply`. If the encoding has failed, `encoded` is the exception.
         value, encoded = result if type(result) is CopiedResult else copy_result(result)
         try:
             if isinstance(encoded, Exception):

@@ -61,7 +61,9 @@ class VersionGate:
         self._reached = 1
         """The version in the last report that has shown a needed one."""
         self._reached_until_s = 0.0
+        """Until when a client relies on `_reached`. A replica reads its own version instead."""
         self._upgrades = SharedCalls[None]()
+        """The running `_upgrade_to` for each needed version, which ends when its last caller stops waiting."""
         self._obstacles: dict[int, str] = {}
         """Why each version that calls have waited for was not reached."""
 
@@ -101,6 +103,7 @@ class VersionGate:
                 self._obstacles.pop(needed, None)
                 if (retries := requests[report.version] - 1) > 0:
                     await asyncio.sleep(min(_POLL_S * retries, _BACKOFF_MAX_S))
+                # Nothing seems to prevent the upgrade. Confirm that with a linearizable report before requesting it.
                 report = await self._route.report_version(needed, stale=False)
                 began_at = report.applied_index if began_at is None else began_at
             if report.version >= needed:
@@ -109,6 +112,7 @@ class VersionGate:
                 return
             if began_at is not None and report.failed_at > began_at:
                 raise _upgrade_error(report, needed) from report.failure
+            # Versions are upgraded one at a time. `pause_s` is what remains of the backoff after a failed upgrade.
             if report.obstacle is None and not report.pause_s:
                 requests[report.version] += 1
                 await self._request(report.version + 1)
@@ -128,10 +132,13 @@ def _upgrade_error(report: VersionReport, needed: int) -> UpgradeError:
         f"{_describe_failure(report)}, so the version stays {report.version}, and the call that needs version "
         f"{needed} was not made: fix the cause, and retry"
     )
+    # A replica reports this marker in place of an index during a long backoff, which follows a slow attempt. Calls fail
+    # at once for the remaining `pause_s` seconds, so the message says when a retry is worthwhile.
     if report.failed_at == STILL_FAILING:
         message += f" in {math.ceil(report.pause_s)} s. The attempt was slow, so only a new build is tried earlier"
     return UpgradeError(message)
 
 
 def _describe_failure(report: VersionReport) -> str:
+    """Return the part of a message that names the failed upgrade and its exception."""
     return f"upgrade({report.version + 1}) raised {safe_repr(report.failure)}"
