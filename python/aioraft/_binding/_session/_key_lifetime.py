@@ -32,6 +32,7 @@ class KeyLifetime:
         if now >= self._valid_until:
             question = encode_query(LifetimeOfKeys())
             with before_sending("a call with a key"):
+                # The host answers from its own settings, so a stale query is enough, and needs no quorum.
                 _, answer = await await_query(self._driver.query(question, OBJECT, True, deadline.seconds()))
             self._node_s = msgspec().msgpack.decode(answer)
             self._valid_until = now + _VALID_S

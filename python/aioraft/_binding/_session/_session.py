@@ -64,6 +64,7 @@ class Session(Route):
         """The index of the last read that went straight to that node's replica."""
         self._backend: SessionBackend | None = None
         self._answers = SharedCalls[Answer]()
+        """The pending waits at the host for a changed query result, by the query and the digest last seen."""
 
     def set_backend(self, backend: SessionBackend) -> None:
         """Give the session replicated objects. Call this before `make_driver`."""
@@ -135,6 +136,7 @@ class Session(Route):
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         """Have the host run the state machine's `query`, and return its result or raise its exception."""
+        # The driver wraps an exception of `query` in an `ApplyError`, which `await_query` unwraps.
         return await _outcomes.await_query(self.running_driver().query_in_task(question, APPLICATION, stale, seconds))
 
     async def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Answer:
@@ -154,6 +156,7 @@ class Session(Route):
                 index, outcome = await self.wait_at_host(encode_wait(asked), asked.question)
                 return Answer(index, outcome, _outcomes.digest_of(outcome))
             try:
+                # The fallback runs the query itself, and encodes its result or exception as a newer host would.
                 outcome = _outcomes.outcome_of(
                     await self.running_driver().query(asked.question, APPLICATION, False, None)
                 )
@@ -211,6 +214,7 @@ class Session(Route):
 def refusal_in(error: ApplyError) -> BaseException:
     """Return the exception that the host has raised for a read request. The driver wraps it in an `ApplyError`."""
     cause = error.__cause__ or error
+    # For older clients, a node sends a `MemoryLimitError` as its base class. `from_node` restores the subclass.
     return from_node(cause) if isinstance(cause, NotCommittedError) else cause
 
 
@@ -224,10 +228,14 @@ class ResultDecoder:
         try:
             return _outcomes.decode(entry.data)
         except Exception as error:
+            # The command has succeeded if its result merely cannot be decoded here, or if the host could not encode it.
+            # Any other error is the exception that `apply` has raised.
             if _outcomes.is_result(entry.data) or says_result_unsendable(error):
                 raise UnreadableResultError._caused_by(error, entry.index) from error
             raise
 
     def _is_refusal(self, _: Entry, error: BaseException) -> bool:
         """Whether the driver need not log `error`, whose caller was cancelled."""
+        # An exception that `raises=` declares is an expected rejection, and an unreadable result is no failure of
+        # `apply`.
         return is_declared(error) or isinstance(error, UnreadableResultError)
