@@ -241,6 +241,7 @@ class CoordinationCalls:
         share = Share(self._running_log, name, shards, Handler(run, "a shard", time_limit), value, ttl)
         what = f"the share {name!r}"
         group = self._log.id.group
+        # This raises if the node or client is not running.
         self._running_log()
         if any((worker.what, worker.group) == (what, group) for worker in self._loops.workers):
             raise ConfigError(f"this node or client already participates in {what}: call share() once")

@@ -32,6 +32,7 @@ class CrossLoopLock:
         self._granted: asyncio.Future[Grant] = self._loop.create_future()
         self._lost: asyncio.Future[str] = self._loop.create_future()
         self._has_left = asyncio.Event()  # belongs to the node's loop
+        # `_await` runs `_hold` in the node's loop, and first starts a client or worker that is not running yet.
         self._task = start_task(node._await(self._hold, connects=True))
         ignore_failure(self._task)
 
@@ -41,9 +42,11 @@ class CrossLoopLock:
         try:
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
+            # The lock may just have been granted. There will be no body, so `_hold` must not wait for one.
             post_to(self._node, self._has_left.set)
             self._task.cancel()
             raise
+        # The task ends this early only if the lock was not acquired, and its error is raised here.
         if self._task.done():
             self._task.result()
         self._lost.add_done_callback(lambda lost: self.body.cancel(lost.result()))

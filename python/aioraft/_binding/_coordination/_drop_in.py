@@ -63,6 +63,8 @@ class DistributedLock(Lock):
 
     async def __aenter__(self) -> Grant:
         """Wait in the queue until the lock is granted; see `Node.lock`."""
+        # A blocking (`aioraft.sync`) node has its own event loop, in which a `CrossLoopLock` holds the lock for this
+        # task.
         if not isinstance(self._node, SyncCalls):
             return await super().__aenter__()
         lock = Lock(self._get_log, "lock", self._name, permits=1, ttl=self._ttl, timeout=self._timeout, note=self._note)
@@ -123,6 +125,7 @@ class LeaderElection:
         """Takes the arguments of `Node.election`. The election begins with `start`. `node` may be a blocking node."""
         self._node = node
         self._ttl = as_seconds(ttl)
+        # `unwrapped` returns the asynchronous node inside a blocking one, without starting it.
         self._election = unwrapped(node).election(name, ttl)
         self._tasks: list[LeaderTask] = []
         self._started: list[LeaderTask] = []
@@ -185,6 +188,7 @@ class LeaderElection:
         """Enter the election again after each loss or error, until `stop` cancels this or the node ends."""
         while True:
             try:
+                # For a blocking node, `_lead` must run in that node's own event loop.
                 await on_loop_of(self._node, self._lead)
             except (NodeClosedError, FatalError):
                 return  # the node has ended, which all its other calls report

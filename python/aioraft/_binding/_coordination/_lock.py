@@ -157,6 +157,7 @@ class Lock:
         own = [entered for entered in self._grants if entered._body.is_current_task] if len(self._grants) > 1 else None
         grant = (own or self._grants)[-1]
         self._grants.remove(grant)
+        # This is True only if a loss or a resignation has cancelled the body, and nothing else has.
         was_cancelled = grant._body.leave(kind)
         await grant._claim.release()
         if grant._claim.is_lost and (was_cancelled or kind is None):
@@ -278,6 +279,7 @@ class Election:
                     await loop_task.call(checked, grant, lambda: grant._claim.is_lost)
             await loop_task.pause()
 
+        # The step runs as a background loop of the node or client, which repeats it until that or the group closes.
         loops, group = self._get_log().id
         await loops.run(f"the election {self.name!r}", group, step)
 

@@ -75,6 +75,7 @@ async def announce(
     """
     claim = await log.claim(f"the {kind} {name!r}", f"{kind}:{name}", _NO_LIMIT, ttl, timeout, note)
     is_over = asyncio.Event()
+    # No work runs under a presence, so its loss is not logged or counted as a lost lock.
     claim.is_idle = True
     claim.on_lost = is_over.set
     claim.on_diverted = is_over.set

@@ -179,6 +179,7 @@ class Share:
         try:
             if self._is_broken:
                 await self._stay_away()
+            # `joining` admits one newcomer at a time, so that a process in a crash loop cannot leave many dead members.
             async with joining(self._get_log(), self._name, self._ttl):
                 await self._be_member(loop_task)
         finally:
@@ -264,6 +265,7 @@ class Share:
         self._is_broken = self._are_all_failing() and any(member_id != own_id for member_id in same_count)
         if self._is_broken:
             return None
+        # The Rust planner spreads the shards evenly over these members, given the current holder of each.
         return plan_shards(
             own_id, same_count, [shards.get((number, self._count)) for number in range(self._count)], own
         )
@@ -360,6 +362,8 @@ class Share:
                 began = runtime.monotonic()
                 has_returned = await loop_task.call(self._handler, shard, lambda: shard._claim.is_lost)
                 if not self._is_ending(number):  # the handler may have caught its cancellation
+                    # `short_calls` sets the backoff, even after calls that return. `failures` counts only consecutive
+                    # errors. A long call restarts each count.
                     short_calls = 1 if runtime.monotonic() > began + _STEADY_S else short_calls + 1
                     if has_returned:
                         failures = 0

@@ -176,6 +176,7 @@ class Timer(AsyncIterator[Tick]):
 
         Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running when the call is made.
         """
+        # Without a `time_limit`, a call is reported as hung once it outlasts both the `ttl` and one interval.
         checked = Handler(handler, "the tick", time_limit, max(self._ttl, interval_ns(self._schedule) / 1e9))
         if self._has_waiter or self._body is not None:
             raise ReentrantCallError(f"another task uses the timer {self._name!r}: create one per task")
@@ -185,6 +186,7 @@ class Timer(AsyncIterator[Tick]):
             if (tick := await anext(self, None)) is None:
                 raise NodeClosedError(f"the node of the timer {self._name!r} is closed")
             call = loop_task.prepare(checked, lambda: tick._claim.is_lost)
+            # While `work` is set, a closing node gives the call a grace period instead of cancelling it at once.
             loop_task.work = "a call"
             try:
                 async with tick:
@@ -216,6 +218,8 @@ class Timer(AsyncIterator[Tick]):
         self._set_idle_timeout(None)
         try:
             while True:
+                # If the lock was lost, or its replica has moved, the timer releases its claims and waits in the queue
+                # again.
                 with contextlib.suppress(*CLAIM_ENDED):
                     tick = await self._next()
                     if not tick.lost:  # the lock can be lost while the cluster's answer is on its way
@@ -244,6 +248,7 @@ class Timer(AsyncIterator[Tick]):
         while True:
             if self._records and self._records[0].claim.claims.is_diverted:
                 raise self._lost_error()  # between two ticks, so that the replica can move and no tick is lost
+            # A test has moved cluster time forward, so the timer reads it again.
             if self._is_time_stale:
                 self._is_time_stale = False
                 await self._claim_tick(self._records[0], 0)
@@ -304,6 +309,8 @@ class Timer(AsyncIterator[Tick]):
         claim = record.claim
         while not claim.is_lost:
             expected = max(at, record.last)
+            # For `cron`, the mark encodes the next tick in the retention time, from which listings of timers read it.
+            # It depends on the last tick, so the command is repeated if that was not the expected one.
             mark = mark_of(self._schedule, expected)
             try:
                 record.last, token, was_done, now, _ = await claim.claims.table.tick(
@@ -351,6 +358,7 @@ class Timer(AsyncIterator[Tick]):
         `every` it is the cluster time of the last reply, plus the time since.
         """
         if not self._schedule.is_replicated:
+            # `calendars` is empty outside of tests.
             skipped = skipped_ns(self._log.id.home) if calendars else 0
             return runtime.wall_ns() - self._claims.clock_ahead_ns() + skipped
         now, received_at = self._now
