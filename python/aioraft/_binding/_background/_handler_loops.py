@@ -45,6 +45,7 @@ def retry_delay_s(failures: int, first_s: float = _DELAY_FIRST_S, max_s: float =
 def is_temporary_error(error: RaftError) -> bool:
     """Return whether `error` is temporary, so that the call that raised it may succeed later."""
     lasting = (FatalError, NodeClosedError, ConfigError, WrongLoopError)
+    # A `CopyMovedError` is a `FatalError`, but only says that a group's replica has moved to another node.
     return isinstance(error, CopyMovedError) or not isinstance(error, lasting)
 
 
@@ -109,6 +110,7 @@ class LoopTask:
             variable.set(None)
         while not self.is_stopping:
             try:
+                # If the node is removed and rejoins its cluster, `outlast` waits for that, and repeats the step.
                 await self._loops.rejoining.outlast(lambda: step(self), lambda: self.is_stopping)
             except NodeClosedError:
                 return
@@ -156,6 +158,7 @@ class LoopTask:
 
         A step with `work` may finish. So may one whose own handler is making this call, as when it closes its node.
         """
+        # `acted_for` returns the current task, and its loop's task if the current one runs a handler.
         if not self.is_stopping and self.work is None and self.task not in acted_for():
             self.cancel(f"{self.what} is stopped")
         self.is_stopping = True

@@ -48,6 +48,7 @@ class Rejoining:
         """
         self._watched = driver, join
         try:
+            # No log reaches this index, so the wait ends only when the driver does. It raises if that has happened.
             driver.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._on_end)
         except RaftError:
             self._begin_if_removed()

@@ -98,6 +98,7 @@ class Handler:
         self.time_limit = time_limit
         self.hangs_after = time_limit or hangs_after
         self.is_on_thread = hasattr(function, "runs_on_thread")
+        """Whether `aioraft.sync` runs the function in a thread, which a cancellation cannot interrupt."""
 
 
 @dataclasses.dataclass
@@ -127,7 +128,10 @@ class HandlerCall:
         self._body: CancelScope | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._stopped_at: float | None = None
+        """The loop time at which the handler was first told to stop; None until then."""
         self._repeats = 0
+        """How often `_insist` has cancelled the handler again."""
+        # These say whether the call was counted as hung, has reached its `time_limit`, and was stopped by `interrupt`.
         self._hangs = self._is_late = self._is_interrupted = False
         self.error: BaseException | None = None
         """What the handler has raised."""
@@ -179,10 +183,12 @@ class HandlerCall:
         """
         if self._stopped_at is not None:
             return asyncio.CancelledError()
+        # If the handler closes its own node, the close must not wait for the loop's task, which waits for the handler.
         act_for([supervisor], self._loop)
         self._body = CancelScope("a handler", _CLEAN_GRACE_S, self._loop)
         try:
             span = tracing.tracer.handler(self._what, self.delivery, is_endless=self._handler.hangs_after is None)
+            # Under Django, each call gets database connections of its own, as a request does.
             with span, own_connections() if has_databases() else contextlib.nullcontext():
                 result = self._handler.function(argument)
                 if inspect.isawaitable(result):
@@ -195,6 +201,7 @@ class HandlerCall:
         except BaseException as error:
             if _ends_the_process(error):
                 raise
+            # No caller gets this exception, so a simulation learns of it through this hook, and can fail its test.
             runtime.note_failure(f"the handler of {self._what}", error)
             return error
         finally:
