@@ -76,6 +76,7 @@ class Applier(abc.ABC):
         """Whether an entry (rule C8) or a snapshot (rule C9) is applied only in part, so that no read may see the
         state.
         """
+        # A plain state machine applies each entry whole, so only a restore in a thread counts here.
         return self.restored is not None
 
     @abc.abstractmethod

@@ -59,10 +59,12 @@ class ClientWaits:
         index = None
         try:
             encoded_answer, index = await self._answer_long_poll(question, caller)
+            # `Encoded` marks the bytes as encoded already, so `of_result` only adds the byte that means success.
             answer = of_result(Encoded(None, encoded_answer))
         except (NodeClosedError, FatalError):
             return  # the client retries the wait at its next node
         except Exception as error:
+            # Older clients lack `MemoryLimitError`, so `to_client` turns it into its base class.
             answer = of_error(to_client(error) if isinstance(error, MemoryLimitError) else error)
         finally:
             self._tasks.pop(token, None)

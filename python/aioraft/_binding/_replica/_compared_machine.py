@@ -93,6 +93,7 @@ class ComparedMachine(Applier):
         self.has_digests = _overrides(machine, "state_digest")
         self.own_apply = machine.apply
         """The driver calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""
+        # The driver calls these methods on this wrapper, which has nothing to add to them.
         self.query = machine.query
         self.snapshot = machine.snapshot
         self.make_durable = machine.make_durable
@@ -127,6 +128,7 @@ class ComparedMachine(Applier):
         except Exception as error:
             self.copies.record_apply_failure(entry, error)
             raise
+        # `due_ns` is the cluster time at which the next comparison period begins, and is the same on all nodes.
         if entry.timestamp_ns >= self.copies.due_ns:
             self._compare(entry, result)
         return result
@@ -186,10 +188,12 @@ class ComparedMachine(Applier):
         Yield the futures for which the driver must wait. If the state machine's `restore` returns a function, that runs
         in a thread, and `restored` makes reads wait for it.
         """
+        # The snapshot may skip the entry at which the next comparison was due.
         self.copies.restart()
         if type(data) is not bytes:
             first: list[bytes] = list(itertools.islice(data, 1))
             data = itertools.chain(first, data)
+            # This header marks a snapshot of the objects layer, in which the state machine's data is only one part.
             if first and first[0].startswith(OBJECTS_MAGIC):
                 self._restore_without_objects(data)
                 return
@@ -227,6 +231,7 @@ class ComparedMachine(Applier):
         name = f"{type(self._machine).__name__}.state_digest()"
         if digest is None:
             return {}, False
+        # The 0 stands for the digest of a declared type, which only replicated objects have.
         return {name: (0, digest)}, True
 
     def _compare(self, entry: Entry, result: object) -> None:
@@ -244,6 +249,7 @@ class ComparedMachine(Applier):
                 f"entry {entry.index} calls a replicated object, and this node was started without any: "
                 + remedy_for_objects(can_have_objects=self._can_have_objects)
             )
+        # A `NOTE` is a message from one node to all others. Only those that carry digests matter here.
         report = decode_report(entry.data) if entry.kind == NOTE else None
         if report is not None:
             self.copies.receive(entry, *report, lambda: digests_of(self._machine, None))

@@ -92,6 +92,7 @@ class DatabaseApplier(ComparedMachine):
 
     def _make_durable(self) -> Callable[[], object] | None:
         """Report the database's size to the driver, and call the state machine's `make_durable`."""
+        # The snapshot of a durable state holds only a log position, so its file does not show how large the state is.
         self._driver.report_durable_size(self._database.size_bytes())
         return self._machine.make_durable()
 
@@ -114,6 +115,7 @@ class DatabaseApplier(ComparedMachine):
                 outcomes = self._finish_slow_write(entries[0])
             else:
                 commands = self._commands_through_comparison(entries)
+                # The database returns no outcome if the first command is too slow for the event loop.
                 outcomes = self._database.apply_step(commands) or self._begin_slow_write(entries[0])
         except DescriptorShortage as shortage:
             self.wait_for_descriptors(shortage)
@@ -126,6 +128,7 @@ class DatabaseApplier(ComparedMachine):
                 self._compare(last, outcomes[-1])
             self._after_write()
         except Exception as error:
+            # The entries are committed to the database, so this must stop the node, and not become their outcome.
             raise FailedAfterCommit("a comparison or a checkpoint could not begin", error) from error
         return outcomes
 
@@ -214,6 +217,7 @@ class DatabaseApplier(ComparedMachine):
         thread = WriterThread(
             on_end=self._resume_after_slow_write, on_tick=functools.partial(self._interrupt_if_closing, write)
         )
+        # The thread calls this before its commit, and then waits until the loop has paused the queries.
         request_commit = functools.partial(thread.call_on_loop, functools.partial(self._allow_commit, write))
         try:
             thread.start("aioraft-write", functools.partial(write.run, request_commit))
@@ -249,6 +253,7 @@ class DatabaseApplier(ComparedMachine):
         self._driver.resume_entries()
         if self._is_paused_for_write:
             self._is_paused_for_write = False
+            # `_dispatch` makes the driver pass the entry again now, so that it counts as applied.
             self._driver._dispatch()  # reads are waiting, and the next turn of a busy loop may be far away
 
     def _finish_slow_write(self, entry: Entry) -> list[object]:
@@ -261,4 +266,5 @@ class DatabaseApplier(ComparedMachine):
 
 def _mark_as_running(entry: Entry) -> None:
     """Have the driver attribute an exception or a stall to this entry, and not to its whole batch."""
+    # This iterator reports each entry that it yields to the driver as the one that is running.
     next(TrackedEntries([entry]))

@@ -132,6 +132,7 @@ class DatabaseQueries:
         """
         if hash(question) in self._slow_queries:
             return UNFINISHED
+        # A simulation declares half of the queries slow at random, so that it covers both paths.
         if not runtime.has_threads and runtime.random.getrandbits(1):  # a simulated query takes no time
             return UNFINISHED
         try:
@@ -141,6 +142,7 @@ class DatabaseQueries:
                     self._prepare_shared_read()
             answer = self._database.query_until(question, _always_stop)
         except Exception as error:
+            # SQLite may have failed to open a file only because the process is out of file descriptors.
             if not may_lack_descriptor(error):
                 raise
             answer = UNFINISHED  # `finish` can wait
@@ -244,6 +246,7 @@ class DatabaseQueries:
             try:
                 await until_done(run)
             finally:
+                # This stops the thread's query if the wait was cancelled. After a finished query it does nothing.
                 read.interrupt()
             if (value := run.result()) is not UNFINISHED:
                 return LateAnswer(value, index)
@@ -268,6 +271,7 @@ class DatabaseQueries:
                 await until_done(self._applier.checkpoint)
                 await self._replica.wait_until_fully_applied()
             index = self._replica.running_driver().applied
+            # `pin` begins a read transaction. `run_retryable` raises `DescriptorShortage` if no file can be opened.
             read = run_retryable(self._database.pin)
             on_error.callback(read.release)
             cpu_s: list[float] = []
@@ -322,6 +326,7 @@ class DatabaseQueries:
                 if caller.has_given_up():
                     raise self._deadline_error()
                 await asyncio.wait([query], timeout=_CALLER_POLL_S)
+            # `of_result` encodes the answer. A long one stays in memory until the client has read it, so it must fit.
             if len(answer := of_result(query.result())) > SHORT_ANSWER_BYTES:
                 self._replica.check_answer(len(answer))
         except (NodeClosedError, FatalError):

@@ -93,6 +93,8 @@ class MissingMachineGuard:
         if report is None:
             self._reported.pop(node, None)
         elif (decoded := DigestReport(*json.loads(report))).at > 0:
+            # Only a node with a state machine reports for which entries `apply` has raised. A report for index 0 is
+            # only a request, and shows nothing.
             self._reported[node] = RAISED_PART in decoded.digests
         if self._first_rejected is not None:
             self._stop_if_peer_has_machine(self._first_rejected)

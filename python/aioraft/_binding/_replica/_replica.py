@@ -121,6 +121,7 @@ class Replica(Route):
         """`name` is for errors. With `log`, the new replica is to replace that log's route; otherwise it gets a new
         log.
         """
+        # The routes of one node share their background loops and lock counters, which `Route` takes from `beside`.
         beside: Route | None = None
         if group is not None:
             beside = group.first
@@ -175,7 +176,9 @@ class Replica(Route):
                 self.copies.compare_when_idle()
         else:
             self.copies.begin_group(group.path, group.first.copies)
+            # A group's replica can move to another node. A call that is then retried there needs its start time.
             self.clock = asyncio.get_running_loop().time
+        # Only the application's own state machine has its exceptions compared, reported and cached.
         if own is not None:
             raised = self.copies.raised = ApplyFailures(self.copies, durable_index)
             if group is None:
@@ -185,6 +188,7 @@ class Replica(Route):
             self.is_fault = fault_check(own, node.data_dir)
             self.keep_outcome = keep if own._aioraft_keeps_results else None
             self.on_exception = node.health.add_machine(own, None if group is None else group.path)
+        # A state that is rebuilt from a snapshot and the log at each start must reach the same result again.
         if node.checks is not None and has_snapshot(machine) and not is_durable(machine):
             snapshot_check = None
             if node.is_in_test and _overrides(self.state_machine, "state_digest"):
@@ -210,8 +214,12 @@ class Replica(Route):
         return driver
 
     async def wait_for_state(self, durable_index: int) -> None:
-        """Wait until the node's own log has restored its snapshot, and checked its replay. Raises `FatalError`."""
+        """Wait until the node's own log has restored its snapshot, and checked its replay. Raises `FatalError`.
+
+        `durable_index` is as for `open`. A state that has already reached the snapshot's index needs no restore.
+        """
         if self.replay is not None:
+            # The check of the replay passes only after the restore, so it covers both.
             return await self.replay.wait()
         driver = self.started_driver()
         snapshot_index = plain_index(driver.status()["snapshot_index"])
@@ -219,6 +227,7 @@ class Replica(Route):
             # The snapshot of a repair is restored even then (rule E3). Any answer of the driver waits behind that.
             await driver.locks(0)
         while max(durable_index, plain_index(driver.applied)) < snapshot_index:
+            # Each wait ends when the applied index advances.
             await driver.wait_applied(driver.applied)
 
     def prepare_to_close(self) -> None:
@@ -279,6 +288,7 @@ class Replica(Route):
         Raises `ConfigError` if this build does not know that version. Unless `stale`, the answer is linearizable.
         """
         if needed > self.known_version:  # no wait could help: this process would have to start again
+            # Only a state in SQLite has SQL digests. Its versions are the keys of its `schema`.
             remedy = (
                 "add it to its schema"
                 if self.state_machine._aioraft_sql_digests()
@@ -294,6 +304,7 @@ class Replica(Route):
 
     def _report_version(self, needed: int) -> VersionReport:
         """Return the report on version `needed` from the current state, without a read barrier."""
+        # The main log has all members of the cluster, whose builds count for a group's upgrade too.
         main_replica = self if self._group is None else self._group.first
         return self.upgrades.report(needed, self.started_driver(), main_replica.started_driver())
 
@@ -322,6 +333,7 @@ class Replica(Route):
         """Look up the first command with the key `digest` in the driver's cache, for the duplicate at index
         `repeat`.
         """
+        # The cache has the index of that command, whether `apply` accepted it, and its encoded outcome.
         found = self.started_driver().first_call(digest, repeat)
         return None if found is None else FirstCall.from_driver(*found)
 
@@ -335,6 +347,7 @@ class Replica(Route):
         began = 0.0 if queries is None else runtime.monotonic()
         await self.wait_until_readable(stale, seconds)
         try:
+            # The driver must know that a query is running, to name it if the event loop stalls.
             driver.begin_query()
             if queries is None:
                 return self.state_machine.query(question)
@@ -362,6 +375,7 @@ class Replica(Route):
         if not stale:
             await self.started_driver().read_barrier_in_task(seconds)
         elif self.replay is not None:
+            # Even a stale read must not see a state whose replay after the restart is still unchecked.
             await self.replay.wait()
         if self.applier.is_partly_applied or (self.driver is not None and self.driver.has_unconfirmed_upgrade):
             await self._wait_for_whole_state(seconds)
@@ -396,12 +410,18 @@ class Replica(Route):
         return self.applier.is_partly_applied or (self.driver is not None and self.driver.has_unconfirmed_upgrade)
 
     async def wait_until_fully_applied(self) -> None:
-        """Wait until no entry (rules C8, C12), snapshot (rule C9) or upgrade (rule E19) is applied only in part."""
+        """Wait until no entry (rules C8, C12), snapshot (rule C9) or upgrade (rule E19) is applied only in part.
+
+        Reads call this so that they never see half of a change. It raises if the replica ends first.
+        """
         while self.is_partly_applied:
             driver = self.started_driver()
             if self.applier.restored is None:
+                # No snapshot is being restored, so an entry or an upgrade is unfinished. This waits until the applied
+                # index has advanced past its current value.
                 await driver.wait_applied(driver.applied)
             else:
+                # A thread is restoring a snapshot, and sets this event when it has ended.
                 await self.applier.restored.wait()  # a repair may restore the state of the same index
                 self.running_driver()  # a restore that has failed has left half a state
 
@@ -412,6 +432,7 @@ class Replica(Route):
 
         Queries of the state machine do not come here. Called by `_outcomes.ask`, which encodes the answer.
         """
+        # A query without this prefix byte is about replicated objects.
         if question[:1] != ABOUT_NODE:
             return self.applier.answer(question, has_workers=self.node.has_workers)
         match request := decode_node_query(question):
@@ -428,6 +449,7 @@ class Replica(Route):
 
         Return the encoded answer, and the index at which it was computed, or None for the current applied index.
         """
+        # A long poll without this prefix byte is about replicated objects.
         if question[:1] != ABOUT_NODE:
             return await self.applier.answer_long_poll(question), None
         request = decode_wait(question)
@@ -436,8 +458,10 @@ class Replica(Route):
             if len(answer.outcome) > SHORT_ANSWER_BYTES:
                 self.check_answer(len(answer.outcome))
         except (NodeClosedError, FatalError):
+            # These end the wait without an answer, so that the client retries it at another node.
             raise
         except Exception as error:
+            # Any other exception is the query's outcome, which the client's watcher raises.
             return of_error(error), None
         return answer.outcome, answer.applied_index
 

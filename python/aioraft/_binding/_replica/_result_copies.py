@@ -39,9 +39,11 @@ class ResultCopies:
         try:
             for_caller: object = None
             if wants & _CLIENT:
+                # A client gets the bytes that are sent to it. A local call gets the value together with its encoding.
                 for_caller = of_result(result)
             elif wants & _TYPED_CALL:
                 for_caller = copy_result(result)
+            # `keep` encodes the result for the idempotency cache, or returns None if it is too long for that.
             for_retries = keep(result, True) if wants & _RETRIES else None
             self.made[index] = for_caller, for_retries
         except Exception:  # it must not become the command's result; the driver then makes its own copies

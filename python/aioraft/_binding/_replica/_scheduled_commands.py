@@ -123,6 +123,8 @@ class CommandScheduler:
         try:
             while True:
                 await self._replica.wait_until_readable(True, None)
+                # `changes` counts the changes of leadership. `term` is None unless this node leads, and has applied all
+                # entries of earlier terms.
                 changes, _, _, term = driver.leadership
                 if term is None:
                     self._set_trouble(None)
@@ -161,6 +163,7 @@ class CommandScheduler:
             self._idle_at = driver.applied
             self._failures = 0
             self._set_trouble(None)
+            # Only an entry can change the schedule or advance cluster time, so wait until the next one is applied.
             await driver.wait_applied(driver.applied)
             return 0.0
         self._set_alarm(driver, None)
@@ -206,6 +209,7 @@ class CommandScheduler:
         """
         self._is_blocked = self._has_warned_of_version
         try:
+            # The gate also proposes the upgrade, once all members allow it.
             await self._gate.wait(needed, Deadline(_VERSION_WAIT_S))
         except ReadTimeoutError as error:
             if not self._has_warned_of_version:

@@ -75,6 +75,7 @@ def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
     wait: Any = machine.make_durable()
     capture.set_position(*machine.durable_applied() or (0, 0))
     if wait is None:
+        # This hook does nothing in production. A test learns from it what a power failure would leave.
         runtime.note_durable_state()
         return b""
     if not callable(wait):
@@ -261,6 +262,7 @@ def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Ite
     in_steps: Callable[[object, object], Iterable[object]] | None = vars(type(machine)).get("_restore_in_steps")
     if in_steps is not None:
         return in_steps(machine, data)
+    # This also calls the function that `restore` may return for a thread, so no step is left.
     restore_at_once(machine, data)
     return ()
 

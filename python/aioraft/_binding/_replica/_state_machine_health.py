@@ -59,6 +59,7 @@ class MachineHealth:
         self._has_machine = True
         if (migration_status := getattr(type(machine), "_aioraft_migration_status", None)) is not None:
             self._migration_status = functools.partial(migration_status, machine)
+        # The classes that the state machine names in `raises=` are ordinary results, and are not counted.
         return functools.partial(
             self._count_exception, tuple(declared_classes(type(machine), "_aioraft_raises")), group
         )

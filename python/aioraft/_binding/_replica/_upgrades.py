@@ -98,6 +98,7 @@ class Upgrades:
                     returned.close()
                 raise TypeError("upgrade returned an awaitable, which no replica awaits: use a plain def")
         except DescriptorShortage as shortage:
+            # The upgrade was rolled back, and has not failed: the driver runs it again once files can be opened.
             self._applier.wait_for_descriptors(shortage)
             raise
         except Exception as error:
@@ -153,6 +154,7 @@ class Upgrades:
         """
         if driver.version >= needed:
             return VersionReport(driver.applied, driver.version)
+        # Each member is a tuple of its ID, whether it votes, and the newest version that its build knows.
         own = self._node_id, True, self.known_version
         obstacle = describe_obstacle(needed, [own, *node_driver.peers_versions(self._kind)])
         report = VersionReport(
@@ -163,6 +165,8 @@ class Upgrades:
         pause_s = max(0.0, self._retry_at_s - runtime.monotonic())
         # Callers compare this index with `applied_index`, so it needs the same epoch.
         failed_at = self._failed_at + driver.applied - plain_index(driver.applied)
+        # A caller raises the failure only if `failed_at` is later than its own start. `STILL_FAILING` is later than any
+        # index, so callers fail at once instead of waiting for the end of a long backoff.
         is_long = pause_s > 0 and self._backoff_s > _SHORT_BACKOFF_MAX_S
         return report._replace(
             pause_s=pause_s, failed_at=STILL_FAILING if is_long else failed_at, failure=self._failure
@@ -173,6 +177,7 @@ class Upgrades:
 
         Builds can differ there, because a migration may be edited for as long as it has not succeeded.
         """
+        # Each connected peer has its ID, the digest of its `upgrade` (None until it is stated), and its SQL digests.
         peers = node_driver.peers_upgrade_digests(self._kind)
         if self.sql:
             if silent := [peer for peer, code, _ in peers if code is None]:

@@ -110,6 +110,8 @@ class _WatchedQuery:
 
         An unchanged answer is cached again only if it `is_wanted`: a watcher has yet to get it.
         """
+        # Answers are compared in their encoded form, because the value may be a part of the state that changes in
+        # place.
         outcome = outcome_of(value)
         self.applied_index = applied_index
         self._is_from_thread = is_from_thread
@@ -173,11 +175,13 @@ class WatchedQueries:
                 is_missing = watched.lacks_answer(seen)
                 needs_run = is_missing or not watched.is_current(asked_index, self._driver.applied)
                 if needs_run and (in_thread := self._run(watched, is_wanted=is_missing)) is not None:
+                    # Other watchers share this run, so the cancellation of one must not end it.
                     await shielded(in_thread)
                 elif (answer := watched.answer_unless_seen(seen, wants_pickle=wants_pickle)) is not None:
                     return answer
                 else:
                     await self._wait_for_change(watched)
+                # This raises if the watcher was woken because the replica has ended.
                 self._replica.running_driver()
                 await self._replica.wait_until_readable(True, None)
         finally:
@@ -190,12 +194,15 @@ class WatchedQueries:
         question = watched.question
         database = self._database
         try:
+            # While the driver knows that this query is running, its clients stay at this node even if it blocks the
+            # loop.
             self._driver.begin_query(question)
             value = (
                 self._machine_query(question) if database is None else database.begin(question, watched.has_no_watcher)
             )
         finally:
             self._driver.end_query()
+        # `UNFINISHED` means that the query was too slow for the event loop.
         if database is not None and value is UNFINISHED:
             watched.in_thread = start_task(self._run_in_thread(database, watched, is_wanted=is_wanted))
             ignore_failure(watched.in_thread)
@@ -254,6 +261,7 @@ class WatchedQueries:
     def _subscribe_to_next_batch(self) -> None:
         """Have `_on_applied` called after the next batch."""
         if not self._is_subscribed:
+            # This future resolves when the applied index advances, and fails when the replica ends.
             self._driver.wait_applied(self._driver.applied).add_done_callback(self._on_applied)
             self._is_subscribed = True
 
@@ -282,6 +290,7 @@ class WatchedQueries:
         if not watched.waiters or watched.applied_index == self._driver.applied:
             return
         try:
+            # This raises if the replica has ended, whose state must not be queried any more.
             self._replica.running_driver()
             self._run(watched)
         except Exception:

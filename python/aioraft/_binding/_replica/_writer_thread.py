@@ -97,6 +97,7 @@ class WriterThread:
         The arguments are the clocks at that last tick.
         """
         self._on_tick()
+        # `work_time` is the CPU time of the calling thread, here that of the event loop.
         loop_busy_s = runtime.work_time() - earlier_loop_cpu_s
         thread_busy_s = self._thread_cpu_s() - earlier_thread_cpu_s
         thread_idle_s = runtime.monotonic() - since_s - thread_busy_s

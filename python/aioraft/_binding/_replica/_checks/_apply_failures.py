@@ -278,6 +278,7 @@ class ApplyFailures:
         `snapshot` is the index of the snapshot with which this run begins. If `source` is not 0, the run begins with
         that node's state instead.
         """
+        # A state that is durable by itself may be ahead of the snapshot, and then continues from its own position.
         self._start = start = max(snapshot, self._durable_index)
         self._own_snapshot = 0 if source else snapshot
         if _MEMO not in memos:

@@ -42,6 +42,7 @@ def differs(ours: Sequence[int], theirs: Sequence[int] | None) -> bool:
 
 def history_in(digests: Mapping[str, Sequence[int]]) -> History | None:
     """Return the history of `apply`'s exceptions in a report; None if its sender has included none."""
+    # The first two numbers are the zeros that stand in for the part's digests.
     return History.from_numbers(digests[RAISED_PART][2:]) if RAISED_PART in digests else None
 
 
@@ -59,6 +60,8 @@ def are_in_conflict(one: DigestReport, other: DigestReport) -> bool:
     if first is None or second is None:
         return False
     is_equal = has_equal_digest(one.digests, other.digests)
+    # With an empty previous verdict, this finds the entries for which only one of the two peers has raised.
+    # `differs_through` is 0 if there is none.
     verdict = compare_histories(Verdict(), plain_index(one.at), first, second, has_equal_digest=is_equal, differing=())
     return verdict.differs_through != 0
 

@@ -130,6 +130,7 @@ class Readiness:
         has changed.
         """
         known = witnessed = self._witnesses.pop(peer, None)
+        # `differs_through` is 0 if the two nodes have raised for the same entries, as far as is known.
         if not verdict.differs_through:
             witnessed = None
         elif theirs is not None and (known is None or known.at in theirs.recent):  # it may have replayed that entry
@@ -141,7 +142,12 @@ class Readiness:
     def _applied_by_peer(self, before: Verdict, verdict: Verdict, theirs: History) -> Iterator[_Failure]:
         """Yield this node's failures at entries that the peer, whose history is `theirs`, has applied
         without raising.
+
+        `before` and `verdict` are the last two comparisons with that peer. Each has an `offset`: the peer's sum of the
+        digests of its failed indexes, minus ours. `our_since` and `their_since` are the indexes at which those sums
+        begin.
         """
+        # Failures through `equal_at` no longer matter, because the two states were equal there.
         failures = [failure for failure in self._failures if verdict.equal_at < failure.at <= verdict.compared_at]
         yield from (failure for failure in failures if theirs.knows(failure.at) and failure.at not in theirs.recent)
 
@@ -152,6 +158,8 @@ class Readiness:
         by_class: dict[str, list[_Failure]] = {}
         for failure in new:
             by_class.setdefault(failure.exception, []).append(failure)
+        # The failures whose digests add up to the change of the offset are those that only this node has had. Likely
+        # sets are tried: all new failures, those of one exception class, and each one alone.
         for suspects in (new, *by_class.values(), *([failure] for failure in new)):
             if sum_of_digests(failure.at for failure in suspects) == before.offset - verdict.offset:
                 yield from suspects
@@ -163,6 +171,7 @@ class Readiness:
 
         If it runs a release that does not announce that, compare its report with those of other such nodes instead.
         """
+        # This part lists the peers from which the sender differs. Only releases that announce that include it.
         if DIFFERING_PART in report.digests:
             self._legacy_reports.pop(node, None)
         else:
@@ -191,6 +200,7 @@ class Readiness:
             if self._has_uncompared_failure() or self._raised.differing():
                 self._comparison.request_once()  # if this is lost, `ApplyFailures` asks again later
         if self._must_announce() and (self._announcement is None or self._announcement.done()):
+            # The comparison adds the list of differing peers to every announcement, so this one needs no parts.
             self._announcement = self._comparison.announce({})
         if not self._witnesses:
             self._transfer_at_s = -math.inf

@@ -91,6 +91,7 @@ class PacedScan:
         slice_s = min(max(_SLICE_SHARE * (now_s - self._slice_ended_s), _SLICE_MIN_S), _SLICE_MAX_S)
         result = self._next_slice = None
         with self._measured_work():
+            # The scanner returns None until the range is finished, and then its digests and the next range's start.
             if (result := self._scanner.proceed(now_s + slice_s)) is None:
                 self._next_slice = asyncio.get_running_loop().call_soon(self._run_slice)
         if result is not None:

@@ -186,6 +186,7 @@ class ReplayCheck:
         there is none. With `source`, it takes that node's state. `is_in_doubt` is `StateComparison.is_in_doubt` of the
         last run, and `memos` are what that run gave to `DriverHandle.store_memo`.
         """
+        # The comparison with the peers skips the entries that the snapshot already includes.
         self._applier.copies.begins_after = snapshot
         if self._snapshot_check is not None and not source:
             self._snapshot_check.begin(memos)
@@ -227,6 +228,7 @@ class ReplayCheck:
         elif index >= self._expected[0]:
             is_received = True
             self._mark_passed()
+        # The next check then requests a comparison, which shows whether this new state equals those of the peers.
         if is_received or self._applier.copies.has_just_migrated:
             self._schedule.add(self)
         return None
@@ -252,6 +254,8 @@ class ReplayCheck:
         check = json.loads(stored)
         start = min(self._starts)
         ours, _ = self._digests()
+        # These are the digests of the previous run. Each part has one of its declared type, and then one of its
+        # content.
         theirs = parts_in_check(check, ours)
         # The digest of a part changes with its declared type.
         comparable = [part for part in sorted(theirs) if part in ours and ours[part][0] == theirs[part][0]]
@@ -260,6 +264,7 @@ class ReplayCheck:
         differing = [
             describe(part, ours[part], theirs[part]) for part in comparable if ours[part][1] != theirs[part][1]
         ]
+        # Unless the digests cover the whole state, the results of the replayed entries must be the same too.
         if not differing and not (check.get("complete") and len(comparable) == len(theirs)):
             expected = check.get("results", {}).get(str(start))
             if expected not in (None, self._results_since(start, results)):
@@ -328,6 +333,7 @@ class ReplayCheck:
             # This node has applied entries that it had missed, and the others may have applied them with other code.
             self._must_compare = False
             self._applier.copies.request()
+        # `is_in_doubt` says that a peer differs or has yet to answer. The next run gets it back, and compares again.
         self._driver.store_check(self._encode, self._applier.copies.is_in_doubt)
 
     def _encode(self, results: int) -> bytes:
@@ -349,6 +355,7 @@ class ReplayCheck:
             # The newest snapshot may not be durable yet, so the one before it stays.
             keep = [start for start in sorted(self._starts) if start < durable][-1:]
             self._starts = {start: at for start, at in self._starts.items() if start >= durable or start in keep}
+        # `parts_for_check` stores the digests under keys that keep the check readable for earlier releases.
         check = {
             **parts_for_check(parts),
             "complete": self.is_complete and bool(parts),

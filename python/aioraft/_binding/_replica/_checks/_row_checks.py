@@ -115,6 +115,7 @@ class RowChecks:
         new pass.
         """
         self._is_paused = False
+        # The history names the node that has sent the snapshot, which decides whether it was a repair.
         self._differences.handle_own_snapshot(self._raised.history)
         self._publish()
         self.require_pass()
@@ -147,6 +148,7 @@ class RowChecks:
         """
         if self._driver is None or self._is_paused or index <= self._replays_through:
             return
+        # The parts were decoded from JSON, and `convert` turns their lists back into named tuples.
         if REQUEST_PART in parts:
             self._begin_round(index, node, msgspec().convert(parts[REQUEST_PART], RangeRequest))
         elif REPORT_PART in parts:
@@ -256,6 +258,8 @@ class RowChecks:
             return
         while answered.waiting_reports:
             peer, theirs = answered.waiting_reports.popitem()
+            # An index is returned only if this range ends a pass in which all rows were equal. An earlier difference in
+            # what `apply` has raised has then left no trace.
             if (equal_at := self._differences.compare(peer, answered.own, theirs)) is not None:
                 self._raised.note_equal_state(peer, equal_at)
         peers = self._comparison.peers()

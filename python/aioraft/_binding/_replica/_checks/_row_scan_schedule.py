@@ -62,6 +62,7 @@ class PassSchedule:
 
         If it skips rows, as far as this node has seen, another pass is needed.
         """
+        # `START` is the position before the first table.
         if request.start == START:
             self.needs_pass = False
             self._pass_began_s = now_s

@@ -55,6 +55,7 @@ class SnapshotCheck:
 
     def __init__(self, machine: StateMachine[Any]) -> None:
         self._machine = machine
+        # This hashes the code of the state machine's class, so that a run with edited code skips the check.
         self._code = digest_of(type(machine))
         self._expected: _SnapshotDigest | None = None
         """The index of the last run's last snapshot, and the digest of its state, if this code has taken it."""

@@ -235,6 +235,7 @@ class StateComparison:
             self._idle_check.expect((self.due_ns - entry.timestamp_ns) / 1e9)
         block = self._block
         self._block = entry.index // GROUP_ENTRIES
+        # A group also has to be in another block of `GROUP_ENTRIES` entries than at the start of the last period.
         if not is_first and (self._group is None or block != self._block):
             self._compare_at(entry, digests)
 
@@ -273,6 +274,7 @@ class StateComparison:
         Without a leader, wait for an election and request again. Without peers, there is nothing to compare.
         """
         with contextlib.suppress(NodeClosedError, FatalError):
+            # `version` counts the changes of leadership, and `wait_leadership` waits for the next one.
             version, _, leader, _ = driver.leadership
             self._is_requested = leader is None or bool(driver.status()["peers"])
             if self._migration_check is not None:
@@ -307,6 +309,8 @@ class StateComparison:
             return
         with contextlib.suppress(WrongLoopError):  # this is a forked child
             before = check.unsettled - {self.node}
+            # `review` stops waiting for members that no longer count, and returns whether a request can still be
+            # answered.
             if check.review(self.node, self.peers()):
                 self.background_proposals.add(functools.partial(self._propose_request, driver))
             else:
@@ -346,6 +350,7 @@ class StateComparison:
             migration_count, migrated_at = self.migrated
             digests = {**digests, _MIGRATION_PART: (migration_count, 0, migrated_at)}
         if self.raised is not None:
+            # The two zeros stand in for the digests of type and content, so the history never differs as a digest.
             digests = {**digests, RAISED_PART: (0, 0, *self.raised.history.as_numbers())}
         self._digests_by_index[index] = digests
         if len(self._digests_by_index) > _DIGEST_HISTORY_MAX:
@@ -384,6 +389,7 @@ class StateComparison:
         if self.on_report is not None and index != 0:
             parts = {**parts, DIFFERING_PART: self.differing_peers()}
         report = json.dumps(DigestReport(index, parts), separators=(",", ":")).encode()
+        # An entry of the kind `NOTE` reaches every replica, and is not passed to the application.
         proposed = driver.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
         ignore_failure(proposed)  # a failed report does no harm
         return proposed
@@ -421,6 +427,7 @@ class StateComparison:
         """
         part = next((part for part, digest in sorted(ours.items()) if differs(digest, theirs.get(part))), None)
         match self.migrated, theirs.get(_MIGRATION_PART):
+            # Both nodes have run the same number of migrations, but on snapshots of different indexes.
             case (count, at), [their_count, _, their_index] if their_count == count and their_index != at:
                 if part is None:
                     self.migrated = count, max(at, their_index)
@@ -462,6 +469,7 @@ class StateComparison:
         """Compare for which entries `apply` has raised, given both reports. Return what differs, or None."""
         if self.raised is None:
             return None
+        # The history follows the two zeros that `_record_digests` puts in front of it.
         our_history = History.from_numbers(ours[RAISED_PART][2:])
         their_history = history_in(theirs)
         if self.rows is not None and their_history is not None:

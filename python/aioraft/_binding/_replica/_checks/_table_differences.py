@@ -67,6 +67,9 @@ class TableDifferences:
 
         If this range ends a pass in which everything was equal, return the index at which that pass began; otherwise
         None.
+
+        A `Position` is a table and the key `after` which it continues, which is None at the table's start. A table
+        stops differing only once an unbroken series of equal ranges has covered it from its first row to its last.
         """
         start = scanned.start
         end = scanned.end
@@ -97,6 +100,7 @@ class TableDifferences:
         """Forget the differences from `peer` if it has since received the state of this node, or of one that agrees
         with it.
         """
+        # `source` is the node that has sent the peer its last snapshot (0 if unknown), and `replaced_at` is its index.
         if history.source and not self._found_at.get(history.source):
             self._forget_through(peer, history.replaced_at)
 
@@ -107,6 +111,7 @@ class TableDifferences:
         The rows that differed are gone then. In any case, the progress of the current pass no longer counts.
         """
         self._progress.clear()
+        # `source` is the node that has sent this node its last snapshot, and `replaced_at` is that snapshot's index.
         if any(index <= history.replaced_at for index in self._found_at.get(history.source, {}).values()):
             for peer in self._found_at:
                 self._forget_through(peer, history.replaced_at)
@@ -122,11 +127,13 @@ class TableDifferences:
 
 def _is_equal(table: str, ours: RangeDigests, theirs: RangeDigests) -> bool | None:
     """Return whether the rows of a table in one range are equal on both replicas; None if one has not read them."""
+    # A replica's range may have used up its budget before this table.
     if not (ours.reaches(table) and theirs.reaches(table)):
         return None
     if table not in ours.tables or table not in theirs.tables:
         return (table in ours.tables) == (table in theirs.tables)
     digests = {ours.tables[table], theirs.tables[table]}
+    # `UNREADABLE` marks a corrupt table, which always differs. None marks one that a replica has skipped.
     if UNREADABLE in digests:
         return False
     return None if None in digests else len(digests) == 1
