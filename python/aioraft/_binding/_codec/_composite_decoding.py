@@ -4,6 +4,12 @@ tell apart, and whatever contains them. Their other parts are left to msgspec.
 A *record* is a class with declared fields, such as a dataclass, and a *model* is one of pydantic. A record is encoded
 as a map, or as an array, which makes it a *row*. Its *hook* is a method such as `__post_init__`. A *fresh* default can
 differ between calls, as that of `default_factory=uuid4` does.
+
+A `Schema` describes a type. Its `parts` are the schemas of its fields or items, and its `style` names the kind of
+record, or is None for other types. It `is_native` if msgspec can decode the whole type unaided, and `is_foreign` if
+msgspec cannot handle its outermost level. Its `scalar` is set for a class, such as a path or a URL, that is stored as
+one builtin value and rebuilt by `scalar.make`. An encoded member of a union names its class under the key `TAG`, and an
+encoded model lists the fields that were never set under `UNSET_KEY`.
 """
 
 from __future__ import annotations
@@ -98,6 +104,7 @@ class Reading:
         if not (schema.parts or schema.style):
             return schema.scalar is None
         lacks_defaults = self._sets_defaults and any(part.style == "dataclass" for part in schema.walk())
+        # msgspec would let a hook change stored fields, and would fill in defaults that differ between nodes.
         return schema.is_native and not (schema.has_hooks or schema.has_fresh_defaults or lacks_defaults)
 
     def _list_decoder(self, schema: Schema) -> Read:
@@ -149,7 +156,9 @@ class Reading:
         view = memoryview(data)
         if view[0] not in _ARRAY_BYTES and view[0] not in MAP_BYTES:
             value = self._as_builtin(data)
+            # `ZONED` matches the encoding of a datetime with an offset from UTC, which msgspec reads as a string.
             return Zoned.fromisoformat(value) if ZONED.match(view) else value
+        # msgspec decodes the whole container at once, unless it has such a datetime or a key that is not hashable.
         if not ZONED.search(view):
             with contextlib.suppress(TypeError, ValueError):
                 return self._as_builtin(data)
@@ -173,6 +182,7 @@ class Reading:
 
         That function gets a codec for each field that the hook could change in place, to undo such a change.
         """
+        # Only containers, records, `bytearray` and values of any type can be changed in place.
         mutable = {
             field.name: self._codec(schema.parts[field.key])
             for field in (schema.fields if hook_of(schema.cls) else ())

@@ -4,6 +4,11 @@ A *record* is a class with declared fields, such as a dataclass, and a *model* i
 lowers values of one type is a *lowerer*.
 
 A model is encoded as a dataclass with the same fields would be.
+
+A `Schema` describes a type. Its `parts` are the schemas of its fields or items, and its `style` names the kind of
+record, or is None for other types. It `is_native` if msgspec can handle the whole type unaided. Its `scalar` is set for
+a class, such as a path or a URL, that `scalar.lower` turns into one builtin value. A union `is_tagged` if each of its
+records must name its class under the key `TAG`.
 """
 
 from __future__ import annotations
@@ -50,6 +55,7 @@ def lower_untyped(value: Any, *, reveals: bool = False) -> Any:
     kind = value.__class__
     if kind is LoweredKey:
         return value.lowered
+    # `Zoned` is a datetime that must keep its offset from UTC, which a timestamp of MessagePack would lose.
     if kind is Zoned:
         return value.lowered()
     if is_model(kind):
@@ -109,10 +115,15 @@ class Lowering:
         }.get(schema.kind)
         if make is not None:
             return make(schema)
+        # A timestamp of MessagePack has no offset from UTC, so `keep_offset` turns such a datetime into text.
         return keep_offset if schema.kind == "datetime" else unchanged
 
     def _needs_lowering(self, schema: Schema) -> bool:
-        """Whether this type itself needs a conversion, apart from any that its parts need."""
+        """Whether this type itself needs a conversion, apart from any that its parts need.
+
+        That is so if msgspec cannot encode it, or would lose something: the class of a union's record, a datetime's
+        offset, or the private fields of an attrs class. A set needs an order that is the same in every process.
+        """
         return (
             (schema.is_foreign and bool(schema.scalar or schema.parts or schema.style))
             or (schema.style is not None and not schema.is_native)
@@ -270,6 +281,7 @@ class Lowering:
             lower_record = self._record_lowerer(member, as_builtin=True)
             return lambda value: {TAG: member.name, **lower_record(value)}
         lower = self.of(member)
+        # A member has a label if another one is encoded as the same builtin type, as in `UUID | str`.
         label = union.labels.get(member)
         return lower if label is None else lambda value: {TAG: label, VALUE_KEY: lower(value)}
 
@@ -346,6 +358,7 @@ def classes_of(schema: Schema) -> tuple[Any, ...]:
     if schema.scalar is not None:
         return schema.scalar.classes
     if schema.style == "model":
+        # pydantic makes a subclass for `Page[int]`, but an instance of plain `Page` is a valid value too.
         return (schema.cls.__pydantic_generic_metadata__["origin"] or schema.cls,)
     if schema.style == "typed dict" or schema.kind == "dict":
         return (dict,)

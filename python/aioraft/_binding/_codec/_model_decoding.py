@@ -3,6 +3,11 @@
 The *mirror* of a type is one that msgspec decodes from the same bytes: it has a plain Struct for each record. Python
 then only turns each Struct into its record. `Reading`, the slower general decoder, reads the values that a mirror
 rejects, such as those that lack a field, and produces the error messages.
+
+A `Schema` describes a type. It `is_native` if msgspec can decode the whole type unaided. Its `scalar` is set for a
+class, such as a path or a URL, that is stored as one builtin value and rebuilt by `scalar.make`. Its `style` names the
+kind of record, and is None for other types. `UNSET_KEY` is the key under which an encoded model lists the fields that
+were never set, and `TAG` the one under which a member of a union names its class.
 """
 
 from __future__ import annotations
@@ -42,6 +47,8 @@ def mirrored_check(schema: Schema, check: Read) -> Read:
 
     It decodes by the mirror, without creating the models. Return `check` itself if the mirror cannot check everything.
     """
+    # For a type that msgspec decodes unaided, `check` is as fast as a mirror. For a scalar such as a URL, the mirror
+    # would check only that it is a string, and accept one that the class rejects.
     if schema.is_native or any(part.scalar for part in schema.walk()):
         return check
     hint = _MirrorBuilder().mirror(schema).hint
@@ -101,6 +108,7 @@ class _MirrorBuilder(Reading):
         """
         if schema.scalar is not None:
             return _Mirror(schema.scalar.stored, schema.scalar.make)
+        # msgspec decodes this type correctly by itself, so the type is its own mirror.
         if self._is_left_to_msgspec(schema):
             return _Mirror(schema.hint, None)
         if schema not in self._mirrors:
@@ -127,6 +135,7 @@ class _MirrorBuilder(Reading):
                     [item if build is None else build(item) for build, item in zip(builds, items, strict=True)]
                 ),
             )
+        # A key that needs a conversion may have a mirror that is not hashable.
         if schema.kind == "dict" and builds[0] is not None:
             return None
         kind: Any = dict if schema.kind == "dict" else schema.collection

@@ -57,6 +57,7 @@ def maker(schema: Schema, mutable: Mapping[str, Codec], any_value: Codec) -> Mak
         else:
             for name, value in stored.items():
                 # The hook may derive a field that was added after the value was stored.
+                # "defaults" marks a Struct with `omit_defaults`, whose missing fields were stored as their defaults.
                 if name not in unset or "defaults" in schema.detail:
                     set_field(record, name, value)
         return record

@@ -55,6 +55,7 @@ def scalar_of(cls: type) -> Scalar | None:
             case "pydantic", "ByteSize":
                 return Scalar((cls,), int, int, cls)
             case "freezegun", "FakeDatetime" | "FakeDate":
+                # While a test freezes time, dates have freezegun's classes. They are stored and read as the real ones.
                 real = unfrozen(datetime, base.__name__.removeprefix("Fake").lower())
                 return Scalar((real,), real, keep_offset, thawed)
             case _:

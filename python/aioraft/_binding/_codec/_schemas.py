@@ -359,11 +359,13 @@ class _SchemaBuilder:
                 return Schema("Any", is_foreign=True, validated_as=hint)
             return self.read(fill_in(origin.__value__, dict(zip(origin.__type_params__, arguments, strict=False))))
         if isinstance(hint, TypeVar):
+            # An unbound type parameter stands for its bound, or else for any type.
             return self.read(fill_in(hint, {}))
         if origin in (Union, types.UnionType):
             return self._read_union(hint)
         if origin is Literal:
             values = sorted(repr(without_enum(choice)) for choice in arguments)
+            # This is None if msgspec can decode the literal itself. It cannot if a choice is the member of an enum.
             scalar = literal_of(arguments)
             return Schema("literal", detail={"values": values}, hint=hint, is_foreign=bool(scalar), scalar=scalar)
         if origin in _SCALARS:
@@ -434,6 +436,7 @@ class _SchemaBuilder:
         if cls.__module__.startswith("pydantic.") and cls.__name__ in _PYDANTIC_MARKERS:
             actual = _PYDANTIC_MARKERS[cls.__name__]
             return Schema(_SCALARS[actual], hint=actual, is_foreign=True, validated_as=hint)
+        # A class such as a path, a URL or a secret is stored as one value of the builtin type `scalar.stored`.
         if (scalar := scalar_of(cls)) is not None:
             kind = "text" if scalar.stored is str else _SCALARS[scalar.stored]
             validated_as = hint if cls.__module__.startswith("pydantic.") else None

@@ -39,6 +39,7 @@ def keep_offset(value: Any) -> Any:
     RFC 3339 has whole minutes only, so a datetime with another offset stays a timestamp.
     """
     if type(value) not in _REAL:
+        # While a test freezes time, a datetime has freezegun's class. `thawed` converts it to the real one.
         value = thawed(value)
         if type(value) not in _REAL:
             return value

@@ -6,6 +6,11 @@ instance is not validated again.
 
 A *record* is a class with declared fields, such as a dataclass, and a *model* is one of pydantic. A record that is
 encoded as an array is a *row*. A function that lowers values of one type is a *lowerer*.
+
+A `Schema` describes a type. Its `parts` are the schemas of its fields or items, and its `style` names the kind of
+record, or is None for other types. `validated_as` is its annotation if pydantic has a validator for that, as for
+`PositiveInt`. `scalar` is set for a class, such as a URL, that is stored as one builtin value. `style_of` returns None
+for a class that is no record. A dict can name the class for which it stands under the key `TAG`.
 """
 
 from __future__ import annotations
@@ -203,6 +208,7 @@ class Validation(Lowering):
         For a dict, it rejects one that looks like a labelled member.
         """
         lower = super()._member_lowerer(union, member)
+        # A union such as `UUID | str | dict` wraps some members in a dict of a label and a value, to tell them apart.
         if not union.labels or classes_of(member) != (dict,):
             return lower
 
@@ -273,6 +279,7 @@ def _given_fields(schema: Schema, value: Any) -> dict[str, Any]:
 
     Raises ValueError if it has the wrong type, length or tag, or unknown fields that the record forbids.
     """
+    # A tagged `msgspec.Struct` stores its tag as an additional first field.
     tag = dict([schema.detail["tag"]] if "tag" in schema.detail else [])
     keys = [*tag, *schema.parts]
     is_map = schema.kind == "record"

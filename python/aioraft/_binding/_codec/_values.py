@@ -56,6 +56,8 @@ def decoder(hint: Any) -> Callable[[bytes], Any]:
     It raises ValueError if the value has another type.
     """
     schema = schema_of(hint)
+    # msgspec's own decoder is fastest. It cannot be used for types that msgspec lacks, such as pydantic models, or for
+    # records with a hook such as `__post_init__`, which it would let change the stored fields.
     return native_decoder(hint) if schema.is_native and not schema.has_hooks else _mirrored_decoder(schema)
 
 
@@ -133,6 +135,7 @@ def _check_no_init_var(schema: Schema) -> None:
 
 def _has_bare_set(schema: Schema) -> bool:
     """Whether a type contains a set that is not inside a record."""
+    # Only records have a `style`.
     return schema.style is None and (schema.is_set or any(map(_has_bare_set, schema.parts.values())))
 
 
@@ -150,10 +153,12 @@ def _check_supported(hint: Any, what: str) -> None:
     try:
         found = list(_native_parts(hint))
         if not root.is_native:
+            # Building the decoder raises TypeError, for example for a union whose members cannot be told apart.
             decoder(hint)
     except TypeError as error:
         raise ConfigError(f"{what}: {error}") from None
     for part in found:
+        # This is how msgspec describes a class that it does not know.
         if isinstance(part, inspect.CustomType):
             raise ConfigError(
                 f"{what} holds a {part.cls.__name__}, which the codec cannot write: use builtin types, dataclasses, "
@@ -172,6 +177,7 @@ def _native_parts(hint: Any) -> Iterator[Any]:
     """Yield msgspec's description of each part of a type that it handles."""
     inspect = msgspec().inspect
     root = schema_of(hint)
+    # A schema `is_native` if msgspec handles all of it. Of any other type, msgspec can inspect only such parts.
     for native in [hint] if root.is_native else [schema.hint for schema in root.walk() if schema.is_native]:
         yield from _type_parts(inspect.type_info(native), inspect)
 
@@ -232,6 +238,7 @@ def trusting_writer(hint: Any) -> Callable[[object], bytes]:
     """Return a `writer` without the check of the nesting depth, for values whose depth the caller has checked."""
     lower = Lowering(keeps_unset=False).of(schema_of(hint))
     encode = encoder()
+    # `unchanged` is the lowering function of a type that needs no conversion.
     return encode if lower is unchanged else lambda value: encode(lower(value))
 
 
@@ -254,6 +261,7 @@ def _has_fixed_depth(root: Schema) -> bool:
     """
     level = {root}
     for _ in range(ARGUMENT_LEVELS_MAX // 2):
+        # The depth is not known for untyped parts, extra keys of a model, or records that msgspec encodes itself.
         if any(part.kind in ("Any", "other") or part.has_extra or (part.style and part.is_native) for part in level):
             return False
         level = {part for schema in level for part in schema.parts.values()}
@@ -334,11 +342,13 @@ def _nested_values(value: Any) -> Iterable[Any]:
     """
     if isinstance(value, raw()):
         return [decoder(Any)(value)]
+    # Lowering wraps the keys of a dict, because their converted form may not be hashable.
     if isinstance(value, LoweredKey):
         return [value.lowered]
     if isinstance(value, enum.Enum):
         return [value.value]
     if is_model(value.__class__):
+        # `lower_untyped` returns the fields and the extra keys of a pydantic model as a dict.
         return cast("dict[str, Any]", lower_untyped(value)).values()
     names: Iterable[str] = getattr(value, "__struct_fields__", ()) or getattr(value, "__dataclass_fields__", ())
     return [
