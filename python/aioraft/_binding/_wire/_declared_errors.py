@@ -1,6 +1,10 @@
 """Sends an exception that `raises=` declares to a client, and rebuilds it there with its own class and attributes.
 
 Commands, queries and state machines can declare exceptions. A *refusal* is one that a state machine has declared.
+
+`declared_errors` has all classes that any `raises=` in this process has named, and `refusals` has those of state
+machines. A client first gets an exception of the application as a `RemoteError`, whose `_details` are the result of
+`describe`.
 """
 
 from __future__ import annotations

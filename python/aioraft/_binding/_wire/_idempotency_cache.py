@@ -42,6 +42,7 @@ class FirstCall(NamedTuple):
         `outcome` is the field of that name, which the caller has checked not to be None.
         """
         try:
+            # This unpickles the result, or else decodes `outcome`. It raises the exception if `outcome` holds one.
             return restore_result(self.pickled, outcome)
         except Exception as cause:
             if self.is_accepted:  # a result that can be encoded, but not decoded
@@ -58,8 +59,10 @@ def keep(value: Any, is_accepted: bool) -> bytes | None:
     Return None if it is too long, or cannot be encoded.
     """
     outcome = of_result(value) if is_accepted else of_error(value)
+    # `of_result` encodes an error in place of a result that it cannot encode, and `is_result` detects that.
     if len(outcome) > KEPT_BYTES_MAX or is_result(outcome) != is_accepted:
         return None
+    # The pickle lets a retry on this node get the result with its original classes.
     pickled = pickle_result(value, KEPT_BYTES_MAX) if is_accepted else None
     encoded: bytes = msgspec().msgpack.encode((outcome, pickled))
     return encoded

@@ -16,6 +16,7 @@ class CopyMovedError(FatalError):
 
         A replica waits for its proposals before it leaves (rule G8), but not on a node that the others could not reach.
         """
+        # `outcome` says what has become of the proposal that was in flight when the replica left.
         if self.outcome is Outcome.UNKNOWN:
             raise self.for_caller() from None
 

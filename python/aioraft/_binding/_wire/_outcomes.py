@@ -150,12 +150,14 @@ def of_error(error: BaseException) -> bytes:
     A declared exception also gets its attributes. Arguments that cannot be encoded, or are too long, are left out.
     """
     kind = type(error)
+    # aioraft's exceptions are sent under the module names that clients of earlier releases know.
     module = module_on_wire(kind)
     try:
         text = repr(error)
     except Exception:
         text = kind.__name__
     try:
+        # For a class that `raises=` has declared, `describe` returns all that the client needs to rebuild it.
         args = describe(error) if module not in _SHARED_ERROR_MODULES and is_declared(error) else error.args
         payload = json.dumps([module, kind.__qualname__, text, args])
     except Exception:  # JSON cannot encode its arguments
@@ -327,6 +329,7 @@ def decode(outcome: bytes) -> Any:
     """Return a result of a state machine as builtin types; raise the error if the call has failed."""
     if outcome[:1] == _RESULT:
         return _decoder()(outcome[1:])
+    # An exception that the state machine has declared with `raises=` is raised with its own class.
     raise revive_refusal(error_of(outcome))
 
 
@@ -348,9 +351,11 @@ def _encoder() -> Callable[[object], bytes]:
 def _lower(value: object) -> object:
     """Return what to encode for a value of a class that msgspec does not know."""
     if type(value) is Encoded:
+        # `raw()` is `msgspec.Raw`, whose bytes the encoder inserts unchanged.
         return raw()(value.data)
     if isinstance(value, getattr(sys.modules.get("sqlite3"), "Row", ())):  # a program with rows has imported sqlite3
         return _row_as_dict(value)
+    # This converts pydantic models, paths, URLs and similar classes, and raises TypeError for any other.
     return lower_untyped(value)
 
 

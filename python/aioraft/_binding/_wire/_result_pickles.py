@@ -58,4 +58,5 @@ def restore_result(pickled: bytes | None, outcome: bytes) -> Any:
     if pickled is not None:
         with contextlib.suppress(Exception):  # not every class can be unpickled
             return pickle.loads(pickled)  # noqa: S301
+    # `outcome` is the result or the error as a client gets it.
     return decode(outcome)

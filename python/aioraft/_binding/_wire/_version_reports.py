@@ -43,6 +43,7 @@ class VersionReport(NamedTuple):
     def from_host(cls, encoded: EncodedReport) -> VersionReport:
         """Undo `for_client`, in the client."""
         applied_index, version, obstacle, pause_s, failed_at, failure = encoded
+        # `error_of` decodes the exception, and `revive_refusal` restores its class if `raises=` has declared that.
         error = None if failure is None else revive_refusal(error_of(failure))
         return cls(applied_index, version, obstacle, pause_s, failed_at, error)
 
@@ -57,6 +58,7 @@ def encode_upgrade(version: int) -> bytes:
 
 def encode_failure(code_digest: int, error: Exception) -> bytes:
     """Encode what `upgrade` has raised, with the digest of its code. This is stored in the log, so it is a format."""
+    # `of_error` encodes an exception as for a client. A long one is replaced by the beginning of its `repr`.
     if len(encoded := of_error(error)) > _FAILURE_BYTES_MAX:
         encoded = of_error(RuntimeError(f"{safe_repr(error)[:150]}..."))
     return code_digest.to_bytes(8, "little") + encoded
@@ -68,6 +70,8 @@ def decode_failure(details: bytes) -> tuple[int, BaseException | None]:
     No outcome depends on the exception, so details that cannot be read give `(0, None)`.
     """
     try:
+        # `error_of` decodes the exception, as a `RemoteError` if its class is the application's. `revive_refusal` then
+        # restores that class if the state machine has declared it with `raises=`.
         return int.from_bytes(details[:8], "little"), revive_refusal(error_of(details[8:]))
     except (ValueError, TypeError):
         return 0, None
