@@ -52,6 +52,7 @@ async def run_on_thread(name: str, function: Callable[[], Coroutine[Any, Any, T]
     loop = runtime.start_loop(name, lambda: post(here, ended.set_result, None))
     call = _CrossLoopTask(loop, function(), on_end=loop.stop)
     try:
+        # A cancellation must leave `ended` pending, because the handler below still waits for the thread's end.
         await shielded(ended)
     except asyncio.CancelledError:
         call.cancel()

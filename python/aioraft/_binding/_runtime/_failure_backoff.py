@@ -44,6 +44,8 @@ async def back_off_after_failures() -> None:
     """
     task = asyncio.current_task()
     if task is not None and task.cancelling() and not isinstance(sys.exception(), StopAsyncIteration):
+        # A scope is the body of a lock or an election, which is cancelled when that is lost. If the body catches this
+        # call's error, it could run on without the lock, so the scope cancels it again after a grace period.
         for scope in running_scopes():
             scope.keep_cancelled(task)
     if _count_failure() > _FAILURES_PER_TURN_MAX:

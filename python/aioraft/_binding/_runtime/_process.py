@@ -41,10 +41,12 @@ class Runtime(threading.local):
         unfrozen(time, "perf_counter" if sys.platform == "win32" else "thread_time")
     )
     steady_ns = staticmethod(_lease_clock.steady_ns)
+    """Reads the clock of leases, which advances while the host sleeps, and which NTP does not slew."""
     running_loop = staticmethod(running_loop)
     lock_file = staticmethod(files.lock)
     random: random.Random = random.SystemRandom()  # leaves the application's seeded sequence alone
     has_threads = has_sockets = has_real_clock = True
+    """A simulation turns these off: its threads run on the event loop, and its network and time are virtual."""
     _host: Final = socket.gethostname()
 
     def steady(self) -> float:
@@ -144,6 +146,7 @@ class Runtime(threading.local):
             """The body of the thread: run the loop until it is stopped, close it, and call `on_end`."""
             try:
                 with runner:
+                    # `running_loop` gives the loop the real clock, so that its timers keep running under freezegun.
                     loop.call_soon(running_loop)
                     loop.run_forever()
             finally:
