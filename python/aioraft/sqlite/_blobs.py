@@ -11,6 +11,7 @@ def _recorded(name: str) -> Callable[..., Any]:
     """Return a method that calls the blob's method `name`, and records its SQL errors."""
 
     def method(self: RecordingBlob, *arguments: object) -> Any:
+        """Forward the call to the real blob, and report an SQL error to the writer before raising it."""
         try:
             return getattr(self._blob, name)(*arguments)
         except sqlite3.Error as error:

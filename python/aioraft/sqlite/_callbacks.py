@@ -35,6 +35,7 @@ class RecordingConnection(sqlite3.Connection):
     def create_cached_function(self, name: str, function: Callable[[], object]) -> Callable[[], None]:
         """Register a function without arguments, and return what clears its cache. A hit runs no Python code."""
         cached = functools.cache(self.recording(function))
+        # The cache is outside the recording wrapper, so this must bypass our own `create_function`.
         super().create_function(name, 0, cached)
         return cached.cache_clear
 
@@ -68,6 +69,7 @@ class RecordingConnection(sqlite3.Connection):
             return None
 
         def create() -> types.SimpleNamespace:
+            """Create the aggregate, and return a stand-in whose methods record their exceptions."""
             aggregate = aggregate_class()
             names = [name for name in _AGGREGATE_METHODS if hasattr(aggregate, name)]
             return types.SimpleNamespace(**{name: self.recording(getattr(aggregate, name)) for name in names})

@@ -68,6 +68,7 @@ class OrderedTable(NamedTuple):
         return self._replace(columns=())._select(["1"], backwards) + " LIMIT 1"
 
     def _select(self, conditions: Sequence[str], order: Sequence[KeyColumn]) -> str:
+        """Return the query for the key and the columns of the rows that meet all `conditions`, sorted by `order`."""
         values = ", ".join([*(column.expression for column in self.key), *self.columns])
         terms = ", ".join(column.expression + (" DESC" if column.is_descending else "") for column in order)
         return f"SELECT {values} FROM {self.source} WHERE {' AND '.join(conditions)} ORDER BY {terms}"  # noqa: S608
@@ -77,6 +78,7 @@ class Tables:
     """The compared tables of a database. The cursor must return text as `str`."""
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
+        """List the tables to compare: all but the internal ones and the indexes of virtual tables."""
         self._cursor = cursor
         self._rtrees: set[str] = set()
         # One row for all names, because fetching each row has to wait for the GIL.
@@ -89,11 +91,14 @@ class Tables:
         for spelling, sql in cursor.execute(VIRTUAL_TABLES).fetchall():
             name = folded(spelling)
             self.spellings[name] = spelling
+            # A virtual table keeps its index in shadow tables, which have its name and one of these suffixes.
             suffixes = INDEX_SUFFIXES.get(module_of(sql))
             if suffixes is None:  # an extension's shadow tables can have any suffix
                 names = {other for other in names if not other.startswith(f"{name}_")}
             else:
                 names -= {f"{name}_{suffix}" for suffix in suffixes}
+            # An R-tree is compared through the virtual table itself, and a full-text table through its `_content`
+            # table.
             if suffixes is RTREE_INDEX:
                 self._rtrees.add(name)
             elif suffixes is not None:
@@ -129,6 +134,7 @@ class Tables:
     def _key_without_rowid(self, primary_index: str) -> list[KeyColumn]:
         """Return the primary key of a WITHOUT ROWID table, and nothing for another table."""
         parts = self._cursor.execute(f"PRAGMA main.index_xinfo({quoted(primary_index)})").fetchall()
+        # Column -1 is the rowid, which the index has only if its table does.
         if any(column_number == -1 for _, column_number, *_ in parts):
             return []
         return [
@@ -139,7 +145,10 @@ class Tables:
 
 
 def comparable_content(cursor: sqlite3.Cursor) -> bytes:
-    """Return the schema without its layout, and the rows that replicas compare, a line for each."""
+    """Return the schema without its layout, and the rows that replicas compare, a line for each.
+
+    Tests compare replicas by this text. A table that cannot be read in the order of a key is left out.
+    """
     schema = cursor.execute("SELECT type, lower(name), sql FROM sqlite_master ORDER BY 1, 2").fetchall()
     lines = [f"CREATE {kind.upper()} {name}, with the SQL digest {sql_digest(sql or '')}" for kind, name, sql in schema]
     tables = Tables(cursor)

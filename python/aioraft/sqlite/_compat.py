@@ -11,11 +11,15 @@ from typing import Final
 
 
 def _mangled(name: str) -> str:
+    """Return a private name as Python stores it in the class `SQLiteStateMachine`."""
     return f"_SQLiteStateMachine{name}" if name.startswith("__") else name
 
 
 def _method(name: str, used_names: str, *, is_decorated: bool = False) -> types.FunctionType:
-    """Return a stand-in for a method. It is never called."""
+    """Return a stand-in for a method of release 0.3.0, which adds the same to the digest as the real one did.
+
+    It is never called. The digest reads only its name, the names that its code uses, and the function that it wraps.
+    """
     code = compile("", __name__, "exec").replace(co_names=tuple(map(_mangled, used_names.split())))
     method = types.FunctionType(code, {"__name__": __name__}, name)
     if is_decorated:

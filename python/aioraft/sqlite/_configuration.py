@@ -53,6 +53,8 @@ class _Rejected(sqlite3.OperationalError):
 
 
 class Configuration:
+    """Calls `configure` for the writer and for each reader, and rewrites its statements to suit that connection."""
+
     def __init__(self, configure: Callable[[sqlite3.Connection], None]) -> None:
         self._configure = configure
         self.auto_vacuum = 0
@@ -66,15 +68,18 @@ class Configuration:
             raise ConfigError("configure() sets max_page_count, but the nodes' files differ in size: limit the rows")
         if writer.in_transaction:
             raise ConfigError("configure() leaves a transaction open: remove its BEGIN, or autocommit=False")
+        # In UTF-16, this one character would take two bytes.
         if writer.internal_cursor.execute("SELECT length(CAST('a' AS BLOB))").fetchall() != [(1,)]:
             raise ConfigError("configure() sets an encoding other than UTF-8, which is not supported: remove it")
         for setting in _WRITER_SETTINGS:
             writer.pragma(setting)
 
     def set_up_reader(self, reader: Reader) -> None:
+        """Run `configure` on a read-only connection, without the pragmas that would write to the file."""
         self._run(reader, _adapt_for_reader)
 
     def _run(self, db: Reader | Writer, adapt: Callable[[str], str]) -> None:
+        """Call `configure` with each statement passed through `adapt`. A rejected pragma raises `ConfigError`."""
         try:
             with db.being_configured(adapt):
                 self._configure(db)
@@ -133,6 +138,7 @@ def provide_temporary_directory(folder: pathlib.Path) -> None:
 
 
 def _can_write_temporary_files() -> bool:
+    """Whether SQLite can create a temporary file, tested with a temporary database that outgrows its page cache."""
     with contextlib.closing(sqlite3.connect("")) as temporary:
         try:
             temporary.executescript("PRAGMA cache_size = 1; CREATE TABLE spilled AS SELECT zeroblob(65536)")

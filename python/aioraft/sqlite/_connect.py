@@ -36,9 +36,11 @@ def connect(node: Calls[Any] | SyncCalls, *, migrations: MigrationSource | None 
         raise ConfigError(f"node = {safe_repr(node)}: it must be an aioraft.Node, or a client")
     loaded = load_migrations(migrations)
     if loaded.migrations:
+        # `/readyz` calls this check, which starts the pending migrations, and fails until they have run.
         node._aioraft_readiness_checks[loaded] = lambda calls: Migrator.of(calls, loaded).why_not_ready()
     if isinstance(node, Calls):
         return Connection(node, loaded)
     from . import sync  # it loads the replicated objects, which an asynchronous program may not need
 
+    # `_part` returns a blocking wrapper of the asynchronous connection, whose calls run on the node's event loop.
     return cast("Proxy", node)._part(sync.Connection, lambda calls: Connection(calls, loaded))

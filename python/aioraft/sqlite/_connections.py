@@ -153,9 +153,11 @@ class _Connection(sqlite3.Connection):
             self.finish_statements()
 
     def _track(self, opened: sqlite3.Cursor | sqlite3.Blob) -> None:
+        """Remember a cursor or blob for `finish_statements`, without keeping it alive."""
         self._unfinished.add(weakref.ref(opened, self._unfinished.discard))
 
     def blobopen(self, *arguments: Any, **options: Any) -> sqlite3.Blob:
+        """Open a blob, and track it: like a half-read cursor, it keeps a statement running until it is closed."""
         blob = super().blobopen(*arguments, **options)
         self._track(blob)
         return blob
@@ -236,6 +238,7 @@ class Reader(_Connection):
         sqlite3.Cursor(self).execute("PRAGMA query_only = ON")  # a temporary table could hide one of the state
 
     def __del__(self) -> None:
+        """Close the connection, except in a forked child, where that could deadlock: see `_inherited`."""
         if self._pid != os.getpid():  # noqa: TID251
             _inherited.append(self)
             return
@@ -245,11 +248,13 @@ class Reader(_Connection):
             getattr(super(), "__del__", lambda: None)()
 
     def force_close(self) -> None:
+        """Close the connection. Later calls on it are redirected to the calling thread's own connection."""
         self.thread_id = None
         self.end_shared_read()  # while a cursor has a statement, SQLite defers the close
         super().force_close()
 
     def cursor(self, factory: Any = None) -> Any:
+        """Return a tracked cursor; in another thread than the owner, one on that thread's own connection."""
         if self.thread_id != threading.get_ident():
             redirected: sqlite3.Cursor = self.current_connection().cursor(factory)
             if self.row_factory is not None and isinstance(redirected.connection, Reader):
@@ -260,6 +265,7 @@ class Reader(_Connection):
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+        """Run a statement on a new tracked cursor. The usual case inlines `cursor` and `_ReadCursor.execute`."""
         if self.is_aborted or self.adapt is not None or self.thread_id != threading.get_ident():
             return super().execute(sql, parameters)
         # Each Python call would add several percent to a point read.
@@ -268,6 +274,7 @@ class Reader(_Connection):
         return _execute(cursor, sql, parameters)
 
     def set_progress_handler(self, progress_handler: Callable[[], int | None] | None, n: int) -> None:
+        """Set the handler, and remember it, so that `pin_state` can restore it and `pause_for_forks` can wrap it."""
         super().set_progress_handler(progress_handler, n)
         self._progress = progress_handler, n
         self._pauses_for_forks = False
@@ -276,6 +283,8 @@ class Reader(_Connection):
         """Have statements pause while the process forks. The application's progress handler keeps its interval."""
         if self._pauses_for_forks:
             return
+        # A child that is forked while this thread holds one of SQLite's locks would deadlock. No lock is held in a
+        # progress handler, so the statement waits there. SQLite calls that every `opcodes` instructions.
         handler, handler_opcodes = self._progress
 
         if handler is None or handler_opcodes < 1:
@@ -293,23 +302,27 @@ class Reader(_Connection):
         return self
 
     def __exit__(self, *exception: Any) -> Literal[False]:
+        """Commit or roll back the calling thread's read transaction, but never the transaction of a command."""
         reader = self._local_reader()
         if reader is not None:
             sqlite3.Connection.__exit__(reader, *exception)
         return False
 
     def commit(self) -> None:
+        """End the calling thread's read transaction, but never the transaction of a command."""
         reader = self._local_reader()
         if reader is not None:
             sqlite3.Connection.commit(reader)
 
     def rollback(self) -> None:
+        """End the calling thread's read transaction, but never the transaction of a command."""
         reader = self._local_reader()
         if reader is not None:
             sqlite3.Connection.rollback(reader)
 
     @property
     def in_transaction(self) -> bool:
+        """Whether the calling thread's own reader, which may be another one than this, has a transaction open."""
         reader = self._local_reader()
         return reader is not None and super(Reader, reader).in_transaction
 
@@ -343,6 +356,7 @@ class Reader(_Connection):
                 self._shared_read = self.pin_state()
 
     def end_shared_read(self) -> None:
+        """Release the state that `begin_shared_read` has pinned, if any."""
         if self._shared_read is not None:
             self._shared_read.close()
             self._shared_read = None
@@ -436,6 +450,7 @@ class _ReadCursor(sqlite3.Cursor):
         return self
 
     def executescript(self, script: str, /) -> sqlite3.Cursor:
+        """Run a script. During `configure`, each of its statements is adapted first."""
         reader = self.connection
         if reader.adapt is not None:
             script = "\n;".join(map(reader.adapt, split_script(script)))
@@ -495,6 +510,7 @@ class Writer(_Connection, RecordingConnection):
         self.set_authorizer(self._authorize)
 
     def cursor(self, factory: Any = None) -> Any:
+        """Return a cursor that checks its statements, and is closed at the end of the entry."""
         if factory is not None:
             raise sqlite3.NotSupportedError("a cursor of another class would skip the checks of self.db: leave it out")
         cursor = _new_cursor(self, _CheckedCursor)
@@ -502,6 +518,7 @@ class Writer(_Connection, RecordingConnection):
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+        """Run a statement on a new checked cursor. This inlines `cursor` and `_track`, for speed."""
         cursor: sqlite3.Cursor = _new_cursor(self, _CheckedCursor)
         if self.adapt is None:
             self._entry_handles.append(cursor)
@@ -515,15 +532,18 @@ class Writer(_Connection, RecordingConnection):
         return cursor
 
     def close_after_entry(self, cursor: sqlite3.Cursor) -> None:
+        """Have `finish_entry` close this cursor."""
         self._entry_handles.append(cursor)
 
     def _track(self, opened: sqlite3.Cursor | sqlite3.Blob) -> None:
+        """Keep a cursor or blob until the end of the entry. During `configure`, keep only a weak reference."""
         if self.adapt is None:
             self._entry_handles.append(opened)
         else:  # as on a plain connection, a pragma ends with its cursor, even if its rows were not fetched
             super()._track(opened)
 
     def blobopen(self, *arguments: Any, **options: Any) -> sqlite3.Blob:
+        """Open a blob. In a command, a wrapper adds its errors to `errors`, even if the command catches them."""
         blob = super().blobopen(*arguments, **options)
         return cast("sqlite3.Blob", RecordingBlob(blob, self.errors.append)) if self.is_checking else blob
 
@@ -560,6 +580,7 @@ class Writer(_Connection, RecordingConnection):
         """
         if self.must_be_quick:
             error = NeedsThread()
+            # The entry's transaction checks this list, so the entry moves to a thread even if the error is caught.
             self.callback_errors.append(error)
             raise error
 
@@ -577,6 +598,7 @@ class Writer(_Connection, RecordingConnection):
             return
 
         def stop_node_if_interrupted() -> None:
+            """Call the application's handler during a command, and turn its request to interrupt into a local fault."""
             if not self.is_checking:
                 return
             try:
@@ -613,6 +635,7 @@ class Writer(_Connection, RecordingConnection):
     """SQLite's `total_changes`, for our own use. It includes the changes of triggers."""
 
     def force_close(self) -> None:
+        """Close the connection, with its cursors and the helper connection of its date functions."""
         self.functions.close()
         # While a cursor has a statement, SQLite defers the close, and keeps the lock of an interrupted transaction.
         self.finish_entry()
@@ -728,12 +751,17 @@ class _CheckedCursor(sqlite3.Cursor):
         return self
 
     def execute(self, sql: str, parameters: Any = (), method: Callable[[Self, str, Any], object] = _execute, /) -> Self:
+        """Run a statement. In a command, reject it if it could make the replicas diverge, and record its errors.
+
+        `method` is the `execute` or the `executemany` of `sqlite3.Cursor`.
+        """
         writer = self.connection
         if not writer.is_checking:
             method(self, internal_statement(sql if writer.adapt is None else writer.adapt(sql)), parameters)
             return self
         if not writer.in_transaction:  # this statement would be committed at once, without the entry's position
             raise sqlite3.OperationalError("an earlier error of this command has ended its transaction")
+        # `is_plain` is a quick test that spares most statements the rules that have to search their text.
         if not is_plain(sql):
             if (reason := why_refused(sql)) is not None:
                 raise sqlite3.NotSupportedError(reason)
@@ -751,6 +779,7 @@ class _CheckedCursor(sqlite3.Cursor):
             rowid = self.lastrowid
         else:  # `executemany` leaves `lastrowid` alone
             [(rowid,)] = writer.run_internal(_LAST_ROWID).fetchall()
+        # After the highest rowid, SQLite picks new ones at random, and so differently on each node.
         if rowid == ROWID_MAX:
             writer.veto = last_rowid_error()
             raise writer.veto

@@ -33,6 +33,7 @@ DATE_KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current
 
 
 def _functions_with_time_value_at(position: int) -> str:
+    """Return a regular expression for the names of the date functions whose argument at `position` is a time value."""
     return "|".join(name for name, positions in DATE_FUNCTIONS.items() if position in positions)
 
 
@@ -45,6 +46,7 @@ _READS_CLOCK: Final = re.compile(
 
 
 def is_recomputed_date(call: FunctionCall) -> bool:
+    """Whether this is a call of a date function in an index or a generated column."""
     return call.is_recomputed and call.name in DATE_FUNCTIONS
 
 

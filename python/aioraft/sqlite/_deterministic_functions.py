@@ -89,6 +89,7 @@ class DeterministicFunctions:
         self._builtins.close()
 
     def _call_refused(self, reason: str, *_: object) -> NoReturn:
+        """Stand in for a rejected SQL function, whatever its arguments are."""
         self._refuse(reason)
 
     def _date_function(self, name: str) -> Callable[..., object]:
@@ -101,6 +102,7 @@ class DeterministicFunctions:
         execute = self._builtins.cursor().execute
 
         def call(*given: object) -> object:
+            """Take the cheapest path: Python for an ISO date, SQLite unchanged, the cached 'now', or `_evaluate`."""
             if iso_function is not None and len(given) == 1 and type(given[0]) is str:
                 result = iso_function(given[0])
                 if result is not None:
@@ -121,6 +123,7 @@ class DeterministicFunctions:
         return call_date_function(self._builtins, name, given, self._now)
 
     def _now(self) -> str:
+        """Return the entry's time as text, which replaces 'now'. Reject the call if no entry is being applied yet."""
         if self._date_s is None:
             self._refuse("each node runs schema[1] at another time, so it has no 'now': add such rows by a command")
         return date_text(self._date_s)
@@ -130,6 +133,7 @@ def call_date_function(db: sqlite3.Connection, name: str, given: Sequence[object
     """Call SQLite's own function on `db`, with the result of `now` wherever it would read the clock."""
     positions = DATE_FUNCTIONS[name]
     arguments = list(given)
+    # `positions` says which arguments are time values. An omitted time value means 'now'.
     if len(arguments) == positions[0]:
         arguments.append("now")
     for position, word in enumerate(map(_as_word, arguments[: positions[-1] + 1])):

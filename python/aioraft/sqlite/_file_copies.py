@@ -33,6 +33,8 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 
 
 class FileCopies:
+    """Makes and checks the temporary copies of one database file, in its scratch directory."""
+
     def __init__(self, path: pathlib.Path, readers: Readers) -> None:
         self._path = path
         self._readers = readers
@@ -49,7 +51,9 @@ class FileCopies:
             reader.execute("SELECT count(*) FROM sqlite_master").fetchall()  # a transaction begins with its first read
 
         def chunks() -> Iterator[bytes]:
+            """Copy the pinned state to a scratch file, check it for corruption, and yield that file's content."""
             with contextlib.ExitStack() as scratch:
+                # A fork of the process waits for this thread to pause, or the child could inherit a lock of SQLite.
                 with fork_gate.inside():
                     with contextlib.closing(reader):
                         copy = scratch.enter_context(self._copied(reader))
@@ -57,6 +61,7 @@ class FileCopies:
                 written_bytes = copy.stat().st_size
                 with copy.open("rb") as file:
                     while chunk := file.read(_CHUNK_BYTES):
+                        # This raises if the rest of the snapshot no longer fits on the disk.
                         self.space.check(written_bytes)
                         yield chunk
                         written_bytes += len(chunk)
@@ -71,6 +76,7 @@ class FileCopies:
         self.space.begin(page_count * page_bytes)
 
         def after_step(_status: int, remaining_pages: int, total_pages: int) -> None:
+            """Let a pending fork proceed, and raise if the disk is running out of space."""
             fork_gate.pause_if_forking()
             self.space.check((total_pages - remaining_pages) * page_bytes)
 
@@ -85,6 +91,7 @@ class FileCopies:
         try:
             corruption = self._find_corruption(copy)
         except Exception as error:
+            # A lack of file descriptors fails the snapshot. Other obstacles to the check only cause a warning.
             raise_if_out_of_descriptors(error)
             if not is_corruption(error):
                 _log.warning("a snapshot of %s is not checked for corruption: quick_check raised %r", self._path, error)
@@ -175,6 +182,7 @@ def replace_content(target: sqlite3.Connection, source: pathlib.Path) -> None:
     """
 
     def after_step(status: int, *_: int) -> None:
+        """Between two steps of the copy: let a pending fork proceed, and give up if another program holds the lock."""
         fork_gate.pause_if_forking()
         if status == sqlite3.SQLITE_BUSY:  # `backup` would try for ever
             raise sqlite3.OperationalError("database is locked")

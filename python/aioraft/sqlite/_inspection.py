@@ -20,6 +20,8 @@ _WAL_HEADER_BYTES: Final = 32
 
 
 class Findings(NamedTuple):
+    """What `inspect_database` has found out about a database file."""
+
     applied_index: int = 0
     """The last entry in the database; 0 if it has none, or is missing or corrupt."""
     corruption: str | None = None
@@ -66,6 +68,7 @@ def read_applied_index(path: pathlib.Path) -> int:
 
 
 def _applied_index(db: sqlite3.Connection) -> int:
+    """Return the index of the last entry that the database has applied, without its epoch; 0 if there is none."""
     [(index,)] = db.execute("SELECT max(CAST(entry_index AS INTEGER)) FROM aioraft_position").fetchall()
     return plain_index(max(0, index or 0))
 
@@ -94,6 +97,8 @@ def _opened_read_only(path: pathlib.Path) -> Generator[sqlite3.Connection]:
     """
     wal = pathlib.Path(f"{path}-wal")
     with contextlib.ExitStack() as stack:
+        # An empty WAL can be ignored. Otherwise its index is needed, and if that is missing, SQLite must build one
+        # beside a copy of the files.
         if _size_bytes(wal) <= _WAL_HEADER_BYTES:
             uri = f"{path.as_uri()}?mode=ro&immutable=1"
         elif pathlib.Path(f"{path}-shm").exists():
@@ -107,6 +112,7 @@ def _opened_read_only(path: pathlib.Path) -> Generator[sqlite3.Connection]:
 
 
 def _size_bytes(path: pathlib.Path) -> int:
+    """Return the size of a file; 0 if it does not exist."""
     try:
         return path.stat().st_size
     except FileNotFoundError:

@@ -37,6 +37,7 @@ def complaints(cursor: sqlite3.Cursor, check: Literal["quick_check", "integrity_
 
 
 def is_corruption(error: BaseException) -> bool:
+    """Whether SQLite has raised this error because the file is damaged, or is no database."""
     return getattr(error, "sqlite_errorcode", None) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 

@@ -58,18 +58,21 @@ def _parse(text: str) -> datetime.datetime | None:
 
 
 def _date(text: str) -> str | None:
+    """Compute SQL's `date(text)`, or return None to leave it to SQLite."""
     if _parse(text) is None:
         return None
     return text[:10]
 
 
 def _time(text: str) -> str | None:
+    """Compute SQL's `time(text)`, or return None to leave it to SQLite."""
     if _parse(text) is None:
         return None
     return text[11:19] or "00:00:00"
 
 
 def _datetime(text: str) -> str | None:
+    """Compute SQL's `datetime(text)`, or return None to leave it to SQLite."""
     time = _time(text)
     if time is None:
         return None
@@ -77,6 +80,7 @@ def _datetime(text: str) -> str | None:
 
 
 def _unixepoch(text: str) -> int | None:
+    """Compute SQL's `unixepoch(text)`, or return None to leave it to SQLite."""
     parsed = _parse(text)
     if parsed is None:
         return None
@@ -85,6 +89,7 @@ def _unixepoch(text: str) -> int | None:
 
 
 def _julianday(text: str) -> float | None:
+    """Compute SQL's `julianday(text)`, or return None to leave it to SQLite."""
     if "." in text:  # releases differ in how they round a fraction
         return None
     unix_s = _unixepoch(text)

@@ -129,6 +129,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
             try:
                 self.__open(path)
             except UnusedDatabase:
+                # The file was created with another `schema[1]`, but has never had an entry, so nothing is lost.
                 path.unlink()
                 self.__open(path)
         except sqlite3.DatabaseError as error:
@@ -141,6 +142,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
         _log.info("the state is in %s, with SQLite %s", path, sqlite3.sqlite_version)
 
     def __open(self, path: pathlib.Path) -> None:
+        """Open or create the database at `path`, and make `db` available."""
         self.__store = Store(
             path, self, self.schema, self._aioraft_configure, self.__query_threads, self._aioraft_isolation_of
         )

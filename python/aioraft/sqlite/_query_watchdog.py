@@ -59,23 +59,28 @@ class Watchdog:
             with self._lock:
                 self._running = None
             if reader.is_aborted:
+                # An aborted reader rejects all statements until this call.
                 reader.end_reads()
                 answer = UNFINISHED  # `query` may have caught the error, and returned a partial result
         return answer
 
     def close(self) -> None:
+        """Let the thread end, once it is idle."""
         self._is_closed = True
         self._woken.release()
 
     def _wake(self) -> None:
+        """Make the sleeping thread tick again. The caller holds `_lock`."""
         self._woken.release()
         self._is_ticking = True
 
     def _watch(self) -> None:
+        """The body of the thread: sleep until a query begins, and tick for as long as queries keep coming."""
         while self._woken.acquire() and not self._is_closed:
             self._tick_until_idle()
 
     def _tick_until_idle(self) -> None:
+        """At each tick, interrupt a query that has run since the previous tick and must stop. Return once none come."""
         idle_ticks = 0
         while True:
             count = self._query_count

@@ -50,6 +50,8 @@ class _ThreadState(threading.local):
 
 
 class Readers:
+    """Opens and tracks the read-only connections to one database, and decides which one a thread gets as `db`."""
+
     def __init__(self, path: pathlib.Path, configure: Callable[[Reader], None]) -> None:
         self.thread_state = _ThreadState()
         self.why_unavailable: str | None = None
@@ -80,6 +82,7 @@ class Readers:
         return reader
 
     def _opened_by_current_thread(self) -> sqlite3.Connection | None:
+        """Like `current`, but never open a connection or raise."""
         return self.thread_state.lent or self.thread_state.reader
 
     def _close_unless_used(self, reader: Reader) -> None:
@@ -115,6 +118,7 @@ class Readers:
         """Yield a cursor on a new connection of `open_unlimited`, and close both afterwards."""
         reader = self.open_unlimited(path, is_read_only=is_read_only)
         if fork_gate.is_inside():  # in the main thread, a progress handler would swallow a KeyboardInterrupt
+            # This worker thread must pause while the process forks, or the child could inherit a lock of SQLite.
             reader.pause_for_forks(_MAINTENANCE_OPCODES_PER_PAUSE)
         try:
             with contextlib.closing(sqlite3.Cursor(reader)) as cursor:
@@ -123,8 +127,13 @@ class Readers:
             reader.force_close()
 
     def _open(self, path: pathlib.Path, *, is_confined: bool = False, is_read_only: bool = True) -> Reader:
+        """Open a reader for the calling thread, and run the application's `configure` on it.
+
+        With `is_confined`, `sqlite3` rejects its use in other threads.
+        """
         reader = connect(path, Reader, is_read_only=is_read_only, is_confined=is_confined)
         reader.is_confined = is_confined
+        # Through these, a reader that is called from another thread finds that thread's own connection.
         reader.current_connection = self.current
         reader.opened_by_current_thread = self._opened_by_current_thread
         with closed_on_error(reader), self.lending(reader):
@@ -169,12 +178,16 @@ class Readers:
         return is_aborted
 
     def interrupt(self, read: PinnedRead) -> None:
+        """Abort the query of `read`, unless it was released: its connection may then serve another query."""
         with self._lock:
             if (reader := self._pinned.get(read)) is not None:
                 reader.abort()
 
     def interrupt_all(self, *, is_for_wal: bool = False) -> None:
-        """Interrupt the reads of all threads but the node's."""
+        """Interrupt the reads of all threads but the node's.
+
+        `is_for_wal` tells each pinned read that it was interrupted because the WAL had reached its limit.
+        """
         with self._lock:
             for read, reader in self._pinned.items():
                 read.has_outgrown_wal = is_for_wal
@@ -183,6 +196,7 @@ class Readers:
                 reader.interrupt()
 
     def close(self) -> None:
+        """Interrupt all reads, and close the idle connections and the node's own. The others close after use."""
         self.why_unavailable = "the database is open only while its node runs"
         self.interrupt_all()
         reader = self.thread_state.reader
@@ -210,14 +224,17 @@ class PinnedRead:
 
     def run(self, question: bytes) -> object:
         """Return the query's result, or `UNFINISHED` if it was interrupted. Either way, release the state."""
+        # A fork waits until this thread is out of SQLite, and interrupts the query if that takes too long.
         with fork_gate.inside(self.interrupt):
             return self._run(question)
 
     def _run(self, question: bytes) -> object:
+        """Run the query with the pinned connection as `db`, and release it. Return `UNFINISHED` if interrupted."""
         try:
             with self._readers.lending(self._reader):
                 if fork_gate.has_interrupted:  # frequent forks would keep a long query from ever finishing
                     self._reader.pause_for_forks(_QUERY_OPCODES_PER_PAUSE)
+                # This retries the query if it may have failed only for lack of file descriptors.
                 answer = run_retryable(functools.partial(self._query, question))
         except Exception:
             if not self._reader.is_aborted:

@@ -46,8 +46,10 @@ def why_refused(sql: str) -> str | None:
     statement = normalised(sql)
     if _TEMPORARY_TRIGGER.match(statement):
         return TEMPORARY
+    # This finds an index or a generated column that reads the clock.
     if recomputes_now(statement):
         return _CLOCK_IN_INDEX
+    # Quoted text is blanked out here, so that a phrase inside a string does not match.
     words = unquoted_words(sql)
     for phrase, reason in _REFUSED_PHRASES.items():
         if phrase.search(words):

@@ -56,6 +56,7 @@ class RowScanner:
 
     @functools.cached_property
     def _db(self) -> Reader:
+        """The scanner's own connection, opened at the first scan, with a small cache and a short wait for locks."""
         reader = self._readers.open_unlimited(self._path)
         with contextlib.ExitStack() as opened:
             opened.callback(reader.force_close)
@@ -82,6 +83,7 @@ class RowScanner:
             return result
 
     def cancel(self) -> None:
+        """Abandon the running scan, if any, which ends its read transaction."""
         if self._slices is not None:
             self._slices.close()
 
@@ -100,6 +102,7 @@ class RowScanner:
                 tables = Tables(cursor)  # the first read pins the state
                 self.spellings = tables.spellings
             except sqlite3.Error as error:
+                # `UNREADABLE` means that the schema itself is corrupt, which must show up as a difference.
                 if self._digest_for_error(error, "sqlite_master") != UNREADABLE:
                     raise
                 yield

@@ -30,12 +30,15 @@ def rowid_lookup(table: str) -> str:
 
 
 def last_rowid_error() -> sqlite3.NotSupportedError:
+    """Return the error of the first check: a statement has just inserted the highest rowid."""
     return sqlite3.NotSupportedError(f"after the rowid {ROWID_MAX}, SQLite chooses at random: use a lower one")
 
 
 def changed_table_error(table: str) -> sqlite3.NotSupportedError:
+    """Return the error of the second check: a write has left the highest rowid in `table`."""
     return sqlite3.NotSupportedError(f"{table} would have {_ROWID_AND_REASON}: use a lower one")
 
 
 def imported_table_error() -> sqlite3.NotSupportedError:
+    """Return the error for an imported table that has the highest rowid."""
     return sqlite3.NotSupportedError(f"it has {_ROWID_AND_REASON}")

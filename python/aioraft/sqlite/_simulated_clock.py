@@ -49,6 +49,7 @@ class SimulatedClock:
         return True
 
     def _call(self, name: str, *arguments: object) -> Any:
+        """Run SQLite's own date function `name`, with the simulated time in place of 'now'."""
         return call_date_function(self._builtins, name, arguments, self._now)
 
     def _now(self) -> str:

@@ -60,6 +60,7 @@ class LoopWrites:
         try:
             return self._transactions.apply(entries, now_s + step_s)
         except NeedsThread as error:
+            # The whole transaction was rolled back, so the entries before the slow one are applied again below.
             quick_entries = entries[: error.position]
             was_interrupted = error.was_interrupted
         finally:
@@ -111,6 +112,7 @@ class SlowWrite:
         began_s = runtime.monotonic()
 
         def before_commit() -> None:
+            """Ask the event loop for permission to commit, and wait for it. A fork may proceed during that wait."""
             self.was_slow = runtime.monotonic() - began_s > LOOP_BUDGET_S
             request_commit()
             with fork_gate.outside():
@@ -118,6 +120,7 @@ class SlowWrite:
             self._raise_if_interrupted()
 
         try:
+            # Inside the gate, a fork waits for this thread to pause, or the child could inherit a lock of SQLite.
             with self._writer_lock, fork_gate.inside():
                 self._raise_if_interrupted()
                 self._apply(before_commit)
@@ -125,6 +128,7 @@ class SlowWrite:
             self._failure = error
 
     def _apply(self, before_commit: Callable[[], None]) -> None:
+        """Apply the entry, with hooks on the writer that let it be interrupted and that hold back its commit."""
         writer = self._writer
         writer.set_internal_progress_handler(writer.recording(self._on_progress), _OPCODES_PER_CHECK_IN_THREAD)
         writer.before_commit = before_commit
@@ -135,10 +139,12 @@ class SlowWrite:
             writer.set_internal_progress_handler(None, 0)
 
     def _on_progress(self) -> bool:
+        """The progress handler: pause while the process forks, and return whether to abort the statement."""
         fork_gate.pause_if_forking()
         return self._is_interrupted  # SQLite ignores an interrupt that arrives between two statements
 
     def _raise_if_interrupted(self) -> None:
+        """Raise `OSError` after `interrupt`, so that the write is rolled back and has no outcome."""
         if self._is_interrupted:
             raise OSError(errno.EINTR, "the write was interrupted, because its database is being closed")
 

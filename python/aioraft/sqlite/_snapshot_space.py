@@ -64,6 +64,7 @@ class SnapshotSpace:
         return volume.total == 0 or volume.free >= wanted_bytes
 
     def _wal_bytes(self) -> int:
+        """Return the size of the database's write-ahead log."""
         try:
             return self._wal.stat().st_size
         except FileNotFoundError:  # the node has closed the database

@@ -38,6 +38,7 @@ def _fragments(sql: str) -> Iterator[re.Match[str]]:
     """
     for token in TOKEN.finditer(sql):
         text = token[1]
+        # `TOKEN` leaves its first group empty for a comment.
         if text is None:
             continue
         if text in "(),;" or (text.isascii() and text.isidentifier()):  # most tokens, which need no second search
@@ -84,6 +85,7 @@ def unquoted_words(sql: str) -> str:
 
 
 def first_word(sql: str) -> str:
+    """Return the first keyword of a statement, in upper case; empty if it has only comments."""
     return unquoted_words(sql).partition(" ")[0]
 
 

@@ -57,15 +57,20 @@ def split_script(script: str) -> Iterator[str]:
 
 
 def function_calls(names: Sequence[str], words: Sequence[str]) -> Iterator[FunctionCall]:
-    """Yield a call for each pair of parentheses in a schema change, inner ones first.
+    """Yield the function calls in a schema change, so that rules can reject those that would make replicas diverge.
 
-    `names` are the statement's tokens as `unquoted` returns them.
+    Examples are `random()` in a default, and a date function in an index. SQLite would run these only at a later write,
+    so they must be found in the text. This is no parser: it yields a `FunctionCall` for every pair of parentheses,
+    inner ones first, and callers look only at the names that they know.
+
+    `names` are the statement's tokens as `unquoted` returns them, and `words` are the same tokens in upper case.
     """
     is_index = "INDEX" in words[1:3]
     defines_columns = "TABLE" in words[1:2] and "SELECT" not in words
     open_calls: list[FunctionCall] = []
     for position, word in enumerate(words):
         if word == "(":
+            # In `CREATE TABLE date (...)`, the name before the parenthesis is that of a table, and not of a function.
             name = "" if words[position - 2] in _BEFORE_TABLE_NAME else names[position - 1]
             begins_generated_column = defines_columns and words[position - 1] == "AS"
             is_inside_recomputed = bool(open_calls) and open_calls[-1].is_recomputed
@@ -73,10 +78,12 @@ def function_calls(names: Sequence[str], words: Sequence[str]) -> Iterator[Funct
         elif open_calls and word == ")":
             yield open_calls.pop()
         elif open_calls and word[0] in "'\"" and words[position - 1] == ",":
+            # A quoted argument after the first may be a modifier of a date function, such as 'localtime'.
             open_calls[-1].literals.append(names[position])
 
 
 def quoted(name: str) -> str:
+    """Return a name as an SQL identifier in double quotes."""
     return '"' + name.replace('"', '""') + '"'
 
 

@@ -55,6 +55,8 @@ class UnusedDatabase(Exception):
 
 
 class Store:
+    """Combines the connections and helpers of one open database file, for its state machine and its node."""
+
     release = sqlite3.sqlite_version
 
     def __init__(
@@ -108,6 +110,7 @@ class Store:
             self._opened = opened.pop_all()
 
     def close(self) -> None:
+        """Abort any slow write, wait for its thread to release the writer, and close all connections and files."""
         self._watchdog.close()
         if self._slow_write is not None:
             self._slow_write.interrupt()
@@ -124,11 +127,13 @@ class Store:
         try:
             self._check_stored_schema(self._writer)
         except ConfigError:
+            # If neither the database nor the Raft log has ever had an entry, the file can be created again.
             if self.position() is None and _has_empty_log(self._path.parents[1]):
                 raise UnusedDatabase from None
             raise
 
     def _create(self) -> None:
+        """Run `schema[1]` in an empty database. Raises `ConfigError` if that SQL is wrong."""
         name = type(self._machine).__name__
         if self._writer.internal_cursor.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall():
             raise FatalError(
@@ -138,6 +143,7 @@ class Store:
         try:
             self._transactions.create(self._schema[1])
         except sqlite3.Error as error:
+            # A fault of this host, such as a full disk, says nothing about the SQL.
             if self._machine.is_fault(error, self._path.parent):
                 raise
             advice = _DUMPED_VIRTUAL_TABLE if "sqlite_master may not be modified" in str(error) else ""
@@ -206,6 +212,7 @@ class Store:
             return self._transactions.apply(entries, runtime.monotonic() + STEP_S)
 
     def begin_slow_write(self, entry: Entry) -> SlowWrite:
+        """Return the write with which a thread applies `entry`. Call `finish_slow_write` once that has ended."""
         self._slow_write = SlowWrite(entry, self._writer, self._writer_lock, self._transactions)
         return self._slow_write
 
@@ -216,6 +223,7 @@ class Store:
             raise sqlite3.ProgrammingError("the database was closed during a write")
         self._slow_write = None
         self._loop_writes.expects_slow_write = write.was_slow
+        # A read that began during the write would keep seeing the old state.
         self.readers.node_reader().end_reads()
         return write.outcome()
 
@@ -231,6 +239,7 @@ class Store:
         return outcomes
 
     def migrate(self, version: int, entry: Entry) -> None:
+        """Run the SQL of `version` for its upgrade entry. It is retried if it may only have lacked file descriptors."""
         with self._writer_lock:
             self._prepare_write()
             run_retryable(functools.partial(self._transactions.migrate, version, self._schema[version], entry))
@@ -241,14 +250,17 @@ class Store:
         self.readers.node_reader().end_reads()
 
     def needs_checkpoint(self) -> bool:
+        """Whether the node should call `checkpoint`: the WAL has grown enough, or the file can shrink."""
         with self._writer_lock:
             return self.wal.needs_checkpoint()
 
     def is_checkpoint_urgent(self) -> bool:
+        """Whether the checkpoint that is due cannot wait for the end of a consistency check's scan."""
         with self._writer_lock:
             return self.wal.is_checkpoint_urgent()
 
     def checkpoint(self) -> None:
+        """Copy the WAL into the database file. `Wal` remembers a failure, and raises it at the next write."""
         try:
             with self._writer_lock, fork_gate.inside():
                 self.wal.checkpoint()
@@ -265,15 +277,18 @@ class Store:
         # Each of these steps must succeed only once: the first consumes the chunks, and the second deletes their file.
         @functools.cache
         def receive() -> pathlib.Path:
+            """Write the snapshot to a scratch file. That does not use SQLite, so the process may fork meanwhile."""
             with fork_gate.outside():
                 return scratch.enter_context(self.file_copies.received(chunks))
 
         @functools.cache
         def replace() -> None:
+            """Overwrite the database with the received file, and delete that file."""
             self._replace_content(receive())
             scratch.close()
 
         def restore() -> None:
+            """In a thread: replace the content, and allow reads again. After a shortage, the received file is kept."""
             with self._writer_lock, fork_gate.inside():
                 try:
                     run_retryable(replace)
@@ -288,6 +303,7 @@ class Store:
         return restore
 
     def _replace_content(self, source: pathlib.Path) -> None:
+        """Check the snapshot file `source`, and copy it into the database, converted to our page size if necessary."""
         # The page size of a database in WAL mode is fixed.
         page_bytes = self._writer.pragma("page_size")
         if self._check_snapshot(source) == page_bytes:
@@ -295,6 +311,7 @@ class Store:
         else:
             with self.file_copies.rebuilt(source, page_bytes) as rebuilt:
                 replace_content(self._writer, rebuilt)
+        # The snapshot may have another schema, so all that was cached for the old one is outdated.
         self._writer.schema_epoch += 1
 
     def _check_snapshot(self, path: pathlib.Path) -> int:
@@ -320,10 +337,12 @@ class Store:
         self.readers.node_reader().begin_shared_read()
 
     def end_shared_read(self) -> None:
+        """End the read transaction of `share_read`, without opening a reader if the database was closed meanwhile."""
         if (reader := self.readers.thread_state.reader) is not None:
             reader.end_shared_read()
 
     def pin(self) -> PinnedRead:
+        """Begin a read transaction on the current state, for a query that will run in a thread."""
         return self.readers.pin(self._machine.query)
 
     def position(self) -> tuple[int, int] | None:
@@ -336,13 +355,16 @@ class Store:
         return index, term
 
     def size_bytes(self) -> int:
+        """Return the size of the database, including the pages that are only in the WAL so far."""
         with self._writer_lock:
             return int(self._writer.pragma("page_count") * self._writer.pragma("page_size"))
 
     def snapshot_trouble(self) -> str | None:
+        """Return how much disk space the last snapshot lacked, as text, while that is not free; otherwise None."""
         return self.file_copies.space.trouble()
 
     def content(self) -> bytes:
+        """Return the schema and all rows as text, by which tests compare replicas."""
         with self._committed_state() as cursor:
             return comparable_content(cursor)
 

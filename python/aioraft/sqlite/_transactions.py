@@ -86,6 +86,7 @@ class _Transaction:
         """It changes whenever another connection has committed."""
 
     def __enter__(self) -> None:
+        """Begin, warn if another program has written to the file, and make the writer this thread's `db`."""
         self._writer.run_internal(_BEGIN)
         data_version = self._writer.run_internal(_DATA_VERSION).fetchall()
         if data_version != self._data_version:
@@ -98,6 +99,7 @@ class _Transaction:
         self._readers.thread_state.lent = self._writer
 
     def __exit__(self, raised: object, *_: object) -> None:
+        """Commit unless the body has raised. Roll back if it has, or if the commit fails."""
         writer = self._writer
         self._readers.thread_state.lent = None
         try:
@@ -109,12 +111,15 @@ class _Transaction:
                 writer.errors.clear()  # the entry may run again
         finally:
             if writer.has_changed_schema:
+                # The new epoch makes the readers and caches reload the schema.
                 writer.schema_epoch += 1
             if writer.in_transaction:
                 writer.internal_cursor.execute("ROLLBACK")
 
 
 class Transactions:
+    """Applies entries and schema versions through the writer, each together with its position in the log."""
+
     def __init__(
         self,
         machine: StateMachine[Any],
@@ -143,6 +148,7 @@ class Transactions:
         try:
             return self._apply(entries, until_s)
         except Exception as error:
+            # This retries only if the error may come from a lack of file descriptors, and raises any other again.
             return retry_or_raise(error, functools.partial(self._apply, entries, until_s))
 
     def _apply_alone(self, entry: Entry, isolation: Isolation) -> list[object]:
@@ -151,6 +157,7 @@ class Transactions:
             raise NeedsThread
 
         def attempt() -> list[object]:
+            """Apply the entry once. The pragma comes first, because SQLite ignores it inside a transaction."""
             self.forget_schema()
             with self._pragma_set("foreign_keys", "ON" if isolation is Isolation.ALONE else "OFF", afterwards="ON"):
                 return self._apply([entry])
@@ -159,11 +166,13 @@ class Transactions:
         try:
             self.forget_schema()
         except Exception as error:
+            # The entry is committed, so this must stop the node, and must not make the entry run again.
             raise FailedAfterCommit("the schema could not be reloaded", error) from error
         return outcomes
 
     def forget_schema(self) -> None:
         """Disconnect all virtual tables. `PRAGMA writable_schema = RESET` would need SQLite 3.35."""
+        # Rolling back a schema change makes SQLite discard the schema that it has loaded.
         for statement in ("BEGIN IMMEDIATE", "CREATE VIEW aioraft_reset AS SELECT 1", "ROLLBACK"):
             self._writer.internal_cursor.execute(statement)
 
@@ -201,6 +210,7 @@ class Transactions:
         runs_alone = self._isolation_of
         with self._transaction:
             writer.has_changed_schema = False
+            # This iterator tells the node which entry is running, so that a stall or a fault is attributed to it.
             tracked = TrackedEntries(entries)
             for entry in tracked:
                 if runs_alone is not None and outcomes and runs_alone(entry.data):
@@ -217,6 +227,8 @@ class Transactions:
         writer = self._writer
         self._begin_entry(entry)
         writer.run_internal(_SAVEPOINT)
+        # From here on, the writer rejects SQL that could make replicas diverge. It records the reason in `refusal`, and
+        # in `veto` the error for a change that must be undone even if `apply` catches that error.
         writer.is_checking = True
         writer.veto = None
         writer.refusal = None
@@ -279,6 +291,7 @@ class Transactions:
         """Run a version's script and record it, in one transaction. Without an entry, first create our own tables."""
 
         def run() -> None:
+            """Make one attempt at the version's transaction."""
             with self._transaction:
                 if entry is None:
                     for statement in INTERNAL_TABLES.values():
@@ -324,6 +337,7 @@ class Transactions:
             self._raise_fault_of_callback()
 
     def _check_foreign_keys(self) -> None:
+        """Raise `sqlite3.IntegrityError` if any row has no parent, after a script has run with foreign keys off."""
         violations = self._writer.internal_cursor.execute("SELECT * FROM pragma_foreign_key_check LIMIT 1").fetchall()
         if violations:
             child, _, parent, *_ = violations[0]
@@ -333,6 +347,7 @@ class Transactions:
 
     def _raise_fault_of_callback(self) -> None:
         """End the transaction if SQLite has hidden an exception that only this process may have got."""
+        # These are the exceptions of Python functions that SQLite has called, which it turns into plain SQL errors.
         errors = self._writer.callback_errors.copy()
         self._writer.callback_errors.clear()
         is_fault = fault_check(self._machine, str(self._path.parent))
@@ -365,6 +380,7 @@ class Transactions:
 
     @contextlib.contextmanager
     def _pragma_set(self, name: str, value: str, *, afterwards: object) -> Generator[None]:
+        """Set a pragma of the writer to `value` for the body, and to `afterwards` when that has ended."""
         self._writer.pragma(f"{name} = {value}")
         try:
             yield
@@ -382,6 +398,7 @@ def _is_full(error: Exception) -> bool:
 
 
 def _no_space(error: Exception) -> OSError:
+    """Return the error for a full disk. Unlike an SQL error it stops the node, instead of becoming an outcome."""
     return OSError(errno.ENOSPC, f"SQLite has no room for its files, or its temporary ones (SQLITE_TMPDIR): {error}")
 
 

@@ -45,6 +45,7 @@ def shadow_tables(cursor: sqlite3.Cursor) -> set[str]:
     for name, sql in cursor.execute(VIRTUAL_TABLES).fetchall():
         suffixes: tuple[str, ...] = INDEX_SUFFIXES.get(module_of(sql), ())
         if "docsize" in suffixes and " CONTENT = " not in normalised(sql):  # a full-text table with its own documents
+            # With the option `content=`, a table of this name would be the application's own.
             suffixes += ("content",)
         names.update(f"{folded(name)}_{suffix}" for suffix in suffixes)
     return names

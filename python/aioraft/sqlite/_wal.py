@@ -72,6 +72,7 @@ class Wal:
                 raise
 
     def close(self) -> None:
+        """Close our handle of the WAL, after any running checkpoint or sync."""
         with self._disk_lock:
             self._file.close()
 
@@ -102,6 +103,7 @@ class Wal:
     # Checkpoints
 
     def needs_checkpoint(self) -> bool:
+        """Whether the WAL has grown enough, or with `auto_vacuum`, the database file can shrink enough."""
         size_bytes = self._size_bytes()
         if self._can_shrink and size_bytes <= self._interval_bytes:
             return self._has_space_to_return()
@@ -126,6 +128,7 @@ class Wal:
             self._can_shrink = bool(self._writer.pragma("auto_vacuum"))
             if self._can_shrink:
                 self._writer.internal_cursor.executescript(f"PRAGMA incremental_vacuum({_VACUUM_PAGES_MAX})")
+            # If a reader is in the way, the file cannot shrink, and unused space must not trigger another checkpoint.
             self._can_shrink &= self._copy("PASSIVE")
             self._commit()
             size_bytes = self._size_bytes()
@@ -137,6 +140,7 @@ class Wal:
                 self._due_bytes = self._interval_bytes
                 self._patient_bytes = PATIENT_BYTES
             else:
+                # Readers have kept the WAL from being reset, so try again only after it has grown by another interval.
                 self._due_bytes = size_bytes + self._interval_bytes
 
     def _outwait_readers(self, size_bytes: int) -> None:

@@ -37,6 +37,7 @@ class Connection(Proxy):
     ) -> Result[Row]:
         """Like `aioraft.sqlite.Connection.executemany`. It reads `parameters` on the calling thread."""
         request = RequestBuilder(is_write=True).add(sql, parameters, recursive=recursive)
+        # `_run` calls this with the asynchronous connection on the node's event loop, and blocks for the result.
         result: Result[Row] = self._run(lambda target: target._write(request, key, holding, timeout))[0]
         return result
 

@@ -106,5 +106,6 @@ def with_safe_tokenizer(sql: str, tokens: Sequence[re.Match[str]], words: Sequen
         options = names[position].replace("'", " ")
         if _TRIGRAM_WITHOUT_VALUE.fullmatch(options):
             closing_quote = tokens[position].end() - 1
+            # The word "missing" becomes the option's value, which SQLite rejects with an ordinary error.
             return f"{sql[:closing_quote]} missing{sql[closing_quote:]}"
     return sql

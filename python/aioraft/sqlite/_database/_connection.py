@@ -85,8 +85,10 @@ class Connection:
         """Wait until the pending migrations have run, and return the seconds that are left of `timeout`."""
         log = self._node._log
         deadline = Deadline(resolve_timeout(timeout, default_s))
+        # The connections of a node share this migrator. Waiting for it also starts the pending migrations.
         migrator = Migrator.of(self._node, self._migrations)
         if while_progressing and deadline.timeout is not None:
+            # This timeout counts only the time in which no migration makes progress.
             await migrator.wait_while_progressing(deadline.timeout)
         else:
             await migrator.wait(deadline.timeout)
@@ -112,6 +114,7 @@ class Connection:
             request = RequestBuilder(is_write=True).add(sql, [parameters], expect, recursive=recursive)
             return (await self._write(request, key, holding, timeout))[0]
         except Exception:
+            # This pauses if calls keep failing at once, so that a retry loop cannot block the event loop.
             await back_off_after_failures()
             raise
 
@@ -158,15 +161,21 @@ class Connection:
         try:
             return await self._write(RequestBuilder(is_write=True).add_all(statements), key, holding, timeout)
         except Exception:
+            # This pauses if calls keep failing at once, so that a retry loop cannot block the event loop.
             await back_off_after_failures()
             raise
 
     async def _write(
         self, request: RequestBuilder, key: str | None, holding: Holding | None, timeout: Timeout
     ) -> list[Result[Row]]:
+        """Propose a write once the migrations have run, and return the result of each statement.
+
+        An SQL error of the node is raised as the `sqlite3` exception that a local database would raise.
+        """
         node = self._node
         command = request.encode()
         if self._migrated_log is not node._log:
+            # This reports an error of the wait as that of a write which was certainly not committed.
             with before_sending("the write"):
                 timeout = await self._wait_for_migrations(timeout, node._config.propose_timeout)
         try:
@@ -260,6 +269,10 @@ class Connection:
         return [Result(_rows(table, row), table.rowcount, table.lastrowid) for table in tables]
 
     async def _read(self, request: RequestBuilder, stale: bool, timeout: Timeout) -> list[Table]:
+        """Send a read once the migrations have run, and return the columns and rows of each statement.
+
+        An SQL error of the node is raised as the `sqlite3` exception that a local database would raise.
+        """
         node = self._node
         query = request.encode()
         if self._migrated_log is not node._log:
@@ -296,6 +309,7 @@ class _Watch(AsyncIterator[list[Any]]):
         self._answers = connection._node.watch(request.encode())
 
     async def __anext__(self) -> list[Any]:
+        """Wait for the migrations, and then for the query's next result. The iteration ends when the node is closed."""
         try:
             if self._connection._migrated_log is not self._connection._node._log:
                 await self._connection._wait_for_migrations(None, None)
@@ -309,6 +323,7 @@ class _Watch(AsyncIterator[list[Any]]):
 
 
 def _warn_of_worker_timeout() -> None:
+    """Warn under gunicorn that a long `migrate` at startup may get this worker killed."""
     if "gunicorn.arbiter" in sys.modules:
         _log.warning(
             "migrate() is still waiting. If it runs at a worker's startup, gunicorn kills that worker after --timeout, "

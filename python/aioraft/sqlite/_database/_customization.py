@@ -44,10 +44,12 @@ def reject_adapters() -> None:
 @contextlib.contextmanager
 def tuning_only(writer: Writer) -> Generator[None]:
     """Surround a subclass's `configure`. Raises `ConfigError` for a callback, or any SQL but the `_TUNING_PRAGMAS`."""
+    # During `configure`, the writer passes each statement through its `adapt`, so the check goes in front of that.
     adapt = writer.adapt or str
     callback_count = writer.callback_count
 
     def check(sql: str) -> str:
+        """Reject any statement but a tuning pragma or an empty one, and pass the others on."""
         if first_word(sql) and parse_pragma(sql)[0] not in _TUNING_PRAGMAS:
             raise ConfigError(
                 f"configure() runs {safe_repr(sql)}, but a Database takes only these pragmas: "

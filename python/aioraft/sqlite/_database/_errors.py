@@ -140,6 +140,7 @@ def sql_error_in(raised: BaseException | None) -> SQLError | None:
         # An exhausted AUTOINCREMENT counter is reported by the base class, outside of `apply`.
         if raised.type.startswith("sqlite3."):
             return SQLError(raised.type.removeprefix("sqlite3."), str(raised))
+        # A client gets the host's exception as a `RemoteError`, from which `revive` rebuilds the `SQLError`.
         raised = revive(raised, (SQLError,))
     if isinstance(raised, sqlite3.Error):
         return SQLError.of(raised)

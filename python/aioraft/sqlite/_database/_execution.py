@@ -91,6 +91,7 @@ def run_reads(reader: Reader, steps: Sequence[Step], times_s: list[float]) -> li
 
 
 def _read_step(reader: Reader, cursor: sqlite3.Cursor, budget: _ResultBudget, step: Step) -> Table:
+    """Run one statement of a read for each of its bindings, and return its encoded rows. A write is rejected."""
     statement = analyze(step.sql)
     if not statement.is_read:
         statement.require_read()
@@ -99,6 +100,7 @@ def _read_step(reader: Reader, cursor: sqlite3.Cursor, budget: _ResultBudget, st
     for bindings in step.bindings:
         if reader.is_aborted:  # SQLite ignores an interrupt that arrives between two statements
             raise sqlite3.OperationalError("interrupted")
+        # `executed_sql` is the caller's SQL, rewritten if it could trigger a bug in SQLite.
         cursor.execute(statement.executed_sql, bindings)
         budget.fetch(cursor, table, rows)
     return _with_rows(table, rows)
@@ -161,7 +163,11 @@ class Writes:
         return error
 
     def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
-        """Run one statement of a write. If it changes rows, find its `lastrowid`, and reject the highest rowid."""
+        """Run one statement of a write. If it changes rows, find its `lastrowid`, and reject the highest rowid.
+
+        After the highest rowid, SQLite picks new ones at random, so the replicas would diverge.
+        """
+        # Most statements only change rows of an ordinary table, and need none of these checks.
         if not statement.is_ordinary_change:
             self._check(statement)
             if statement.verb in SCHEMA_CHANGES:
@@ -174,9 +180,12 @@ class Writes:
         target = statement.written_tables[0]
         previous_rowid = self._last_rowid
         if statement.may_truncate:
+            # A DELETE without WHERE cannot be interrupted, so it must not run on the event loop.
             writer.require_thread()
         changes_before = writer.changed_rows
+        # An upsert may update the row that has the last rowid, which must not be taken for an insert.
         was_rowid_taken = statement.is_upsert and self._has_row(target, previous_rowid)
+        # A maintenance command of an FTS3 or FTS4 index, such as 'optimize', must run without the length limit.
         if statement.index_command is not None and may_run_unlimited(writer, target, statement.index_command):
             table = self._execute_unlimited(statement, all_bindings)
         else:
@@ -218,6 +227,7 @@ class Writes:
         return table
 
     def _columns_of(self, table: str) -> set[str]:
+        """Return the names of a table's columns, in lower case."""
         return {folded(column) for _, column, *_ in self._writer.execute(f"PRAGMA table_xinfo({quoted(table)})")}
 
     def _execute(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
@@ -254,6 +264,7 @@ class Writes:
             self._writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
 
     def _has_row(self, table: str, rowid: int) -> bool:
+        """Whether `table` has a row with this rowid. A view or a table WITHOUT ROWID has none."""
         try:
             return self._writer.has_rows(rowid_lookup(table), (rowid,))
         except (sqlite3.OperationalError, sqlite3.NotSupportedError):  # it has no rowids; a fault still stops the node
@@ -272,6 +283,7 @@ def _as_sql_error(error: Exception, position: int, row_position: int | None) -> 
 @functools.lru_cache(maxsize=64)
 def _column_names(description: tuple[tuple[str, *tuple[None, ...]], ...] | None) -> list[str]:
     """Return the names in a cursor's description. They must be distinct, because the caller makes dicts of the rows."""
+    # A workaround for a bug in SQLite may have rewritten the expression after which a column is named.
     names = [original_column_name(column[0]) for column in description or ()]
     if len(set(names)) < len(names):
         [(duplicate, _)] = collections.Counter(names).most_common(1)

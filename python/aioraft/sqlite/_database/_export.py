@@ -28,6 +28,8 @@ _NEEDS_APPLICATION_CODE: Final = (
 
 
 class Export(NamedTuple):
+    """The result of `export_backup`: the new file, and the number of rows in each of its tables."""
+
     path: pathlib.Path
     row_counts: dict[str, int]
     replay_errors: list[str]
@@ -36,6 +38,7 @@ class Export(NamedTuple):
 
 def export_backup(backup: str, folder: pathlib.Path) -> Export:
     """Write the database into the empty `folder`. Raises `ConfigError` if the backup has none."""
+    # `chunks` is the backup's snapshot. `tail` has the entries after it, and exists only in a point-in-time backup.
     chunks, _, _, tail = _core.open_backup(backup, None)
     path = folder / FILE_NAME
     first = b"" if chunks is None else next(chunks, b"")
@@ -55,6 +58,7 @@ def export_backup(backup: str, folder: pathlib.Path) -> Export:
 def _replay(tail: Iterator[_core.Entry], folder: pathlib.Path) -> list[str]:
     """Apply the entries of a point-in-time backup to the database in `folder`, and return the `replay_errors`."""
     with contextlib.closing(sqlite3.connect(folder / FILE_NAME)) as db:
+        # Only a `Database` has the table of migrations.
         if not db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", [MIGRATION_TABLE]).fetchall():
             raise ConfigError(_NEEDS_APPLICATION_CODE)
     machine = Database()
@@ -64,6 +68,7 @@ def _replay(tail: Iterator[_core.Entry], folder: pathlib.Path) -> list[str]:
     try:
         while entries := list(itertools.islice(commands, _ENTRIES_PER_TRANSACTION)):
             failures = (outcome for outcome in machine.apply_batch(entries) if isinstance(outcome, Exception))
+            # A constraint violation depends only on the data, so the cluster has had it too.
             errors += (str(failure) for failure in failures if not isinstance(failure, ConstraintViolation))
     finally:
         machine.close_folder()

@@ -93,10 +93,12 @@ _decode_tables: Final = msgspec.msgpack.Decoder(list[Table]).decode
 
 
 def encode_request(request: Request, isolation: Isolation = Isolation.BATCHED) -> bytes:
+    """Return a command or query: the header, the byte for its isolation, and the request."""
     return _PREFIXES[isolation] + _encode(request)
 
 
 def isolation_of(command: bytes) -> Isolation:
+    """Return whether a command needs its own transaction, without decoding it. A malformed command does not."""
     return _ISOLATION_BY_PREFIX.get(command[:_PREFIX_BYTES], _BATCHED)
 
 

@@ -38,7 +38,11 @@ def fts3_tables(db: sqlite3.Connection) -> dict[str, str]:
 
 
 def may_run_unlimited(db: sqlite3.Connection, table: str, command: str) -> bool:
-    """Whether a command such as 'optimize' concerns an FTS3 or FTS4 index, and computes no application values."""
+    """Whether a command such as 'optimize' concerns an FTS3 or FTS4 index, and computes no application values.
+
+    Such a command may run without the length limit. A rebuild may not if it reads its text from another table or
+    through a function.
+    """
     definition = fts3_tables(db).get(table)
     if definition is None:
         return False
@@ -70,6 +74,7 @@ class IndexSizeMonitor:
         self._logged: set[str] = set()
 
     def check_if_due(self) -> None:
+        """Log any new warning about an index's size, if enough rows have changed since the last check."""
         changed_rows = self._writer.changed_rows
         if 0 <= changed_rows - self._checked_at_rows < _CHANGES_PER_CHECK:  # the counter wraps at 32 bits
             return

@@ -61,6 +61,7 @@ def prepare_state(source: pathlib.Path, state: pathlib.Path, warn: Callable[[str
 
 def count_rows(db: sqlite3.Connection) -> dict[str, int]:
     """Return the number of rows in each of the application's ordinary tables."""
+    # Shadow tables are those in which a virtual table, such as a full-text index, keeps its data.
     internal = shadow_tables(db.cursor()) | {MIGRATION_TABLE, BACKOFF_TABLE}
     return {
         name: db.execute(f"SELECT count(*) FROM {quoted(name)} NOT INDEXED").fetchall()[0][0]  # noqa: S608
@@ -104,6 +105,7 @@ def _check(db: sqlite3.Connection, warn: Callable[[str], None]) -> None:
     db.execute("PRAGMA ignore_check_constraints = ON")  # in an exported file, they may depend on the time of the write
     with contextlib.closing(db.cursor()) as cursor:
         for complaint in complaints(cursor, "integrity_check"):
+            # Some releases of SQLite falsely report a NULL or a wrong type in a column. Anything else is corruption.
             if not ABOUT_VALUE.match(complaint):
                 raise sqlite3.DatabaseError(f"it fails PRAGMA integrity_check: {complaint}")
             warn(f"PRAGMA integrity_check reports {complaint!r}, which can be a false alarm")
@@ -121,6 +123,7 @@ def _problems(db: sqlite3.Connection) -> Iterator[str]:
     index_blocks = {f"{table}_segments" for table in fts3_tables(db)}  # SQLite reads these regardless of the limit
     for kind, name, sql in db.execute(_USER_OBJECTS).fetchall():
         try:
+            # `TABLES` are aioraft's own tables for migrations, which a previously exported file may contain.
             if sql not in TABLES and not (kind == "table" and folded(name) in index_blocks):
                 _check_object(db, kind, name, sql)
         except (sqlite3.NotSupportedError, sqlite3.OperationalError) as error:
@@ -133,6 +136,7 @@ def _check_object(db: sqlite3.Connection, kind: str, name: str, sql: str) -> Non
     """Raise a `sqlite3.Error` if a `Database` would reject this schema object, or could not use it."""
     if _is_virtual(sql) and module_of(sql) not in MODULES:
         raise sqlite3.NotSupportedError(f"the module {module_of(sql)} is not supported")
+    # These apply the rules that the statement would meet as a write: `analyze` raises, `why_refused` returns a reason.
     analyze(sql)
     reason = why_refused(sql)
     if reason is not None:
@@ -163,7 +167,11 @@ def _compile_changes(db: sqlite3.Connection, table: str, columns: list[str]) -> 
 
 
 def _check_rows(db: sqlite3.Connection, table: str, columns: list[str]) -> None:
-    """Raise `sqlite3.DataError` for a value above the length limit, and `NotSupportedError` for the highest rowid."""
+    """Raise `sqlite3.DataError` for a value above the length limit, and `NotSupportedError` for the highest rowid.
+
+    The first query reads every value, which makes SQLite enforce the limit. After the highest rowid, SQLite picks new
+    ones at random, so the replicas would diverge.
+    """
     sizes = ", ".join(f"max(length(CAST({column} AS BLOB)))" for column in columns)
     db.execute(f"SELECT {sizes} FROM {quoted(table)}").fetchall()  # noqa: S608
     with contextlib.suppress(sqlite3.OperationalError):  # WITHOUT ROWID

@@ -70,8 +70,10 @@ class _MemoryGuard:
         """Keeps an interrupt from reaching the connection's next read."""
 
     def watch(self) -> None:
+        """In a thread: sample the process's memory until `stop`, and interrupt the read if it has grown too much."""
         if self._stopped.wait(_SAMPLE_INTERVAL_S):  # most reads need no measurement
             return
+        # A reading has the process's memory usage, and in `spare_bytes` how much more one call may take.
         gauge = Gauge()
         initial_bytes = gauge.read(0).used_bytes
         while not self._stopped.wait(_SAMPLE_INTERVAL_S):
@@ -82,10 +84,12 @@ class _MemoryGuard:
                 self._interrupt()
 
     def stop(self) -> None:
+        """End the sampling. No interrupt reaches the connection after this has returned."""
         with self._lock:
             self._stopped.set()
 
     def _interrupt(self) -> None:
+        """Interrupt the running statement, unless the read has ended meanwhile."""
         with self._lock:
             if not self._stopped.is_set():
                 self.has_interrupted = True

@@ -83,6 +83,7 @@ class Database(
     __migrations: MigrationTracker
 
     def __init_subclass__(cls, **options: Any) -> None:
+        # With the application's code in a write, different builds could make the replicas diverge.
         for name in ("schema", "apply", "query"):
             if getattr(cls, name) is not getattr(Database, name):
                 raise ConfigError(
@@ -92,6 +93,11 @@ class Database(
         super().__init_subclass__(**options)
 
     def _aioraft_configure(self, db: sqlite3.Connection) -> None:
+        """Run the subclass's `configure` on a new connection, and then impose the settings that all nodes must share.
+
+        On the writer, `configure` may only set tuning pragmas, and the process may have no `sqlite3` adapter for a
+        basic type. Either could make this node store other values than its peers.
+        """
         if isinstance(db, Writer):
             reject_adapters()
             with tuning_only(db):
@@ -124,12 +130,14 @@ class Database(
     @final
     def apply(self, entry: Entry) -> bytes:
         """Run the statements of a write or a migration."""
+        # An adapter that this process has registered with `sqlite3` would change the parameters on this node only.
         reject_adapters()
         writer = self.__writer
         if self.db is not writer:  # the change would be in no transaction, and on this node only
             raise sqlite3.ProgrammingError("only the node may call apply() of a Database: send SQL through connect()")
         command = entry.data
         if len(command) > _QUICK_COMMAND_BYTES_MAX:
+            # On the event loop this raises, and the entry runs again in a thread.
             writer.require_thread()
         request = decode_request(command)
         now = runtime.monotonic
@@ -147,6 +155,7 @@ class Database(
         finally:
             # The next savepoint or commit writes the FTS3 and FTS4 indexes, which the limit would corrupt.
             writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, NO_LIMIT)
+            # An entry that is about to run again in a thread is reported after that run.
             if now() - times_s[0] > SLOW_S and not writer.is_leaving_loop():
                 self.__slow_writes.report(request, times_s, entry.index)
 
@@ -159,8 +168,10 @@ class Database(
         now = runtime.monotonic
         times_s = [now()]
         try:
+            # Only the reader of the event loop is confined to its thread.
             if not reader.is_confined:
                 return encode_answer(_read_in_thread(reader, request.steps, times_s))
+            # The epoch increases with each schema change, which the reader's cached statements would not notice.
             schema_epoch = self.__writer.schema_epoch
             if reader.schema_epoch != schema_epoch:
                 reader.reload_schema()
@@ -177,6 +188,7 @@ class Database(
 def _read_in_thread(reader: Reader, steps: list[Step], times_s: list[float]) -> list[Table]:
     """Run a read outside the event loop, such as one that was too slow for it."""
     reader.reload_schema()  # its pinned state may be from an earlier epoch than the writer's
+    # This interrupts a JSON aggregate that is about to exhaust the process's memory.
     with guarding_memory(reader, steps):
         return run_reads(reader, steps, times_s)
 
@@ -220,12 +232,15 @@ def _migrate(
     writer = writes.writer
     if writer.execute("SELECT 1 FROM aioraft_migration WHERE name = ?", [name]).fetchall():
         return
+    # The status shows the migration as running from here on. On the event loop, `require_thread` then raises, and the
+    # entry runs again in a thread.
     tracker.begin(writer, name, entry.index)
     writer.require_thread()
     began_s = runtime.monotonic()
     try:
         _write(writes, request, entry.data, times_s)
     except SQLError as error:
+        # The caller derives from these how long the cluster waits before the next attempt.
         error.began_s = entry.wall_time or 0.0
         error.duration_s = runtime.monotonic() - began_s
         raise

@@ -29,7 +29,10 @@ _STORE: Final = """
 
 
 async def read_backoff(node: Calls[Any], command_digest: str) -> str | None:
-    """Return the error of the last attempt if the next one must wait."""
+    """Return the error of the last attempt if the next one must wait.
+
+    `command_digest` identifies the migration's SQL, so an edited migration has no backoff.
+    """
     request = RequestBuilder(is_write=False).add(_READ, [(command_digest, runtime.wall_ns() / 1e9)])
     [found] = decode_answer(await node.query(request.encode(), timeout=None))
     return str(found.rows[0][0]) if found.rows else None

@@ -21,6 +21,8 @@ _READ_HISTORY: Final = """
 
 
 class _Attempt(NamedTuple):
+    """A migration that has begun on this replica, and may be running, or may have succeeded or failed."""
+
     name: str
     entry_index: int
     count_before: int
@@ -55,6 +57,7 @@ class MigrationTracker:
             return MigrationStatus(latest=self._latest)
         if plain_index(applied_index) < plain_index(attempt.entry_index):
             return MigrationStatus(latest=self._latest, running=attempt.name, index=attempt.entry_index)
+        # The entry is applied, but has added no row to the table of migrations, so it has failed.
         if applied_index == self._applied_index and self._count == attempt.count_before:
             return MigrationStatus(latest=self._latest, failed=attempt.name, index=attempt.entry_index)
         return MigrationStatus(latest=self._latest)

@@ -79,6 +79,7 @@ class Migrator:
     @classmethod
     def of(cls, node: Calls[Any], plan: Plan) -> Migrator:
         """Return the migrator for this plan and the node's current log, and create it if necessary."""
+        # This dict lasts as long as the log, so a node or client that is started again gets a new migrator.
         attachments = node._log.attachments
         migrator = attachments.get((cls, plan))
         if not isinstance(migrator, Migrator):
@@ -124,6 +125,7 @@ class Migrator:
 
     def _current_task(self) -> asyncio.Task[None]:
         """Return the task that runs the migrations. Start one if there is none, or if its failure has expired."""
+        # This raises if the node or client is not running.
         self._node._log.running_driver()
         task = self._task
         if task is None or (task.done() and runtime.monotonic() >= self._recheck_at_s):
@@ -132,6 +134,10 @@ class Migrator:
         return task
 
     def _raise_unless_succeeded(self, task: asyncio.Task[None], seconds: float | None) -> None:
+        """After a wait of `seconds`: raise `ReadTimeoutError` if the task is still running, or a copy of its error.
+
+        The caller has not sent its own request yet, so the error must never say that its outcome is unknown.
+        """
         if not task.done():
             what = "the check of the migrations" if self._running is None else f"migration {self._running.name!r}"
             cause = "it continues" if self._node.status().leader else "there is no leader"
@@ -179,6 +185,7 @@ class Migrator:
         self._warn_of_defects()
 
     def _warn_of_defects(self) -> None:
+        """Log once each problem of the migrations that this database is past, but a new one would reject."""
         if self._has_warned:
             return
         self._has_warned = True
@@ -197,6 +204,7 @@ class Migrator:
         try:
             [applied] = decode_answer(await self._node.query(_LIST_APPLIED, stale=stale, timeout=None))
         except Exception as error:
+            # An error of the cluster, such as a closed node, passes. Any other comes from a foreign state machine.
             if isinstance(error, RaftError) and not isinstance(error, RemoteError | ConfigError):
                 raise
             raise ConfigError(
@@ -233,6 +241,8 @@ class Migrator:
         except ApplyError as error:
             failure = sql_error_in(error.__cause__) or SQLError("DatabaseError", str(error))
             await store_backoff(self._node, command_digest, failure)
+            # An older failure is only the cached outcome of an earlier attempt with this key. The caller then tries
+            # again, with the next key.
             if error.index > known_index:
                 self._known_index = error.index
                 self._is_forced = False

@@ -50,16 +50,19 @@ class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
         if expect is not None and (type(expect) is not int or not 0 <= expect < 2**63):
             raise TypeError("expect must be a number of rows, or None")
         if recursive:
+            # The nodes accept a recursive query in a write only if its text has this comment.
             sql = ALLOW_RECURSION + sql
         elif type(sql) is not str:  # a subclass, such as a `StrEnum`
             sql = str.__str__(sql)
         return self.add_analyzed(analyze(sql), all_parameters, expect)
 
     def add_analyzed(self, statement: Analysis, all_parameters: Iterable[object], expect: int | None) -> RequestBuilder:
+        """Like `add`, for a statement that is analyzed already. It must be allowed in this kind of request."""
         if self.is_write:
             statement.require_write()
         elif not statement.is_read:
             statement.require_read()
+        # A statement such as a schema change needs its own transaction. The strictest need holds for the request.
         if statement.isolation:
             self.isolation = max(self.isolation, statement.isolation)
         step = Step(statement.sql, [], expect)
@@ -74,6 +77,7 @@ class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
         return self
 
     def add_all(self, statements: Iterable[Statement]) -> RequestBuilder:
+        """Add each of the application's `Statement` objects, and return this builder."""
         for statement in statements:
             if not isinstance(statement, Statement):
                 raise TypeError(f"each argument must be a Statement, not {describe_type(statement)}")
@@ -141,6 +145,7 @@ class Script(NamedTuple):
         return cls(kept, suspends_foreign_keys, is_read)
 
     def as_write(self) -> RequestBuilder:
+        """Return the request that runs all statements as one write, with foreign keys off if the script says so."""
         isolation = Isolation.WITHOUT_FOREIGN_KEYS if self.suspends_foreign_keys else Isolation.BATCHED
         request = RequestBuilder(is_write=True, isolation=isolation)
         for statement in self.statements:
@@ -149,6 +154,7 @@ class Script(NamedTuple):
 
 
 def _pragma_in(statement: Analysis) -> tuple[str, str | None]:
+    """Return the name and the value of a pragma, in lower case. Any other statement has an empty name."""
     return parse_pragma(statement.sql) if statement.verb == "PRAGMA" else ("", None)
 
 

@@ -55,6 +55,8 @@ def convert_rows(rows: list[Row], kind: Any) -> list[Any]:
             return _validate_rows(rows, kind, sys.modules["pydantic"].TypeAdapter(kind).validate_python)
         try:
             return msgspec.convert(rows, list[kind], strict=False)
+        # Two failures have a remedy: a named tuple needs its values by position, and a container field may have been
+        # given JSON text. `style_of` names the kind of a class with fields, and is None for other types.
         except msgspec.ValidationError:
             style = style_of(typing.get_origin(kind) or kind)
             if style == "named tuple":
@@ -124,6 +126,7 @@ def _convert_with_json(rows: list[Row], kind: Any) -> list[Any]:
 
 
 def _is_rejected_text(value: object, hint: Any) -> bool:
+    """Whether `value` is text that a field of the type `hint` does not accept, so that it may be meant as JSON."""
     if not isinstance(value, str):
         return False
     try:
@@ -148,6 +151,7 @@ def _container_fields(kind: Any) -> dict[str, Any]:
 
 
 def _is_container(info: msgspec.inspect.Type) -> bool:
+    """Whether a type, or a member of its union, is filled from a JSON object or array."""
     if isinstance(info, msgspec.inspect.Metadata):
         return _is_container(info.type)
     if isinstance(info, msgspec.inspect.UnionType):

@@ -25,9 +25,11 @@ def check_schema_change(tokens: Sequence[str], words: Sequence[str]) -> None:
         )
     if "TRIGGER" in words[1:2] and configures_fts5(words):
         raise sqlite3.NotSupportedError("a trigger cannot change an FTS5 setting: do that in a statement of its own")
+    # A view may call any function, for reads. The writer still rejects such a call if a write reaches it.
     if "VIEW" in words[1:2]:
         return
     for call in function_calls(names, words):
+        # This rejects calls whose values differ between nodes, such as `random()` or a date with 'localtime'.
         reason = why_call_refused(call.name, call.literals)
         if reason is not None:
             raise sqlite3.NotSupportedError(reworded(reason))

@@ -26,6 +26,8 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 
 
 class _TimedStatement(NamedTuple):
+    """The total time and the number of executions of one SQL text within a request."""
+
     position: int
     """The position of its first step in the request, from 0."""
     sql: str
@@ -56,8 +58,10 @@ class SlowLog:
             self._warn(request, times_s, index)
 
     def _warn(self, request: Request, times_s: Sequence[float], index: int | None) -> None:
+        """Log one line with the request's duration and its slowest statement, unless the rate limit suppresses it."""
         now_s = runtime.monotonic()
         slowest = _slowest_statement(request.steps, [*times_s, now_s])
+        # `redact` replaces the literal values, which must not reach the log.
         sql = redact(slowest.sql)
         suppressed_count = self._admit(sql, now_s)
         if suppressed_count is None:

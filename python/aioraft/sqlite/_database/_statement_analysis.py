@@ -51,6 +51,8 @@ _CACHED_STATEMENTS_MAX: Final = 512
 
 
 class Analysis(msgspec.Struct, frozen=True):
+    """What the text of one statement says about it."""
+
     sql: str
     """The statement without what follows its semicolon, which not all versions of Python accept."""
     executed_sql: str
@@ -70,6 +72,7 @@ class Analysis(msgspec.Struct, frozen=True):
     index_command: str | None
     """The text in `INSERT INTO t (t) VALUES ('optimize')`, in lower case."""
     isolation: Isolation
+    """Whether it may share a transaction with other commands, and whether foreign keys are enforced meanwhile."""
 
     def require_read(self) -> None:
         """Raise a `sqlite3.Error` unless the statement may be part of a read."""
@@ -105,6 +108,7 @@ analyze: Final = _AnalysisCache().__getitem__
 
 
 def _analyze(sql: str) -> Analysis:
+    """Analyze one statement without the cache. Raises a `sqlite3.Error` if it is too long, not alone, or rejected."""
     size_bytes = len(sql.encode(errors="replace"))
     if size_bytes > STATEMENT_BYTES_MAX:
         raise sqlite3.DataError(f"the statement has {size_bytes} bytes, and the limit is 1 MiB: use parameters")
@@ -119,6 +123,7 @@ def _analyze(sql: str) -> Analysis:
     if verb in SCHEMA_CHANGES:
         check_schema_change(tokens, words)
     written_tables = tuple(_written_tables(tokens, words))
+    # A virtual table keeps its data in tables with these suffixes. Only a node can tell whether this is one.
     may_be_internal = any(name.endswith(SHADOW_SUFFIXES) for name in written_tables)
     return Analysis(
         sql=statements[0],
@@ -168,6 +173,11 @@ def _verb(words: Sequence[str]) -> str:
 
 
 def _isolation(sql: str, verb: str, words: list[str]) -> Isolation:
+    """Return how a statement must be separated from other commands.
+
+    Schema changes, FTS5 settings and recursive writes get their own transaction (`ALONE`), around which the node
+    discards the settings and statements that virtual tables keep in the connection.
+    """
     if words[:2] == ["DROP", "TABLE"]:  # with foreign keys on, rebuilding a table would delete its child rows
         return Isolation.WITHOUT_FOREIGN_KEYS
     if verb in SCHEMA_CHANGES or ALLOW_RECURSION in sql or (verb in INSERTS and configures_fts5(words)):
@@ -186,6 +196,7 @@ def _index_command(words: list[str]) -> str | None:
 
 
 def _is_read(sql: str, verb: str, words: list[str]) -> bool:
+    """Whether a statement only reads: a query, an EXPLAIN of a query or row change, or a describing pragma."""
     if verb == "EXPLAIN":  # some pragmas take effect when they are compiled
         explained = words[3:] if words[1:3] == ["QUERY", "PLAN"] else words[1:]
         return _verb(explained) in QUERIES | ROW_CHANGES

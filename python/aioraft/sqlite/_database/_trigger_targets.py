@@ -13,6 +13,8 @@ from .._sql_tokenizer import folded, tokens_of, unquoted
 
 
 class TriggerTargets:
+    """Caches which tables the triggers write to, until the schema changes."""
+
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self._names: list[str] = []
@@ -33,6 +35,7 @@ class TriggerTargets:
         self._schema_epoch = None
 
     def _read(self) -> list[str]:
+        """Return the sorted names of the existing tables that any trigger inserts into or updates."""
         targets: set[str] = set()
         for (sql,) in self._writer.execute("SELECT sql FROM sqlite_master WHERE type = 'trigger'"):
             targets.update(_targets_of(sql))
@@ -47,6 +50,7 @@ def _targets_of(trigger_sql: str) -> Iterator[str]:
     for position, word in enumerate(words):
         is_update = word == "update" and words[position - 1] in ("begin", ";")
         if is_update and words[position + 1] == "or":
+            # In `UPDATE OR IGNORE t`, two words precede the table.
             yield unquoted(tokens[position + 3])
         elif is_update or word == "into":
             yield unquoted(tokens[position + 1])

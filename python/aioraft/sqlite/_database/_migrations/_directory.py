@@ -1,4 +1,9 @@
-"""Reads a directory that has either one file or one folder for each migration."""
+"""Reads a directory that has either one file or one folder for each migration.
+
+A `Defect` is a reason why the migrations would not run as their author meant, such as a file that is skipped. It keeps
+pending migrations from running, unless the database is already past it. A name `is_numbered` if it begins with a
+version, as `001_users` and `V2__tags` do.
+"""
 
 from __future__ import annotations
 
@@ -70,6 +75,7 @@ def decode_script(data: bytes) -> str:
 
 
 def _read_files(paths: Sequence[pathlib.Path]) -> list[ScriptFile]:
+    """Read the `.sql` files among `paths`, except undo scripts, and return them in the order in which they run."""
     files: list[ScriptFile] = []
     for path in paths:
         if path.name.lower().endswith(".sql.txt"):
@@ -80,6 +86,7 @@ def _read_files(paths: Sequence[pathlib.Path]) -> list[ScriptFile]:
 
 
 def _is_migration_folder(path: pathlib.Path) -> bool:
+    """Whether `path` is a folder that holds one migration: its name begins with a version, or it has such a script."""
     try:
         if not path.is_dir():
             return False
@@ -89,6 +96,7 @@ def _is_migration_folder(path: pathlib.Path) -> bool:
 
 
 def _read_folder(folder: pathlib.Path) -> ScriptFile:
+    """Read the script of a migration's folder. Raises `ConfigError` if it has none, or SQL that would be skipped."""
     paths = _list_visible(folder)
     script = next((path for path in paths if path.name.lower() in _FOLDER_SCRIPT_NAMES), None)
     if script is None:
@@ -138,11 +146,13 @@ def _is_sql(path: pathlib.Path) -> bool:
 
 
 def _list_visible(directory: pathlib.Path) -> list[pathlib.Path]:
+    """Return the sorted entries of a directory, without the hidden ones. Raises `ConfigError`."""
     with _reading(directory):
         return sorted(path for path in directory.iterdir() if not path.name.startswith("."))
 
 
 def _read_script(name: str, path: pathlib.Path) -> ScriptFile:
+    """Read the file `path` as the migration `name`. Raises `ConfigError`."""
     with _reading(path):
         text = decode_script(path.read_bytes())
     return ScriptFile(unicodedata.normalize("NFC", name), path, text)  # macOS may decompose accents

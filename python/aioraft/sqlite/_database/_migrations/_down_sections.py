@@ -41,6 +41,8 @@ _SUBSTITUTION: Final = re.compile(r"--\s*\+goose\s+ENVSUB\s+ON\s*", re.IGNORECAS
 
 
 class _Comment(NamedTuple):
+    """An SQL comment, with its offsets in the script."""
+
     text: str
     start: int
     end: int
@@ -52,6 +54,7 @@ class _Comment(NamedTuple):
 def up_section(name: str, script: str) -> str:
     """Return the script without its down sections. Raises `ConfigError` if it is not clear where they are."""
     sections: list[str] = []
+    # This is the offset at which the current up section began, and None inside a down section.
     start: int | None = 0
     has_up_marker = False
     has_down_marker = False
@@ -74,6 +77,7 @@ def up_section(name: str, script: str) -> str:
 
     # A section's last statement needs no semicolon.
     sql = "\n;".join(sections) if has_up_marker else script
+    # Any down marker that remains is one at which the script cannot safely be cut.
     expects_down_marker = not has_down_marker and (has_up_marker or _has_up_heading(sql))
     for comment in _comments(sql):
         if comment.begins_line and _is_down_marker(comment, sql, is_expected=expects_down_marker):
@@ -82,7 +86,10 @@ def up_section(name: str, script: str) -> str:
 
 
 def defects_in_script(name: str, sql: str) -> Iterator[Defect]:
-    """Yield a defect for each informal down marker and each ENVSUB of goose. `sql` is the result of `up_section`."""
+    """Yield a defect for each informal down marker and each ENVSUB of goose. `sql` is the result of `up_section`.
+
+    A defect keeps pending migrations from running, unless the database has already run one of its `passed_with`.
+    """
     for comment in _comments(sql):
         if _SUBSTITUTION.fullmatch(comment.text):
             problem = f"migration {name!r} uses ENVSUB, but environment variables are not substituted"
@@ -115,8 +122,10 @@ def _is_informal_marker(comment: _Comment, sql: str) -> bool:
     if not _UNDO_WORD.search(comment.text):
         return False
     rest = sql[comment.end :]
+    # The comment is a marker if the SQL after it only drops what the SQL before it has created.
     if undoes(rest, sql[: comment.start]):
         return True
+    # Otherwise it must be a heading: the counterpart of an up heading, or one between SQL and its removal.
     word = _heading_word(comment)
     if not _UNDO_WORD.fullmatch(word):
         return False
@@ -126,6 +135,7 @@ def _is_informal_marker(comment: _Comment, sql: str) -> bool:
 
 
 def _has_up_heading(sql: str) -> bool:
+    """Whether the script has a comment such as `-- Up`, which suggests that a down section follows."""
     return any(_heading_word(comment) in ("up", "ups", "upgrade") for comment in _comments(sql))
 
 
@@ -153,6 +163,7 @@ def _comments(script: str) -> Iterator[_Comment]:
             depth -= 1
         elif text == ";":
             depth = 0
+        # `TOKEN` leaves its first group empty for a comment.
         elif token[1] is None and depth <= 0:
             line_breaks = script.count("\n", previous_end, token.start())
             begins_line = line_breaks > 0 or previous_end == 0
@@ -164,6 +175,7 @@ def _comments(script: str) -> Iterator[_Comment]:
 
 
 def _unclear_section(name: str, comment: _Comment) -> ConfigError:
+    """Return the error for a script whose down section, at `comment`, cannot safely be cut off."""
     return ConfigError(
         f"migration {name!r} has a down section, which would run too, at {comment.text[:80]!r}: remove that section, "
         "or mark the sections with the lines `-- migrate:up` and `-- migrate:down`"

@@ -31,6 +31,8 @@ _FLYWAY_SPECIAL: Final = re.compile(r"R__|B[0-9][0-9._]*__|(before|after)[A-Z]")
 
 
 class ScriptFile(NamedTuple):
+    """The SQL file of one migration."""
+
     name: str
     """The name of its migration."""
     path: pathlib.Path
@@ -51,6 +53,7 @@ def folder_order(name: str) -> tuple[bool, Version, str]:
 
 
 def is_numbered(name: str) -> bool:
+    """Whether a name begins with a version, as `001_users` and `V2__tags` do."""
     return _NUMBERED.match(name) is not None
 
 
@@ -65,6 +68,7 @@ def version_of(name: str) -> Version:
 
 
 def has_undo_word(name: str) -> bool:
+    """Whether a name contains a word such as "down" or "rollback"."""
     return not _UNDO_WORDS.isdisjoint(_words(name))
 
 
@@ -77,6 +81,7 @@ def defects_in_names(files: Sequence[ScriptFile]) -> Iterator[Defect]:
 
 
 def _undo_scripts(files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    """Yield a defect for each file that seems to revert a migration, by its name or its SQL, and would run as one."""
     by_version = collections.defaultdict[Version, list[ScriptFile]](list)
     for file in files:
         by_version[version_of(file.name)].append(file)
@@ -99,6 +104,7 @@ def _undoes_its_partner(file: ScriptFile, same_version: Sequence[ScriptFile], fi
         up_words = (_words(file.name) - {"down"}) | {"up"}
         partners = [other for other in files if _words(other.name) == up_words]
     elif len(version) == 1 and len(str(version[0])) == _DATE_DIGITS:
+        # The version is a date, which unrelated migrations may share.
         return False
     else:
         partners = same_version
@@ -131,6 +137,7 @@ def _is_named_as_undo_script(file: ScriptFile, same_version: Sequence[ScriptFile
 
 
 def _scripts_for_other_databases(files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    """Yield a defect for each file that is named for another database, such as `001_users.postgres.sql`."""
     for file in files:
         if not _OTHER_DATABASES.isdisjoint(_inner_suffixes(file.name)):
             yield _defect(
@@ -141,6 +148,7 @@ def _scripts_for_other_databases(files: Sequence[ScriptFile]) -> Iterator[Defect
 
 
 def _special_scripts_of_flyway(files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    """In a directory of Flyway, yield a defect for each script that Flyway would not run as an ordinary version."""
     if not any(_FLYWAY_VERSIONED.match(file.name) for file in files):
         return
     for file in files:
@@ -164,6 +172,7 @@ def _misordered_versions(files: Sequence[ScriptFile]) -> Iterator[Defect]:
 
 
 def _defect(file: ScriptFile, problem: str, remedy: str) -> Defect:
+    """Return a defect of `file`, which no longer counts for a database that has already run that file."""
     return Defect(file.name, f"{file.path.name!r} {problem}", remedy, passed_with=(file.name,))
 
 

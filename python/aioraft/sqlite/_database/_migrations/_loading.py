@@ -33,6 +33,7 @@ def load_migrations(source: MigrationSource | None) -> Plan:
     migrations: list[Migration] = []
     for name, text in source.items():
         _check_types(name, text)
+        # Other tools keep the SQL that reverts a migration in the same script. That part must never run.
         sql = up_section(name, text)
         migrations.append(_parse(name, sql))
         defects += defects_in_script(name, sql)
@@ -40,11 +41,16 @@ def load_migrations(source: MigrationSource | None) -> Plan:
 
 
 def _check_types(name: object, text: object) -> None:
+    """Raise `ConfigError` unless a migration has a printable name, and its SQL is a string."""
     if not (isinstance(name, str) and name and name.isprintable() and isinstance(text, str)):
         raise ConfigError(f'migration {safe_repr(name)}: give a name and SQL, as {{"001_users": "CREATE TABLE ..."}}')
 
 
 def _parse(name: str, sql: str) -> Migration:
+    """Check a migration's SQL, and return it with the encoded command that runs and records it.
+
+    The digest ignores comments and layout. It is stored in the database, to detect a later edit of the SQL.
+    """
     try:
         request = Script.parse(sql).as_write()
     except sqlite3.Error as error:

@@ -10,6 +10,8 @@ from .._errors import MigrationError
 
 
 class Migration(NamedTuple):
+    """One migration of this build, ready to be proposed."""
+
     name: str
     digest: str
     """The digest of its SQL, without comments, layout and the case of keywords."""
