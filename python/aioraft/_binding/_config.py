@@ -345,6 +345,7 @@ class TLS:
         for field in ("ca", "cert", "key"):
             value: str | os.PathLike[str] | None = getattr(self, field)
             if isinstance(value, (str, os.PathLike)) and value != "":
+                # A key that was given in place of its path gets an error that does not quote it.
                 if contains_pem(str(value)) and not os.path.exists(value):
                     raise ConfigError(
                         f"TLS.{field} contains PEM data, but must be a path: write the data to a file that only this "

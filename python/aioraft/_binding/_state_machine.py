@@ -444,6 +444,7 @@ def restore_at_once(machine: StateMachine[Any], data: object) -> None:
     """Restore a snapshot in the current thread: call `restore`, and also the function that it may return
     for a thread.
     """
+    # A returned object that merely happens to be callable, and needs arguments, is ignored.
     if is_deferred_work(slow_part := machine.restore(data)):
         slow_part()
 
@@ -516,6 +517,7 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
         raise ConfigError("state_machine.restore is a generator function, so a call runs nothing: remove its `yield`")
     _check_upgrade(machine)
     kind = type(machine)
+    # The class has a method of this name, but it is async or takes arguments, so the node will ignore it.
     if is_overridden(kind, "scheduled_command") and callable(kind.scheduled_command) and not has_schedule(machine):
         _warn_of_unused_schedule(kind.__qualname__)
 

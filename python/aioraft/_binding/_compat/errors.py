@@ -29,6 +29,7 @@ _MODULES: Final = {
 
 def module_on_wire(kind: type) -> str:
     """Return the module name under which an exception class is sent and stored: the one that released clients know."""
+    # `former_name` gives the module's name before the package was split into layers. `_MODULES` has the exceptions.
     module = former_name(kind.__module__)
     return _MODULES.get(module, module)
 

@@ -199,16 +199,19 @@ class Budget:
         """Kept until the next report: a node may have thousands of groups, and of refusals."""
         self._dead_letter_counts = DeadLetterCounts(driver)
         self._on_report = on_report
+        """Sends the node's other periodic status reports, after each report of its memory."""
         self._gauge = Gauge()
         self._members: dict[int, _Member] = {}
         """This node, and the peers that have reported."""
         self._shares = 2
         """Into how many shares each member's room is divided."""
+        # These say whether the state has changed since the last report, and whether this node has warned of its memory.
         self._was_busy = self._is_short = False
         self._measured_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._report()
         with contextlib.suppress(RaftError):  # the node has stopped already, which its calls report
+            # No log reaches this index, so the wait ends only when the driver does.
             driver.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._end)
 
     # Commands
@@ -233,6 +236,7 @@ class Budget:
                 continue
             if excess or (refusal and not (need.can_wait and self._may_free_memory(member))):
                 hints = self._absence_hint(node_id, member)
+                # The message either says that deleting data would not help, or names the objects that take most space.
                 hints += NEVER_FITS if self._never_fits(member, need) else self._largest_hint()
                 raise _limit_error(f"{what} was refused: {refusal}{hints}", "memory" if excess is None else excess[0])
             may_go = False
@@ -414,6 +418,7 @@ class Budget:
 
     def _measure(self) -> None:
         """Measure this process, and store the result as this node's own entry in `_members`."""
+        # The size of the state includes a reserve for each row, which is not allocated, and so must stay free.
         resize_bytes = self._rows * _ROW_RESIZE_BYTES
         reading = self._gauge.read(self._state_bytes - resize_bytes)
         memory = MemoryStatus(
@@ -503,6 +508,7 @@ class Budget:
         restarts.
         """
         now = self._loop.time()
+        # The third field of `leadership` is the ID of the known leader.
         has_leader = self._driver.leadership[2] is not None
         for key, same in list(self.promises.items()):
             if not has_leader:

@@ -157,6 +157,7 @@ def check_read(needed_bytes: int, *, is_long: bool = False) -> None:
     limit = _tightest_limit()
     kept_bytes = min(reserve_bytes(limit.limit_bytes), _READ_RESERVE_BYTES_MAX) // (2 if is_long else 4)
     if needed_bytes > limit.limit_bytes - limit.used_bytes - kept_bytes:
+        # Before refusing, allow for free heap. This call may also return it to the kernel, so measure again.
         heap_bytes = _system_limits.free_heap_bytes(limit)
         limit = _tightest_limit()
         left_bytes = limit.limit_bytes - limit.used_bytes
@@ -177,6 +178,7 @@ def catch_up_entries(config: Config) -> int:
     """Return up to how many entries the log may grow for a member that lacks them (rule P6)."""
     if config.snapshot_trail < DEFAULT_SNAPSHOT_TRAIL:  # the application has asked for a short log
         return 0
+    # The entries stay on disk, so only their in-memory index counts, and it gets as much as one buffer.
     return _tightest_limit().limit_bytes // _BUFFER_SHARE // _ENTRY_INDEX_BYTES
 
 
