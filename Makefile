@@ -58,7 +58,7 @@ INSTRUCTIONS := $(BESIDE_TESTS) cargo bench --quiet --package aioraft-benches --
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
 SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_the_documents_pass_mypy
 
-SCENARIOS := $(BIN)/python tests/python/simulation/run_scenarios.py
+SCENARIOS := $(BIN)/python -m tests.python.simulation.run_scenarios
 
 # The commit of the last release, 0.4.0, for `make test-upgrade` and the check of the public API.
 FORMER ?= f8daff24
@@ -258,13 +258,13 @@ fuzz: $(BUILD_TOOLS) .tools/bin/cargo-fuzz ## Fuzz frames, the handshake, log re
 	done
 
 soak: build ## Run three processes under faults; check for leaks and for lost or repeated commands (SECONDS=3600)
-	@$(BIN)/python tests/soak/soak.py --seconds $(or $(SECONDS),3600)
+	@$(BIN)/python -m tests.soak.soak --seconds $(or $(SECONDS),3600)
 
 raw-calls: venv build ## Call aioraft.raw at random; no call may crash the process or hang (SECONDS=3600)
-	@$(BIN)/python tests/soak/raw_calls_soak.py --seconds $(or $(SECONDS),3600)
+	@$(BIN)/python -m tests.soak.raw_calls_soak --seconds $(or $(SECONDS),3600)
 
 chaos: build judge ## Make processes, disks and links fail, and check linearizability (SECONDS=600 NODES=5 SEED=x)
-	@$(BIN)/python tests/chaos/chaos.py --seconds $(or $(SECONDS),600) --nodes $(or $(NODES),5) $(if $(SEED),--seed $(SEED))
+	@$(BIN)/python -m tests.chaos.chaos --seconds $(or $(SECONDS),600) --nodes $(or $(NODES),5) $(if $(SEED),--seed $(SEED))
 
 judge: $(BUILD_TOOLS)
 	@cargo build --quiet $(WORLD) --example sim
@@ -280,42 +280,42 @@ optimised: $(BUILD_TOOLS) ## Like `make build`, but optimised like a wheel, for 
 bench: $(BUILD_TOOLS) optimised ## Measure hot paths, the bridge alone, one node, three processes and failover (ARGS="--rounds 3 --seconds 3")
 	@rm -rf target/criterion
 	cargo bench --quiet --package aioraft-benches --features times --bench hot_paths -- --noplot --quiet
-	@$(BIN)/python benches/criterion_results.py
-	@$(BIN)/python benches/end_to_end.py $(ARGS)
+	@$(BIN)/python -m benches.hot_paths.criterion_results
+	@$(BIN)/python -m benches.hot_paths.end_to_end $(ARGS)
 
 bench-redis: $(BENCH_TOOLS) optimised ## Compare speed, CPU time and memory with one Redis (ARGS=--publish, or ARGS="--only transfer memory")
-	@$(BIN)/python benches/beside_redis.py $(ARGS)
+	@$(BIN)/python -m benches.comparisons.beside_redis $(ARGS)
 
 bench-sql: $(BENCH_TOOLS) optimised ## Compare replicated SQLite with replicated PostgreSQL (ARGS=--publish, or ARGS="--only TPC-B --beside FOLDER")
-	@$(BIN)/python benches/beside_postgresql.py $(ARGS)
+	@$(BIN)/python -m benches.comparisons.beside_postgresql $(ARGS)
 
 bench-service: $(BENCH_TOOLS) optimised ## Compare an aiohttp service on aioraft, on Redis and without Raft (ARGS=--publish, or ARGS="--only node")
-	@$(BIN)/python benches/service.py $(ARGS)
+	@$(BIN)/python -m benches.comparisons.service $(ARGS)
 
 bench-neighbours: $(BENCH_TOOLS) optimised ## Measure a worker's latency beside a busy or blocked one, and beside Redis (ARGS=--publish)
-	@$(BIN)/python benches/neighbours.py $(ARGS)
+	@$(BIN)/python -m benches.comparisons.neighbours $(ARGS)
 
 bench-failover: $(BENCH_TOOLS) optimised ## Measure how long a cluster is unavailable when its leader is killed (ARGS=--publish, or ARGS="--kills 40 --nodes 3")
-	@$(BIN)/python benches/failover.py $(ARGS)
+	@$(BIN)/python -m benches.availability.failover $(ARGS)
 
 bench-sqlite-loop: optimised ## Measure how long 300 MB of SQLite block the event loop (ARGS="--beside FOLDER" compares another build)
-	@$(BIN)/python benches/sqlite_loop.py $(ARGS)
+	@$(BIN)/python -m benches.state_machines.sqlite_loop $(ARGS)
 
 bench-consistency: optimised ## Measure the cost of SQLite's consistency check (ARGS="--megabytes 1000" takes 45 minutes)
-	@$(BIN)/python benches/consistency.py $(ARGS)
+	@$(BIN)/python -m benches.state_machines.consistency $(ARGS)
 
 bench-machines: optimised ## Compare a state in SQLite with one that only counts, and watchers with readers of the log
-	@$(BIN)/python benches/state_machines.py $(ARGS)
+	@$(BIN)/python -m benches.state_machines.state_machines $(ARGS)
 
 bench-growth: optimised ## Measure time and memory with ten times the keys, waiters, watchers and clients (ARGS=--publish)
-	@$(BIN)/python benches/growth.py $(ARGS)
+	@$(BIN)/python -m benches.scaling.growth $(ARGS)
 
 bench-long: optimised ## Measure memory over 5 million proposals, and the time to open and replay a million entries
-	@$(BIN)/python benches/long_run.py $(ARGS)
+	@$(BIN)/python -m benches.scaling.long_run $(ARGS)
 
 instructions: venv build ## Count the instructions and Python calls of the hot paths, and compare with the saved counts (ARGS=--write saves new ones)
 	@$(INSTRUCTIONS) -- $(ARGS)
-	@$(BIN)/python benches/python_calls.py $(ARGS)
+	@$(BIN)/python -m benches.hot_paths.python_calls $(ARGS)
 
 compile-instructions: $(BUILD_TOOLS)
 	@$(INSTRUCTIONS) --no-run
@@ -328,22 +328,22 @@ compile-openraft: optimised
 	cargo clippy $(OPENRAFT) -- -D warnings
 
 bench-openraft: $(BENCH_TOOLS) compile-openraft ## Compare the binding with openraft, the floor and the limit (ARGS=--publish, or ARGS="--only propose_many --beside FOLDER")
-	@$(BIN)/python benches/beside_openraft.py $(ARGS)
+	@$(BIN)/python -m benches.comparisons.beside_openraft $(ARGS)
 
 bench-headline: $(BENCH_TOOLS) compile-openraft ## Measure and publish all figures of the README's table, on one machine and with one release
-	@$(BIN)/python benches/headline.py --measure $(ARGS)
+	@$(BIN)/python -m benches.comparisons.headline --measure $(ARGS)
 
 bench-peers: $(BENCH_TOOLS) bench-openraft ## Compare the binding with openraft, the floor, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --seconds 2 --publish")
 	cargo build --quiet --release --package aioraft-benches --bin without_python
-	@$(BIN)/python benches/side_by_side.py $(ARGS)
+	@$(BIN)/python -m benches.comparisons.side_by_side $(ARGS)
 
 bench-calls: $(BENCH_TOOLS) optimised ## Compare objects, locks and clients with Redis, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --publish")
-	@$(BIN)/python benches/applications.py $(ARGS)
-	@$(BIN)/python benches/events.py $(ARGS)
+	@$(BIN)/python -m benches.comparisons.applications $(ARGS)
+	@$(BIN)/python -m benches.comparisons.events $(ARGS)
 
 bench-raw: optimised ## Compare aioraft.raw with raft-rs without Python, in alternating runs (ARGS="--rounds 5 --seconds 2")
 	cargo build --quiet --release --package aioraft-benches --bin raw_pump
-	@$(BIN)/python benches/raw_pump.py $(ARGS)
+	@$(BIN)/python -m benches.hot_paths.raw_pump $(ARGS)
 
 ##@ Release
 

@@ -140,7 +140,8 @@ def install(wheel: pathlib.Path) -> None:
             (programs / tool).symlink_to(shutil.which(tool) or sys.exit(f"the tutorial needs {tool}: install it"))
         for command in re.findall(r"^pip install .*", (ROOT / TUTORIAL).read_text(encoding="utf-8"), re.MULTILINE):
             run(*command.split())
-        run("python", str(ROOT / "tests/python/support/lessons.py"), TUTORIAL)
+        environment["PYTHONPATH"] = str(ROOT)  # for the package `tests`; aioraft itself is in a subdirectory
+        run("python", "-m", "tests.support.lessons", TUTORIAL)
 
 
 if __name__ == "__main__":

@@ -45,7 +45,10 @@ def build_by_profile(build: Callable[..., None], out: str) -> None:
             check=True,
         )
         subprocess.run(
-            [sys.executable, ROOT / "benches/training.py"], env=os.environ | {"PYTHONPATH": site}, check=True
+            [sys.executable, "-m", "benches.hot_paths.training"],
+            cwd=ROOT,
+            env=os.environ | {"PYTHONPATH": site},
+            check=True,
         )
         subprocess.run([profdata, "merge", "-o", f"{folder}/profile", f"{folder}/raw"], check=True)
         build(*WHOLE_PROGRAM, "--out", out, flags=[f"-Cprofile-use={folder}/profile"])

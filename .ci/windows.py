@@ -48,6 +48,14 @@ TESTS: Final = (
     *pythons.unit_tests(),
     *(f"tests/python/{folder}/test_{name}.py" for folder, names in SUBJECTS.items() for name in names.split()),
 )
+PROCESS_TESTS: Final = tuple(
+    f"tests/python/binding/nodes/test_processes.py::test_{name}"
+    for name in (
+        "no_command_is_lost_or_applied_twice_when_the_leader_is_killed",
+        "nothing_acknowledged_is_lost_when_all_are_killed_at_once",
+    )
+)
+"""The tests with processes that need no Unix signal. They run apart, because naming a test turns on nightly ones."""
 UNNEEDED_PACKAGES: Final = ("check-jsonschema", "gunicorn", "kubernetes-validate", "uvicorn-worker", "uvloop")
 """Those of the group `test` that need Unix, or only check files for it."""
 
@@ -126,7 +134,7 @@ def exchange_data_directories() -> None:
     for systems in ([[sys.executable], PYTHON], [PYTHON, [sys.executable]]):
         with tempfile.TemporaryDirectory() as folder:
             for turn in range(3):
-                run(*systems[turn % 2], "tests/windows/take_turn.py", folder, str(turn))
+                run(*systems[turn % 2], "-m", "tests.windows.take_turn", folder, str(turn))
 
 
 def main() -> None:
@@ -141,15 +149,8 @@ def main() -> None:
     run(*PYTHON, "-m", "pip", "install", "--quiet", "--no-index", "--no-deps", "--force-reinstall", wheel)
     if not IS_NATIVE and not arguments:
         exchange_data_directories()
-    run(
-        *PYTHON,
-        "-m",
-        "pytest",
-        "-q",
-        "-p",
-        "no:cacheprovider",
-        *(arguments or ["-n", "2", "--dist", "worksteal", *TESTS]),
-    )
+    for selection in [arguments] if arguments else [["-n", "2", "--dist", "worksteal", *TESTS], list(PROCESS_TESTS)]:
+        run(*PYTHON, "-m", "pytest", "-q", "-p", "no:cacheprovider", *selection)
 
 
 if __name__ == "__main__":

@@ -18,10 +18,10 @@ from typing import Any
 
 import pytest
 
-from certificates import DAY, Authority
-from disks import Disks, build_shim, preload
-from documents import ROOT
-from processes import reserved_addresses
+from tests import ROOT
+from tests.support.certificates import DAY, Authority
+from tests.support.disks import Disks, build_shim, preload
+from tests.support.processes import reserved_addresses
 
 DEADLINE_S = 90.0
 PROGRAM = pathlib.Path(__file__).with_name("watched_node.py")

@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
-from processes import DEADLINE_S, reserved_addresses
+from tests.support.processes import DEADLINE_S, reserved_addresses
 
 OpenPage: TypeAlias = Callable[..., Page]
 

@@ -13,10 +13,10 @@ from playwright.sync_api import expect
 
 import aioraft.sync
 from aioraft import _cli
-from processes import DEADLINE_S
+from tests.support.processes import DEADLINE_S
 
 if TYPE_CHECKING:
-    from dashboards import Cluster, OpenPage
+    from tests.browser.dashboards import Cluster, OpenPage
 
 pytest_plugins = ["dashboards"]
 

@@ -3,8 +3,8 @@
 import pytest
 from playwright.sync_api import expect
 
-from processes import DEADLINE_S
-from shown_node import TOKEN
+from tests.browser.shown_node import TOKEN
+from tests.support.processes import DEADLINE_S
 
 pytest_plugins = ["dashboards"]
 

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 import pytest
 from playwright.sync_api import expect
 
-from processes import DEADLINE_S
+from tests.support.processes import DEADLINE_S
 
 if TYPE_CHECKING:
-    from dashboards import Cluster, OpenPage
+    from tests.browser.dashboards import Cluster, OpenPage
 
 pytest_plugins = ["dashboards"]
 

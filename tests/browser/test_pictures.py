@@ -10,11 +10,11 @@ import pytest
 from PIL import Image
 from playwright.sync_api import expect
 
-from processes import DEADLINE_S
-from shown_node import TOKEN
+from tests.browser.shown_node import TOKEN
+from tests.support.processes import DEADLINE_S
 
 if TYPE_CHECKING:
-    from dashboards import Cluster, OpenPage
+    from tests.browser.dashboards import Cluster, OpenPage
 
 pytest_plugins = ["dashboards"]
 

@@ -20,12 +20,12 @@ import aioraft
 from aioraft import Transaction
 from aioraft.coordination import Grant
 from aioraft.objects import Dict, Job, List, Objects, Queue
-from bank_notes import Account, Accounts, Closing, End, Run
-from clocks import now_ns
-from group_callers import TIMEOUT_S, is_cancelled, tolerating_faults
-from group_notes import REPLICAS
-from history import outcome_of
-from schedule import LOCK_TTL_S
+from tests.chaos.bank_notes import Account, Accounts, Closing, End, Run
+from tests.chaos.clocks import now_ns
+from tests.chaos.group_callers import TIMEOUT_S, is_cancelled, tolerating_faults
+from tests.chaos.group_notes import REPLICAS
+from tests.chaos.history import outcome_of
+from tests.chaos.schedule import LOCK_TTL_S
 
 BRANCHES = ("north/", "south/")
 ACCOUNTS = [f"{branch}{number}" for branch in BRANCHES for number in range(6)]

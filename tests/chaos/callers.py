@@ -11,15 +11,14 @@ import random
 from typing import Any, TypeAlias
 
 import aioraft
-import clocks
-import network
-from bank_callers import BankCallers
-from counting_node import Program
-from group_callers import GroupCallers
-from history import Recorder, outcome_of
-from holders import WorkLog
-from objects import NOTHING, encode, kind
-from schedule import LOCK_TTL_S
+from tests.chaos import clocks, network
+from tests.chaos.bank_callers import BankCallers
+from tests.chaos.group_callers import GroupCallers
+from tests.chaos.history import Recorder, outcome_of
+from tests.chaos.holders import WorkLog
+from tests.chaos.objects import NOTHING, encode, kind
+from tests.chaos.schedule import LOCK_TTL_S
+from tests.support.programs.counting_node import Program
 
 Action: TypeAlias = list[Any]
 """An operation and its arguments, as written in a history."""

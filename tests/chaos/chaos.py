@@ -27,21 +27,17 @@ import traceback
 from collections.abc import AsyncIterator
 from typing import Any
 
-TESTS = pathlib.Path(__file__).parents[1]
-sys.path[:0] = [str(TESTS / "python/support"), str(TESTS / "soak")]
-
-import bank_bugs  # noqa: E402
-import clocks  # noqa: E402
-import network  # noqa: E402
-from bank_notes import check_bank  # noqa: E402
-from disks import Disks, build_shim, preload  # noqa: E402
-from faults import CALLERS, Cluster, Faults  # noqa: E402
-from group_notes import check_groups  # noqa: E402
-from holders import check_holders  # noqa: E402
-from processes import reserved_addresses  # noqa: E402
-from renewals import UNTRUSTED_CERTIFICATE_MESSAGE, Certificates  # noqa: E402
-from schedule import Fault, draw_changes, draw_client_faults, draw_faults, draw_renewals  # noqa: E402
-from verdict import check_calls, count_answered, replicas_agree  # noqa: E402
+from tests import ROOT
+from tests.chaos import bank_bugs, clocks, network
+from tests.chaos.bank_notes import check_bank
+from tests.chaos.faults import CALLERS, Cluster, Faults
+from tests.chaos.group_notes import check_groups
+from tests.chaos.holders import check_holders
+from tests.chaos.renewals import UNTRUSTED_CERTIFICATE_MESSAGE, Certificates
+from tests.chaos.schedule import Fault, draw_changes, draw_client_faults, draw_faults, draw_renewals
+from tests.chaos.verdict import check_calls, count_answered, replicas_agree
+from tests.support.disks import Disks, build_shim, preload
+from tests.support.processes import reserved_addresses
 
 CLIENTS = 2
 """The number of client processes."""
@@ -62,7 +58,7 @@ ABSENCE_TIMEOUTS_S = (1.0, 3.0)
 """The range of `Config.absence_timeout`: many faults last longer, so the copies of groups move."""
 SESSION_EXPIRED_MESSAGE = "this client's session has expired"
 """A client logs this when it was cut off for so long that its session ended."""
-CHECKER = TESTS.parent / "target/release/examples/sim"
+CHECKER = ROOT / "target/release/examples/sim"
 
 
 class Run:

@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import pathlib
-import sys
 from typing import Any
 
-TESTS = pathlib.Path(__file__).parents[1]
-sys.path[:0] = [str(TESTS / "python/support"), str(TESTS / "soak")]
-
-import aioraft  # noqa: E402
-import bank_bugs  # noqa: E402
-from callers import Callers, set_ip_and_clock_drift  # noqa: E402
-from counting_node import configured, given, read_questions  # noqa: E402
+import aioraft
+from tests.chaos import bank_bugs
+from tests.chaos.callers import Callers, set_ip_and_clock_drift
+from tests.support.programs.counting_node import configured, given, read_questions
 
 SESSION_TTL_S = 5.0
 """The shortest allowed, so that the session can expire while the client is cut off."""

@@ -6,18 +6,13 @@ It is controlled with the protocol of `counting_node.py`.
 from __future__ import annotations
 
 import asyncio
-import pathlib
-import sys
 from typing import Any
 
-TESTS = pathlib.Path(__file__).parents[1]
-sys.path[:0] = [str(TESTS / "python/support"), str(TESTS / "soak")]
-
-import aioraft  # noqa: E402
-import bank_bugs  # noqa: E402
-from callers import Callers, set_ip_and_clock_drift  # noqa: E402
-from counting_node import given, main  # noqa: E402
-from objects import Objects  # noqa: E402
+import aioraft
+from tests.chaos import bank_bugs
+from tests.chaos.callers import Callers, set_ip_and_clock_drift
+from tests.chaos.objects import Objects
+from tests.support.programs.counting_node import given, main
 
 
 class NodeCallers(Callers):

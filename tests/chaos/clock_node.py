@@ -9,14 +9,12 @@ import pathlib
 import sys
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[1] / "python/support"))
-
 import aioraft
-import clocks
 from aioraft.coordination import Grant
-from counting_node import Counts, Replica, run
-from holders import WorkLog
-from network import use_own_ip
+from tests.chaos import clocks
+from tests.chaos.holders import WorkLog
+from tests.chaos.network import use_own_ip
+from tests.support.programs.counting_node import Counts, Replica, run
 
 LOCK_TTL_S = 1.0
 

@@ -8,7 +8,7 @@ import pathlib
 import sys
 import time
 
-from disks import compile_shim
+from tests.support.disks import compile_shim
 
 DRIFT = 0.002
 """The fraction that a clock may gain or lose: the most that locks tolerate (docs/reference/coordination.md)."""

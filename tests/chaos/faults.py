@@ -12,11 +12,11 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from typing import Any
 
-from disks import Disks
-from network import Network
-from processes import Process, Processes
-from renewals import Certificates
-from schedule import LEADER, Fault
+from tests.chaos.network import Network
+from tests.chaos.renewals import Certificates
+from tests.chaos.schedule import LEADER, Fault
+from tests.support.disks import Disks
+from tests.support.processes import Process, Processes
 
 CLIENT = pathlib.Path(__file__).with_name("chaos_client.py")
 CALLERS = 6

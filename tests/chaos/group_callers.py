@@ -13,9 +13,9 @@ import random
 from collections.abc import Iterator
 
 import aioraft
-from clocks import now_ns
-from group_notes import KEPT, REPLICAS, GroupLog
-from schedule import LOCK_TTL_S
+from tests.chaos.clocks import now_ns
+from tests.chaos.group_notes import KEPT, REPLICAS, GroupLog
+from tests.chaos.schedule import LOCK_TTL_S
 
 KIND = "tallies"
 NAMES = (KEPT, "first", "second")

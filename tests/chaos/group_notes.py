@@ -13,8 +13,8 @@ import pathlib
 from collections.abc import Iterator
 from typing import Any
 
-from clocks import now_ns
-from holders import Step, WorkLog, find_lock_violations
+from tests.chaos.clocks import now_ns
+from tests.chaos.holders import Step, WorkLog, find_lock_violations
 
 KEPT = "kept"
 """The group that is never removed."""

@@ -8,8 +8,8 @@ import pathlib
 from typing import Any, Literal
 
 import aioraft
-from clocks import now_ns
-from objects import NOTHING
+from tests.chaos.clocks import now_ns
+from tests.chaos.objects import NOTHING
 
 End = Literal["ok", "applied", "refused", "unknown"]
 

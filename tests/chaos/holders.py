@@ -15,7 +15,7 @@ from collections.abc import Container
 from typing import Any, TypeAlias
 
 from aioraft.coordination import Grant, Tick
-from clocks import now_ns
+from tests.chaos.clocks import now_ns
 
 Step: TypeAlias = tuple[int, int, str, bool]
 """A step of work: its time (`now_ns`), the fencing token, the process, and whether the lock was known to be lost."""

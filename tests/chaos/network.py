@@ -17,7 +17,7 @@ import pathlib
 import random
 from collections.abc import Iterable, Iterator
 
-from disks import compile_shim
+from tests.support.disks import compile_shim
 
 CHUNK_BYTES = 64 * 1024
 FIRST_HOST = ipaddress.IPv4Address("127.1.0.0")

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import Any, Literal
 
 import aioraft
-from counting_node import Counts, Sequence
-from ledger import Ledger
+from tests.soak.ledger import Ledger
+from tests.support.programs.counting_node import Counts, Sequence
 
 NOTHING = -1
 """The answer of a register or a queue that is empty."""

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from certificates import Authority
-from schedule import CERTIFICATES
+from tests.chaos.schedule import CERTIFICATES
+from tests.support.certificates import Authority
 
 UNTRUSTED_CERTIFICATE_MESSAGE = "is not from a CA that"
 """What both sides log when one does not trust the other's certificate."""

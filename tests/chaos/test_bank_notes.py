@@ -7,7 +7,7 @@ import pathlib
 import msgspec
 import pytest
 
-from bank_notes import Closing, End, Run, check_bank
+from tests.chaos.bank_notes import Closing, End, Run, check_bank
 
 A, B, C = "1.1.0", "2.1.0", "3.1.0"
 ACCOUNT = 100, A

@@ -15,15 +15,14 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from chaos import ELECTION_TIMEOUT_S
-from group_notes import KEPT, check_groups
-from history import Recorder, read
-from holders import check_holders
-from ledger import Ledger
-from network import Network, host_of
-from objects import NOTHING
-from renewals import UNTRUSTED_CERTIFICATE_MESSAGE, Certificates
-from schedule import (
+from tests.chaos.chaos import ELECTION_TIMEOUT_S
+from tests.chaos.group_notes import KEPT, check_groups
+from tests.chaos.history import Recorder, read
+from tests.chaos.holders import check_holders
+from tests.chaos.network import Network, host_of
+from tests.chaos.objects import NOTHING
+from tests.chaos.renewals import UNTRUSTED_CERTIFICATE_MESSAGE, Certificates
+from tests.chaos.schedule import (
     CERTIFICATES,
     CLIENT_KINDS,
     KINDS,
@@ -34,8 +33,9 @@ from schedule import (
     draw_faults,
     draw_renewals,
 )
-from test_tls import REFUSALS
-from verdict import check_calls, replicas_agree
+from tests.chaos.verdict import check_calls, replicas_agree
+from tests.soak.ledger import Ledger
+from tests.support.tls_nodes import REFUSALS
 
 DEADLINE_S = 10.0
 SECONDS = 40.0

@@ -13,10 +13,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-import clocks
-from holders import check_holders
-from network import Network, prepare
-from processes import QUICK_ELECTIONS, Processes, reserved_addresses
+from tests.chaos import clocks
+from tests.chaos.holders import check_holders
+from tests.chaos.network import Network, prepare
+from tests.support.processes import QUICK_ELECTIONS, Processes, reserved_addresses
 
 TOO_SLOW = 0.9
 """The fraction of time that the clock loses. By the holder's clock, a lease of one second then lasts for ten."""
@@ -35,8 +35,8 @@ def _each_process_has_a_host(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyP
 
 @pytest.fixture(autouse=True)
 def _clocks_can_be_changed(tmp_path: pathlib.Path) -> None:
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), clocks.VARIABLE: clocks.prepare(tmp_path)}
-    command = [sys.executable, "-c", "import clocks; clocks.drift(ahead=True)"]
+    environment = {**os.environ, clocks.VARIABLE: clocks.prepare(tmp_path)}
+    command = [sys.executable, "-c", "from tests.chaos import clocks; clocks.drift(ahead=True)"]
     stderr = subprocess.run(command, env=environment, check=True, capture_output=True, text=True, timeout=60).stderr
     if stderr:
         pytest.skip(stderr.strip())

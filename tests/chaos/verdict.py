@@ -7,8 +7,8 @@ import pathlib
 from collections.abc import Container, Iterable
 from typing import Any
 
-import history
-from ledger import Ledger
+from tests.chaos import history
+from tests.soak.ledger import Ledger
 
 MAX_CALLS_SHOWN = 10
 

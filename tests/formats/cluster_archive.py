@@ -1,6 +1,6 @@
 """The archives `cluster-N`: the directories of three members, which the release with format N has run and stopped.
 
-    PYTHONPATH=THAT_RELEASE python tests/formats/cluster_archive.py N [VERSION]
+    PYTHONPATH=THAT_RELEASE python -m tests.formats.cluster_archive N [VERSION]
 
 With a version, the name is `cluster-N-VERSION`: several releases can have one format.
 

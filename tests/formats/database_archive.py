@@ -1,6 +1,6 @@
 """Writes `database-1`: version 1 of the encoding of `aioraft.sqlite.Database`.
 
-    python tests/formats/database_archive.py
+    python -m tests.formats.database_archive
 
 It has a data directory, and a point-in-time backup whose tail has every kind of command, parameter and outcome.
 """
@@ -13,7 +13,7 @@ import sqlite3
 import aioraft
 from aioraft import _cli
 from aioraft.sqlite import Database, MigrationError, Statement, connect
-from sqlite_archive import write_archive
+from tests.formats.sqlite_archive import write_archive
 
 MIGRATIONS = {
     "tables": """

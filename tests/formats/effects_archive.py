@@ -1,6 +1,6 @@
 """The archive `effects-7`: long seeded logs, and what each of their entries did on a replica of f1f607db.
 
-`python effects_archive.py` writes it, with that release on PYTHONPATH. Three nodes make each log in virtual time, while
+`python -m tests.formats.effects_archive` writes it, with that release on PYTHONPATH. Three nodes make each log in virtual time, while
 their tasks write at random, and their machines restart with builds whose values have other shapes.
 """
 

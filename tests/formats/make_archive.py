@@ -1,28 +1,28 @@
 """Writes an archive of a data directory, a backup or an export, in the format of the installed aioraft.
 
-    python tests/formats/make_archive.py format-1
-    python tests/formats/make_archive.py format-2-replicas
-    python tests/formats/make_archive.py format-3-replicas
-    python tests/formats/make_archive.py backup-2
-    python tests/formats/make_archive.py export-2
-    python tests/formats/make_archive.py objects-2
-    python tests/formats/make_archive.py objects-3
-    python tests/formats/make_archive.py placed-4
-    python tests/formats/make_archive.py transactions-5
-    python tests/formats/make_archive.py bookmark-5
-    python tests/formats/make_archive.py voters-5
-    python tests/formats/make_archive.py typed-5
-    python tests/formats/make_archive.py keys-6
-    python tests/formats/make_archive.py catalog-6
-    python tests/formats/make_archive.py caches-6
-    python tests/formats/make_archive.py topics-6
-    python tests/formats/make_archive.py jobs-6
-    python tests/formats/make_archive.py retries-7
-    python tests/formats/make_archive.py lists-7
-    python tests/formats/make_archive.py merges-7
-    python tests/formats/make_archive.py results-7
-    python tests/formats/make_archive.py shapes-export-3
-    python tests/formats/make_archive.py ways-7
+    python -m tests.formats.make_archive format-1
+    python -m tests.formats.make_archive format-2-replicas
+    python -m tests.formats.make_archive format-3-replicas
+    python -m tests.formats.make_archive backup-2
+    python -m tests.formats.make_archive export-2
+    python -m tests.formats.make_archive objects-2
+    python -m tests.formats.make_archive objects-3
+    python -m tests.formats.make_archive placed-4
+    python -m tests.formats.make_archive transactions-5
+    python -m tests.formats.make_archive bookmark-5
+    python -m tests.formats.make_archive voters-5
+    python -m tests.formats.make_archive typed-5
+    python -m tests.formats.make_archive keys-6
+    python -m tests.formats.make_archive catalog-6
+    python -m tests.formats.make_archive caches-6
+    python -m tests.formats.make_archive topics-6
+    python -m tests.formats.make_archive jobs-6
+    python -m tests.formats.make_archive retries-7
+    python -m tests.formats.make_archive lists-7
+    python -m tests.formats.make_archive merges-7
+    python -m tests.formats.make_archive results-7
+    python -m tests.formats.make_archive shapes-export-3
+    python -m tests.formats.make_archive ways-7
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -363,11 +363,11 @@ def main() -> None:
         elif sys.argv[1].startswith("voters"):
             content, expected = "data", asyncio.run(fill_voters(pathlib.Path(home) / "data"))
         elif sys.argv[1].startswith("typed"):
-            import typed_archive  # only this archive needs pydantic
+            from tests.formats import typed_archive  # only this archive needs pydantic
 
             content, expected = "data", asyncio.run(typed_archive.fill(pathlib.Path(home), node_with))
         elif sys.argv[1].startswith("catalog"):
-            import catalog_archive  # former releases cannot import it
+            from tests.formats import catalog_archive  # former releases cannot import it
 
             content, expected = "all", asyncio.run(catalog_archive.fill(pathlib.Path(home), node_with))
         elif (kind := sys.argv[1].partition("-")[0]) in (
@@ -380,7 +380,7 @@ def main() -> None:
             "results",
             "ways",
         ):
-            maker = importlib.import_module(f"{kind}_archive")  # former releases cannot import it
+            maker = importlib.import_module(f"tests.formats.{kind}_archive")  # former releases cannot import it
             content, expected = "data", asyncio.run(maker.fill(pathlib.Path(home), node_with))
         elif sys.argv[1].startswith("placed"):
             content, expected = "data", asyncio.run(place(pathlib.Path(home)))

@@ -1,6 +1,6 @@
 """The archive `moment-3`: a backup of an earlier moment, with objects, a state machine and a group.
 
-python tests/formats/moment_archive.py
+python -m tests.formats.moment_archive
 """
 
 import asyncio

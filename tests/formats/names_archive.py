@@ -1,6 +1,6 @@
 """The archive `names-0.4.0`: the Python names that f8daff24 puts into pickles, errors, snapshots and code digests.
 
-`python names_archive.py` writes it, with that release on PYTHONPATH. `test_stored_names.py` calls the same functions on
+`python -m tests.formats.names_archive` writes it, with that release on PYTHONPATH. `test_stored_names.py` calls the same functions on
 this build. The classes and functions below are part of the sample: their digests change if they are edited.
 """
 
@@ -262,4 +262,4 @@ def main():
 
 
 if __name__ == "__main__":
-    importlib.import_module("names_archive").main()  # under its own name, as in the tests
+    importlib.import_module("tests.formats.names_archive").main()  # under its own name, as in the tests

@@ -1,6 +1,6 @@
 """Writes `sqlite-8-VERSION`: the directories of three members with a `SQLiteStateMachine`, and a backup.
 
-    PYTHONPATH=THAT_RELEASE python tests/formats/sqlite_archive.py
+    PYTHONPATH=THAT_RELEASE python -m tests.formats.sqlite_archive
 
 The cluster has had a failed and a successful schema migration, and has a queue in a group. Node 3 stops first, and so
 lacks the last row.
@@ -17,7 +17,7 @@ import aioraft
 from aioraft import _cli
 from aioraft.objects import Queue
 from aioraft.sqlite import SQLiteStateMachine
-from cluster_archive import anonymous
+from tests.formats.cluster_archive import anonymous
 
 # The logs keep these addresses, and a later run may dial them. No test listens there.
 _FIRST_ADDRESSES = {number: f"127.94.1.{number}:17400" for number in (1, 2, 3)}

@@ -1,6 +1,6 @@
 """Writes `versions-8`: a directory and a backup of a state machine whose version was upgraded.
 
-    python tests/formats/versions_archive.py
+    python -m tests.formats.versions_archive
 
 The snapshot has the upgrade to version 2. The log after it has the upgrade to version 3, and so has the log of a group.
 """

@@ -28,7 +28,8 @@ import aioraft.sync
 from aioraft.objects import Dict, List
 from aioraft.sync._wrapping import WAIT_S
 from aioraft.testing import TEST_CONFIG
-from processes import DEADLINE_S, FAULT, reserved_addresses
+from tests import python_path
+from tests.support.processes import DEADLINE_S, FAULT, reserved_addresses
 
 HERE = pathlib.Path(__file__).parent
 EXAMPLES = HERE.parents[1] / "examples"
@@ -53,7 +54,7 @@ def node() -> Iterator[aioraft.sync.Node[Never]]:
 @contextlib.contextmanager
 def running(folder: pathlib.Path, node: Any, *command: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run `python -m COMMAND` during the `with` block, then check that it exits cleanly."""
-    environment = {"NODES": node.address, "PYTHONPATH": f"{HERE}:{EXAMPLES}"}
+    environment = {"NODES": node.address, "PYTHONPATH": python_path(HERE, EXAMPLES)}
     log = folder / f"{len(list(folder.iterdir()))}.log"
     with log.open("wb") as log_file:
         process = subprocess.Popen(
@@ -205,7 +206,7 @@ def test_django_under_uwsgi_which_forks_without_handlers(node: aioraft.sync.Node
         options = ("--master", "--processes", "2", "--enable-threads", "--die-on-term", "--home", sys.prefix)
         program = pathlib.Path(sys.executable).with_name("uwsgi")
         command = [str(program), "--http-socket", free[1], "--module", "django_site", *options]
-        variables = os.environ | {"NODES": node.address, "PYTHONPATH": f"{HERE}:{EXAMPLES}"}
+        variables = os.environ | {"NODES": node.address, "PYTHONPATH": python_path(HERE, EXAMPLES)}
         with subprocess.Popen(command, env=variables, stdin=subprocess.DEVNULL) as server:
             added: list[int] = []
 

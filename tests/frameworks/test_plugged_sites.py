@@ -13,8 +13,8 @@ import pytest
 import socketio
 
 import aioraft
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -15,7 +15,7 @@ import time
 import pytest
 
 import aioraft.sync
-from processes import DEADLINE_S, reserved_addresses
+from tests.support.processes import DEADLINE_S, reserved_addresses
 
 SITE = pathlib.Path(__file__).with_name("shop_site.py").read_text()
 UWSGI = f"uwsgi --http-socket 127.0.0.1:PORT -w shop:wsgi --master -p 2 --enable-threads --die-on-term -H {sys.prefix}"

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 
 import psycopg2
 
-from processes import reserved_addresses
+from tests.support.processes import reserved_addresses
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from patroni.dcs import get_dcs
 
 from aioraft._patroni import raft
-from processes import DEADLINE_S, reserved_addresses
+from tests.support.processes import DEADLINE_S, reserved_addresses
 
 T = TypeVar("T")
 

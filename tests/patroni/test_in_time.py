@@ -17,8 +17,8 @@ import aioraft.sync
 from aioraft._patroni import raft
 from aioraft._patroni._node import OBJECT, Keys
 from aioraft.objects import Objects
-from replicas import Replicas
-from stores import make_store
+from tests.patroni.stores import make_store
+from tests.support.replicas import Replicas
 
 TTL_S, LOOP_WAIT_S, RETRY_TIMEOUT_S = 30, 10, 10
 """Patroni's defaults."""

@@ -11,7 +11,7 @@ import tempfile
 
 import pytest
 
-from postgres_machines import AS_NOBODY, BINARIES, DEADLINE_S
+from tests.patroni.postgres_machines import AS_NOBODY, BINARIES, DEADLINE_S
 
 HERE = pathlib.Path(__file__).parent
 VERSION = importlib.metadata.version("patroni")

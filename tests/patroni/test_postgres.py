@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from postgres_machines import DEADLINE_S, TTL_S, Machines, Writer, three_machines
+from tests.patroni.postgres_machines import DEADLINE_S, TTL_S, Machines, Writer, three_machines
 
 pytestmark = pytest.mark.timeout(10 * DEADLINE_S)
 

@@ -12,8 +12,8 @@ import pytest
 from patroni.exceptions import PatroniFatalException
 
 from aioraft._patroni import raft
-from processes import DEADLINE_S
-from stores import make_store, stores, wait_for
+from tests.patroni.stores import make_store, stores, wait_for
+from tests.support.processes import DEADLINE_S
 
 pytestmark = pytest.mark.timeout(10 * DEADLINE_S)
 

@@ -16,11 +16,11 @@ from collections.abc import Generator, Iterator
 import hypothesis
 import pytest
 
-from disks import Disks, build_shim, can_build_shim, preload
-from thorough import NIGHTLY
-from virtual_time import run_in_virtual_time
-from warm_starts import warm_starts
-from windows_skips import skip_on_windows
+from tests.support.disks import Disks, build_shim, can_build_shim, preload
+from tests.support.thorough import NIGHTLY
+from tests.support.virtual_time import run_in_virtual_time
+from tests.support.warm_starts import warm_starts
+from tests.support.windows_skips import skip_on_windows
 
 HERE = pathlib.Path(__file__).parent
 FOLDERS = {

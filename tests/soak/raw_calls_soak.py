@@ -9,17 +9,14 @@ from __future__ import annotations
 import argparse
 import faulthandler
 import logging
-import pathlib
 import random
 import sys
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[1] / "python/binding/raw"))
-
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from raw_calls import AnyCalls, call_over_lies
+from tests.support.raw_calls import AnyCalls, call_over_lies
 
 ROUND_S = 120
 """A round that takes longer counts as hung: its stack is printed, and the process ends."""

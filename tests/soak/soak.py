@@ -24,15 +24,12 @@ import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
-HERE = pathlib.Path(__file__).parent
-sys.path.insert(0, str(HERE.parent / "python/support"))
-
-from counting_node import ACKNOWLEDGED, NOT_COMMITTED, UNKNOWN, WITHOUT_RESULT  # noqa: E402
-from figures import ResourceUsage, check_memory, measure_process  # noqa: E402
-from ledger import Ledger  # noqa: E402
-from links import Link  # noqa: E402
-from processes import Process, Processes, make_random, reserved_addresses  # noqa: E402
-from soak_node import ABANDONED  # noqa: E402
+from tests.soak.figures import ResourceUsage, check_memory, measure_process
+from tests.soak.ledger import Ledger
+from tests.soak.links import Link
+from tests.soak.soak_node import ABANDONED
+from tests.support.processes import Process, Processes, make_random, reserved_addresses
+from tests.support.programs.counting_node import ACKNOWLEDGED, NOT_COMMITTED, UNKNOWN, WITHOUT_RESULT
 
 WORKERS = 6
 SAMPLES = 600
@@ -58,7 +55,7 @@ GARBAGE = (
 class SoakCluster(Processes):
     """The processes, and ledgers of their commands' outcomes."""
 
-    program = HERE / "soak_node.py"
+    program = pathlib.Path(__file__).with_name("soak_node.py")
     deadline_s = 120.0  # a restart applies the whole log again, on a machine that may be busy
 
     def __init__(self, *arguments: Any) -> None:

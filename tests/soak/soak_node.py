@@ -9,17 +9,13 @@ import asyncio
 import collections
 import contextlib
 import json
-import pathlib
-import sys
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[1] / "python/support"))
-
 import aioraft
-from counting_node import ACKNOWLEDGED, UNKNOWN, Counts, Replica, Sequence, run
-from ledger import Ledger
+from tests.soak.ledger import Ledger
+from tests.support.programs.counting_node import ACKNOWLEDGED, UNKNOWN, Counts, Replica, Sequence, run
 
 ABANDONED = "left"
 """The outcome of a command whose proposer did not wait for it."""

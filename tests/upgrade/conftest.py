@@ -1,8 +1,8 @@
 import pytest_asyncio
 
-from processes import reserved_addresses
-from releases import IS_TOO_OLD
-from scripted import Scripted
+from tests.support.processes import reserved_addresses
+from tests.upgrade.releases import IS_TOO_OLD
+from tests.upgrade.scripted import Scripted
 
 
 def pytest_ignore_collect(collection_path):

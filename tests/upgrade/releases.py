@@ -4,11 +4,13 @@ import os
 import subprocess
 import sys
 
+from tests import python_path
+
 FORMER, THIS = "former", "this"
 
 
 def environment_of(release):
-    return os.environ | ({"PYTHONPATH": os.environ["AIORAFT_FORMER"]} if release == FORMER else {})
+    return os.environ | ({"PYTHONPATH": python_path(os.environ["AIORAFT_FORMER"])} if release == FORMER else {})
 
 
 # A release is recognised by a public name that came with it.

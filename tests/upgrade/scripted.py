@@ -6,8 +6,8 @@ import pathlib
 import sys
 from asyncio.subprocess import PIPE
 
-from processes import DEADLINE_S
-from releases import THIS, environment_of
+from tests.support.processes import DEADLINE_S
+from tests.upgrade.releases import THIS, environment_of
 
 PROGRAM = pathlib.Path(__file__).with_name("scripted_process.py")
 NODES = 1, 2, 3

@@ -13,7 +13,7 @@ import msgspec
 
 import aioraft
 import aioraft.sqlite
-from generated_sql import READS, SCHEMA, WRITES, generate
+from tests.upgrade.generated_sql import READS, SCHEMA, WRITES, generate
 
 DATE_S = 981173106.5
 TEXTS_PER_DATABASE = 100

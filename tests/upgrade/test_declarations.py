@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from processes import DEADLINE_S
-from releases import FORMER, THIS
-from scripted import NODES
+from tests.support.processes import DEADLINE_S
+from tests.upgrade.releases import FORMER, THIS
+from tests.upgrade.scripted import NODES
 
 pytestmark = pytest.mark.asyncio
 

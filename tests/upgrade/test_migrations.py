@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from databases import write_files
-from releases import FORMER, HAS_HEALTH_CHECKS, THIS
-from scripted import NODES
+from tests.support.databases import write_files
+from tests.upgrade.releases import FORMER, HAS_HEALTH_CHECKS, THIS
+from tests.upgrade.scripted import NODES
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(not HAS_HEALTH_CHECKS, reason="needs 0.4.0")]
 

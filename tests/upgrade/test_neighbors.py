@@ -1,21 +1,21 @@
 """A script without the state machine is the first process of this release in a directory of the previous one."""
 
 import asyncio
-import pathlib
 import subprocess
 import sys
 
 import pytest
 
 import aioraft
-import counting_services
-from releases import FORMER, FORMER_VERSION, environment_of
+from tests.support import counting_services
+from tests.upgrade.releases import FORMER, FORMER_VERSION, environment_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(FORMER_VERSION < "0.4.0", reason="needs 0.4.0")]
 
 ADD_ONE = """
 import asyncio, os, sys
-import aioraft, counting_services
+import aioraft
+from tests.support import counting_services
 
 async def main(kind, folder, end):
     service = counting_services.SERVICES[kind]
@@ -31,11 +31,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 def add_with_previous_release(*arguments):
     command = sys.executable, "-c", ADD_ONE, *arguments
-    return int(
-        subprocess.check_output(
-            command, env=environment_of(FORMER), cwd=pathlib.Path(counting_services.__file__).parent
-        )
-    )
+    return int(subprocess.check_output(command, env=environment_of(FORMER)))
 
 
 @pytest.mark.parametrize("end", ["closed", "killed"])

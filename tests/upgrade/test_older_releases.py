@@ -8,9 +8,9 @@ import json
 
 import pytest
 
-from processes import DEADLINE_S
-from releases import FORMER, FORMER_FORMAT, THIS
-from scripted import NODES
+from tests.support.processes import DEADLINE_S
+from tests.upgrade.releases import FORMER, FORMER_FORMAT, THIS
+from tests.upgrade.scripted import NODES
 
 pytestmark = pytest.mark.asyncio
 beside_format_5 = pytest.mark.skipif(FORMER_FORMAT != 5, reason="needs FORMER=c65567d6")

@@ -7,8 +7,8 @@ from asyncio.subprocess import PIPE
 
 import pytest
 
-from releases import FORMER, FORMER_VERSION, HAS_VERSIONS, THIS, environment_of
-from scripted import NODES
+from tests.upgrade.releases import FORMER, FORMER_VERSION, HAS_VERSIONS, THIS, environment_of
+from tests.upgrade.scripted import NODES
 
 pytestmark = pytest.mark.asyncio
 

@@ -3,8 +3,8 @@
 import pytest
 
 from aioraft import _core
-from releases import FORMER, FORMER_FORMAT, THIS
-from scripted import NODES
+from tests.upgrade.releases import FORMER, FORMER_FORMAT, THIS
+from tests.upgrade.scripted import NODES
 
 pytestmark = pytest.mark.asyncio
 

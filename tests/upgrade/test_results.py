@@ -2,8 +2,8 @@
 
 import pytest
 
-from releases import FORMER, THIS
-from scripted import NODES
+from tests.upgrade.releases import FORMER, THIS
+from tests.upgrade.scripted import NODES
 
 pytestmark = pytest.mark.asyncio
 

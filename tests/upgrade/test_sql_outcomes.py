@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from processes import DEADLINE_S
-from releases import FORMER, HAS_HEALTH_CHECKS, THIS, environment_of
+from tests.support.processes import DEADLINE_S
+from tests.upgrade.releases import FORMER, HAS_HEALTH_CHECKS, THIS, environment_of
 
 pytestmark = pytest.mark.skipif(not HAS_HEALTH_CHECKS, reason="needs 0.4.0")
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from databases import tamper
-from releases import FORMER, HAS_HEALTH_CHECKS, HAS_VERSIONS, THIS
-from scripted import NODES
+from tests.support.databases import tamper
+from tests.upgrade.releases import FORMER, HAS_HEALTH_CHECKS, HAS_VERSIONS, THIS
+from tests.upgrade.scripted import NODES
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(not HAS_VERSIONS, reason="needs 0.3.0")]
 

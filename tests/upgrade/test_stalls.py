@@ -2,7 +2,7 @@
 
 import pytest
 
-from releases import FORMER, HAS_HEALTH_CHECKS, HAS_VERSIONS, THIS
+from tests.upgrade.releases import FORMER, HAS_HEALTH_CHECKS, HAS_VERSIONS, THIS
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(not HAS_VERSIONS, reason="needs 0.3.0")]
 

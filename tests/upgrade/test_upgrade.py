@@ -15,11 +15,11 @@ import aioraft
 from aioraft import _core
 from aioraft._binding._cluster._endpoint_file import EndpointFile
 from aioraft.objects import Dict, Queue
-from processes import DEADLINE_S, reserved_addresses
-from releases import FORMER, FORMER_FORMAT, THIS, environment_of
-from scripted import NODES
-from upgraded_worker import SHOP, order_of
-from waiting import until
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
+from tests.upgrade.releases import FORMER, FORMER_FORMAT, THIS, environment_of
+from tests.upgrade.scripted import NODES
+from tests.upgrade.upgraded_worker import SHOP, order_of
 
 pytestmark = pytest.mark.asyncio
 

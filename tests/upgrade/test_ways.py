@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from releases import FORMER, THIS
-from scripted import NODES
+from tests.upgrade.releases import FORMER, THIS
+from tests.upgrade.scripted import NODES
 
 pytestmark = pytest.mark.asyncio
 

@@ -14,7 +14,7 @@ import pydantic
 
 import aioraft
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set
-from upgraded_process import Load, run_load
+from tests.upgrade.upgraded_process import Load, run_load
 
 
 class Order(pydantic.BaseModel):

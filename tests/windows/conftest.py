@@ -15,9 +15,3 @@ if sys.platform == "win32":
 @pytest.fixture(autouse=True)
 def _in_empty_folder(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    # When this folder runs alone, pytest does not load the conftest.py of the modules that it imports tests from.
-    for marker in ("nightly", "once_each", "slow", "mostly_slow"):
-        config.addinivalue_line("markers", f"{marker}: see tests/python/conftest.py")

@@ -12,7 +12,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 
-from processes import DEADLINE_S, FAULT
+from tests.support.processes import DEADLINE_S, FAULT
 
 AIORAFT = str(pathlib.Path(sys.executable).with_name("aioraft.exe"))
 _CREATE_NO_WINDOW = 0x0800_0000

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from consoles import AIORAFT, Console, console, run, wait_until
-from processes import reserved_addresses
+from tests.support.processes import reserved_addresses
+from tests.windows.consoles import AIORAFT, Console, console, run, wait_until
 
 HOLDS_A_FILE = "import time; file = open('held', 'w'); print('holding'); time.sleep(600)"
 STARTS_A_CHILD = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {HOLDS_A_FILE!r}], stdout=sys.stdout)"

@@ -12,9 +12,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from consoles import Console, console, fetch, run, wait_until
-from documents import ROOT, blocks, files
-from processes import reserved_addresses
+from tests import ROOT
+from tests.support.documents import blocks, files
+from tests.support.processes import reserved_addresses
+from tests.windows.consoles import Console, console, fetch, run, wait_until
 
 SHOP, REPORT = ((ROOT / f"examples/{name}.py").read_text() for name in ("shop", "one_of_three"))
 

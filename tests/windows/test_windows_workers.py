@@ -16,10 +16,10 @@ import pytest
 import aioraft
 from aioraft._binding._cluster._workers._socket import socket_path
 from aioraft.objects import Counter, Dict
-from certificates import Authority
-from consoles import console, fetch, wait_until
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
+from tests.support.certificates import Authority
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
+from tests.windows.consoles import console, fetch, wait_until
 
 WAITING = """
 import time, aioraft.sync

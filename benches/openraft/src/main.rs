@@ -6,7 +6,7 @@
 //! on two cores: a runtime of one thread, and entries that are sent before the leader's own fsync has ended.
 
 mod network;
-#[path = "../../protocol.rs"]
+#[path = "../../programs/protocol.rs"]
 mod protocol;
 mod store;
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from transaction_ways import SyncTransaction, Transaction, TransactionOfNode
-from ways import (
+from tests.python.contract.transaction_ways import SyncTransaction, Transaction, TransactionOfNode
+from tests.python.contract.ways import (
     Client,
     Cluster,
     FromEnv,

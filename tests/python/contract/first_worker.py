@@ -7,7 +7,7 @@ import sys
 
 import aioraft
 from aioraft._binding._replica._checks import _replay_check
-from declared import Till, make_objects
+from tests.python.contract.declared import Till, make_objects
 
 
 async def serve(names, data_dir, settings):

@@ -8,7 +8,7 @@ import re
 from typing import NamedTuple
 
 import aioraft
-from documents import text_of
+from tests.support.documents import text_of
 
 TABLE = text_of("docs/reference/ways.md#unsupported-calls-by-mode")
 

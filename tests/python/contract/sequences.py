@@ -5,10 +5,10 @@ import inspect
 import random
 
 import aioraft
-from contract_models import make_models
-from declared import KINDS
-from expectations import Chosen, Raises, Yields, chosen_in, matches
-from lacking import name_in_table, public_methods
+from tests.python.contract.contract_models import make_models
+from tests.python.contract.declared import KINDS
+from tests.python.contract.expectations import Chosen, Raises, Yields, chosen_in, matches
+from tests.python.contract.lacking import name_in_table, public_methods
 
 WEIGHTS = {"clear": 1, "rewrite": 1}
 DEFAULT_WEIGHT = 2

@@ -6,8 +6,8 @@ import pytest
 
 import aioraft
 from aioraft.objects import wait_until
-from declared import ORDERS, Order
-from every_way import every_way
+from tests.python.contract.declared import ORDERS, Order
+from tests.python.contract.every_way import every_way
 
 A, B, *_ = ORDERS
 TTL_S = 300

@@ -8,9 +8,9 @@ import sys
 import pytest
 
 import aioraft.objects
-from declared import KINDS, make_objects
-from lacking import public_methods
-from sequences import ROUNDS, SEED, Sequence
+from tests.python.contract.declared import KINDS, make_objects
+from tests.python.contract.lacking import public_methods
+from tests.python.contract.sequences import ROUNDS, SEED, Sequence
 
 HERE = pathlib.Path(__file__).parent
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import aioraft
-from every_way import every_way
+from tests.python.contract.every_way import every_way
 
 TTL_S = 300
 

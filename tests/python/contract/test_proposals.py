@@ -6,11 +6,11 @@ import decimal
 import pytest
 
 import aioraft
-from declared import FarTooMuch, Jammed, Receipt
-from every_way import every_way
-from expectations import matches
-from lacking import DIFFERENCES, refusal
-from ways import Cluster
+from tests.python.contract.declared import FarTooMuch, Jammed, Receipt
+from tests.python.contract.every_way import every_way
+from tests.python.contract.expectations import matches
+from tests.python.contract.lacking import DIFFERENCES, refusal
+from tests.python.contract.ways import Cluster
 
 
 @every_way("hits", needs="Node.propose")

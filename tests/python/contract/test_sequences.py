@@ -3,11 +3,11 @@
 import pytest
 
 import aioraft
-from declared import KINDS, ORDERS
-from every_way import every_way
-from expectations import Yields
-from sequences import ROUNDS, SEED, Sequence, Step
-from thorough import rounds
+from tests.python.contract.declared import KINDS, ORDERS
+from tests.python.contract.every_way import every_way
+from tests.python.contract.expectations import Yields
+from tests.python.contract.sequences import ROUNDS, SEED, Sequence, Step
+from tests.support.thorough import rounds
 
 
 @pytest.mark.slow

@@ -7,11 +7,11 @@ import inspect
 import pytest
 
 import aioraft
-from contract_models.mappings import DATE
-from declared import KINDS, ORDERS, make_objects
-from every_way import WAYS, every_way
-from lacking import LACKS, public_methods, refusal
-from sequences import Step
+from tests.python.contract.contract_models.mappings import DATE
+from tests.python.contract.declared import KINDS, ORDERS, make_objects
+from tests.python.contract.every_way import WAYS, every_way
+from tests.python.contract.lacking import LACKS, public_methods, refusal
+from tests.python.contract.sequences import Step
 
 NODE_NAMES = sorted({name for name in dir(aioraft.Node) if not name.startswith("_")} - {"from_env", "join"})
 

@@ -6,8 +6,8 @@ import pytest
 
 import aioraft
 from aioraft.objects import wait_until, watch_query
-from declared import KINDS, ORDERS
-from every_way import every_way
+from tests.python.contract.declared import KINDS, ORDERS
+from tests.python.contract.every_way import every_way
 
 A, B, C, D = ORDERS
 SOON_S = 0.01

@@ -5,9 +5,9 @@ import itertools
 import pytest
 
 import aioraft
-from declared import KINDS
-from expectations import Raises, Uncommitted
-from ways import FromEnv, Node, Sync, Way
+from tests.python.contract.declared import KINDS
+from tests.python.contract.expectations import Raises, Uncommitted
+from tests.python.contract.ways import FromEnv, Node, Sync, Way
 
 
 class InTransaction(Way):

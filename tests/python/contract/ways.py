@@ -9,10 +9,10 @@ import aioraft.sync
 import aioraft.testing
 from aioraft._binding._cluster._workers._declared_state import Build
 from aioraft.objects import Objects
-from awaited import Awaited
-from declared import KINDS, SUBCLASSES, WITH_QUERIES, Till, make_objects
-from lacking import refusal
-from processes import DEADLINE_S
+from tests.python.contract.awaited import Awaited
+from tests.python.contract.declared import KINDS, SUBCLASSES, WITH_QUERIES, Till, make_objects
+from tests.python.contract.lacking import refusal
+from tests.support.processes import DEADLINE_S
 
 
 class Way:

@@ -22,8 +22,8 @@ import yaml
 from aiohttp import ClientConnectionError, ClientSession, TCPConnector
 
 from aioraft._core import AdminClient
-from disks import compile_shim
-from processes import DEADLINE_S, FAULT
+from tests.support.disks import compile_shim
+from tests.support.processes import DEADLINE_S, FAULT
 
 EXAMPLE = pathlib.Path(__file__).parents[3] / "examples" / "kubernetes"
 WARNING_OR_ERROR = re.compile(r" (WARNING|ERROR|CRITICAL) ")

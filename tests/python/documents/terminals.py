@@ -13,8 +13,8 @@ import sys
 import weakref
 from collections.abc import AsyncIterator
 
-from documents import commands
-from processes import DEADLINE_S, FAULT, reserved_addresses
+from tests.support.documents import commands
+from tests.support.processes import DEADLINE_S, FAULT, reserved_addresses
 
 _INTERRUPTED: weakref.WeakSet[asyncio.subprocess.Process] = weakref.WeakSet()
 

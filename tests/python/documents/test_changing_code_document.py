@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from documents import blocks
+from tests.support.documents import blocks
 
 BANK, SCORE, _, LINES = blocks("docs/advanced/changing-code.md", "python")
 

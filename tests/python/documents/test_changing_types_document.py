@@ -11,8 +11,8 @@ import pytest
 import aioraft
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
-from documents import blocks
-from records import record
+from tests.support.documents import blocks
+from tests.support.records import record
 
 pytestmark = pytest.mark.asyncio
 

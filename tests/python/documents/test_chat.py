@@ -10,9 +10,9 @@ import pytest
 from aiohttp import ClientSession, ClientTimeout
 
 import aioraft
-from documents import ROOT
-from processes import DEADLINE_S, FAULT, reserved_addresses
-from terminals import interrupt, read, start
+from tests import ROOT
+from tests.python.documents.terminals import interrupt, read, start
+from tests.support.processes import DEADLINE_S, FAULT, reserved_addresses
 
 CHAT = (ROOT / "examples/chat.py").read_text(encoding="utf-8")
 COMMAND = "python examples/chat.py 1"

@@ -10,8 +10,8 @@ import pytest
 import aioraft
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
-from documents import blocks
-from processes import reserved_addresses
+from tests.support.documents import blocks
+from tests.support.processes import reserved_addresses
 
 (PROGRAM,) = blocks("docs/reference/workers.md#clients", "python")
 

@@ -7,7 +7,7 @@ import yaml
 
 from aioraft import _cli
 from aioraft._cli._server._settings import read_settings
-from documents import ROOT
+from tests import ROOT
 
 FOLDER = ROOT / "examples" / "compose"
 

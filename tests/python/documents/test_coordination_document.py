@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from aioraft.testing.plugin import RaftCluster
-from beside import beside
-from documents import blocks
-from machines import Adder
-from waiting import until
+from tests.support.beside import beside
+from tests.support.documents import blocks
+from tests.support.machines import Adder
+from tests.support.waiting import until
 
 DOCUMENT = "docs/guide/locks.md"
 (PROGRAM,) = blocks("docs/guide/locks.md", "python")

@@ -21,7 +21,8 @@ from markdown_it import MarkdownIt
 
 import aioraft
 from aioraft import _cli
-from documents import DOCUMENTS, ROOT, blocks, check_programs, files, sections, text_of
+from tests import ROOT
+from tests.support.documents import DOCUMENTS, blocks, check_programs, files, sections, text_of
 
 
 def run_elsewhere() -> set[tuple[str, str]]:
@@ -93,7 +94,7 @@ ONLY_CHECKED: tuple[tuple[str, Callable[[str], None], str], ...] = (
     ("ssh ", nothing, "there is no second machine in the tests"),
     ("cargo run ", cargo_example, "what it prints is for people"),
     (".ci/run", nothing, "it is what runs this"),
-    (".venv/bin/python benches/", nothing, "measurements take a quiet machine; test_benches.py runs parts of them"),
+    (".venv/bin/python -m benches.", nothing, "measurements take a quiet machine; test_benches.py runs parts of them"),
 )
 """Commands that no document's test runs: their prefix, the check made instead, and why they are not run."""
 

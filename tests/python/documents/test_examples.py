@@ -22,9 +22,9 @@ import aioraft
 import http_kv
 from aioraft.testing import TEST_CONFIG
 from demo import read_lines
-from processes import DEADLINE_S, reserved_ports
-from terminals import read, running_three
-from waiting import until
+from tests.python.documents.terminals import read, running_three
+from tests.support.processes import DEADLINE_S, reserved_ports
+from tests.support.waiting import until
 
 EXAMPLES = pathlib.Path(__file__).parents[3] / "examples"
 

@@ -10,9 +10,9 @@ import sys
 import pytest
 
 import aioraft
-from documents import ROOT
-from processes import DEADLINE_S, make_random, reserved_addresses
-from waiting import until
+from tests import ROOT
+from tests.support.processes import DEADLINE_S, make_random, reserved_addresses
+from tests.support.waiting import until
 
 PROGRAM = str(ROOT / "examples/follow_sqlite.py")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 import aioraft
-from documents import text_of
+from tests.support.documents import text_of
 
 TEXT = text_of("docs/advanced/groups.md")
 

@@ -11,7 +11,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import Cluster
-from documents import files
+from tests.support.documents import files
 
 
 @pytest.fixture

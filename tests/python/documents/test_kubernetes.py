@@ -19,10 +19,10 @@ import pytest
 import pytest_asyncio
 from aiohttp import ClientConnectorError
 
-from disks import can_build_shim
-from documents import ROOT
-from pods import Pod, Pods, make_session, manifests, stateful_set
-from processes import CROWDED, DEADLINE_S, make_random
+from tests import ROOT
+from tests.python.documents.pods import Pod, Pods, make_session, manifests, stateful_set
+from tests.support.disks import can_build_shim
+from tests.support.processes import CROWDED, DEADLINE_S, make_random
 
 FILES = ("statefulset.yaml", "networkpolicy.yaml")
 OLDEST = "1.32"

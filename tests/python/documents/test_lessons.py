@@ -8,8 +8,8 @@ import shutil
 
 import pytest
 
-from documents import DOCUMENTS, files
-from lessons import follow, steps
+from tests.support.documents import DOCUMENTS, files
+from tests.support.lessons import follow, steps
 
 LESSONS = [document for document in DOCUMENTS if files(document)]
 SLOW = ("docs/guide/fastapi.md", "docs/guide/django.md", "docs/guide/testing.md", "docs/operations/recovery.md")

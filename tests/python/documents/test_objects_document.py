@@ -9,8 +9,8 @@ import pytest
 
 from aioraft.objects import Objects, Queue
 from aioraft.testing.plugin import RaftCluster
-from beside import beside
-from documents import blocks, files
+from tests.support.beside import beside
+from tests.support.documents import blocks, files
 
 MODELS, WAITING = blocks("docs/reference/objects.md", "python")
 (EXCEPTIONS,) = blocks("docs/advanced/own-objects.md", "python")

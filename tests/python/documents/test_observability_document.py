@@ -12,10 +12,11 @@ import pytest
 import yaml
 
 from aioraft.testing import Cluster
-from documents import ROOT, blocks, text_of
-from machines import Adder
-from processes import reserved_addresses
-from test_prometheus import check_query, series
+from tests import ROOT
+from tests.support.documents import blocks, text_of
+from tests.support.machines import Adder
+from tests.support.metrics import check_query, series
+from tests.support.processes import reserved_addresses
 
 DOCUMENT = "docs/operations/monitoring.md"
 TROUBLESHOOTING = "docs/operations/troubleshooting.md"

@@ -17,8 +17,9 @@ from collections.abc import Iterator
 import pytest
 
 from aioraft import _core
-from documents import ROOT, text_of
-from processes import reserved_addresses
+from tests import ROOT
+from tests.support.documents import text_of
+from tests.support.processes import reserved_addresses
 
 PAGES = ("docs/operations/running.md", "docs/operations/recovery.md", "docs/advanced/changing-code.md")
 TEXT = "\n".join(map(text_of, PAGES))

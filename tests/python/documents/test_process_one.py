@@ -11,8 +11,8 @@ import sys
 
 import pytest
 
-from documents import ROOT
-from processes import DEADLINE_S, FAULT
+from tests import ROOT
+from tests.support.processes import DEADLINE_S, FAULT
 
 ISOLATED = ("unshare", "--pid", "--net", "--fork", "--mount-proc")
 """Gives a program its own PID and network namespaces: it is PID 1, and all ports are free."""

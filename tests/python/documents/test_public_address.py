@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import re
-import sys
 import tomllib
 
-from documents import ROOT
-
-sys.path.insert(0, str(ROOT / ".ci"))
-
 import public_address
+from tests import ROOT
 
 ADDRESS = "https://code.example/us/aioraft"
 

@@ -10,9 +10,10 @@ import shutil
 import pytest
 from aiohttp import ClientSession
 
-from documents import ROOT, commands
-from processes import DEADLINE_S, reserved_addresses
-from terminals import interrupt, read, running
+from tests import ROOT
+from tests.python.documents.terminals import interrupt, read, running
+from tests.support.documents import commands
+from tests.support.processes import DEADLINE_S, reserved_addresses
 
 SHOP, REPORT = ((ROOT / f"examples/{name}.py").read_text() for name in ("shop", "one_of_three"))
 COMMANDS = commands("README.md") + commands("examples/README.md")

@@ -16,10 +16,12 @@ import aioraft
 from aioraft.coordination import Grant
 from aioraft.objects import Dict, List, Queue, Set, Topic
 from aioraft.testing.plugin import RaftCluster
-from beside import beside
-from documents import ROOT, blocks, text_of
-from machines import Adder
-from processes import HERE, Processes, three_of_kind
+from tests import ROOT
+from tests.support import PROGRAMS
+from tests.support.beside import beside
+from tests.support.documents import blocks, text_of
+from tests.support.machines import Adder
+from tests.support.processes import Processes, three_of_kind
 
 # recipes_node.py runs it.
 (_,) = blocks("docs/reference/coordination.md#singleton-jobs", "python")
@@ -29,7 +31,7 @@ SCHEDULER = (ROOT / "examples/scheduler.py").read_text(encoding="utf-8")
 class Writing(Processes):
     """Replicas that write reports."""
 
-    program = HERE / "recipes_node.py"
+    program = PROGRAMS / "recipes_node.py"
 
 
 @pytest.mark.slow

@@ -1,7 +1,7 @@
 """docs/reference/guarantees.md#faults-and-their-effects: the tests that show the effect of each fault.
 
 To find a test, run `grep -rn NAME src tests` with the last part of its name. A name with `::` is a Rust test. A name
-after `node:` or `core:` is a program in `tests/python/support`, which a test runs. A final `*` stands for all tests
+after `node:` or `core:` is a program in `tests/support/programs`, which a test runs. A final `*` stands for all tests
 with that prefix, or for all tests of a module.
 """
 
@@ -11,7 +11,8 @@ import re
 
 import pytest
 
-from documents import ROOT, text_of
+from tests import ROOT
+from tests.support.documents import text_of
 
 TESTS: dict[str, tuple[str, ...]] = {
     "the volume runs low on space": (

@@ -11,8 +11,8 @@ from aioraft.objects import Dict, Objects
 from aioraft.objects._evolution._registry._object_states import ObjectState
 from aioraft.objects._wire import _registry
 from aioraft.objects._wire._announcements import decode_announcement
-from records import record, removed
-from services import played
+from tests.support.records import record, removed
+from tests.support.services import played
 
 PAGE = (pathlib.Path(__file__).parents[3] / "docs/contributing/changing-types.md").read_text()
 

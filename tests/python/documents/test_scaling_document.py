@@ -6,7 +6,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._cluster._workers._environment import read_environment
-from documents import blocks
+from tests.support.documents import blocks
 
 
 def test_the_node_can_be_made(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ import jsonschema  # it has no types
 import pytest
 import yaml
 
-from documents import ROOT
+from tests import ROOT
 
 FILES = {
     ".github/workflows/checks.yml": "github-workflows",

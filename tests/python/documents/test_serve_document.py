@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from aioraft._cli._server._settings import example, lists_members_or_seeds, read_settings
-from certificates import Authority
-from documents import blocks, commands
-from served import QUICK, Served, serving, three_served
+from tests.support.certificates import Authority
+from tests.support.documents import blocks, commands
+from tests.support.served import QUICK, Served, serving, three_served
 
 DOCUMENT = "docs/advanced/serve.md"
 

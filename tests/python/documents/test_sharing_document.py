@@ -14,10 +14,11 @@ from aiohttp.test_utils import RawTestServer
 import aioraft
 from aioraft.objects import Dict, watch_query
 from aioraft.testing import Cluster
-from documents import ROOT, blocks
-from machines import Adder
-from processes import DEADLINE_S
-from waiting import until
+from tests import ROOT
+from tests.support.documents import blocks
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S
+from tests.support.waiting import until
 
 DOCUMENT = "docs/reference/coordination.md#sharing-work-between-processes"
 SHARDS, PRESENCE = blocks(DOCUMENT, "python")

@@ -8,8 +8,8 @@ import uuid
 import pytest
 
 from aioraft.sqlite import Statement
-from databases import connected
-from documents import files, text_of
+from tests.support.databases import connected
+from tests.support.documents import files, text_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual, pytest.mark.asyncio]
 

@@ -7,8 +7,8 @@ from typing import Any
 import aioraft.sync
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
-from documents import blocks
-from processes import reserved_addresses
+from tests.support.documents import blocks
+from tests.support.processes import reserved_addresses
 
 (PROGRAM,) = blocks("docs/reference/workers.md#synchronous-api", "python")
 

@@ -14,7 +14,8 @@ from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._server import _serve
 from aioraft._cli._server._node import DRAIN_S
 from aioraft._cli._server._settings import read_settings
-from documents import ROOT, blocks
+from tests import ROOT
+from tests.support.documents import blocks
 
 FOLDER = ROOT / "examples" / "systemd"
 UNIT = FOLDER / "aioraft.service"

@@ -10,7 +10,8 @@ import pytest
 
 from aioraft.objects import Dict, Objects
 from aioraft.testing.plugin import RaftCluster
-from documents import ROOT, blocks
+from tests import ROOT
+from tests.support.documents import blocks
 
 DOCUMENT = "docs/reference/transactions.md"
 FUNCTIONS = blocks(DOCUMENT, "python")

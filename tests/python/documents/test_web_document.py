@@ -15,11 +15,12 @@ import aioraft
 from aioraft._web._error_responses import STATUSES
 from aioraft._web._status_history import Recorder
 from aioraft.testing import TEST_CONFIG
-from documents import ROOT, blocks, commands
-from machines import Kept
-from processes import DEADLINE_S, reserved_addresses
-from test_admin import alone
-from web_servers import served_by_aiohttp
+from tests import ROOT
+from tests.support.documents import blocks, commands
+from tests.support.machines import Kept
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.single_nodes import alone
+from tests.support.web_servers import served_by_aiohttp
 
 TOKEN = "a token of the test"
 

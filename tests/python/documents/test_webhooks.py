@@ -8,7 +8,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer, TestClient, TestServer
 
 from aioraft.testing import advance
-from test_examples import EXAMPLES
+from tests import ROOT
 
 
 @pytest.mark.asyncio
@@ -23,7 +23,7 @@ async def test_webhooks(tmp_path, monkeypatch):
     async with RawTestServer(endpoint) as server:
         monkeypatch.setenv("ENDPOINTS", json.dumps(dict.fromkeys("ab", str(server.make_url("/")))))
         monkeypatch.setenv("AIORAFT_SERVE_NODE_DATA_DIR", str(tmp_path))
-        service = runpy.run_path(str(EXAMPLES / "webhooks.py"))
+        service = runpy.run_path(str(ROOT / "examples/webhooks.py"))
         async with TestClient(TestServer(service["app"]), raise_for_status=True) as client:
             for name, key in ("a1", "a2", "a2", "b1"):
                 await client.post(f"/endpoints/{name}", data=key, headers={"Idempotency-Key": key})

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientError, ClientSession
 
-from processes import DEADLINE_S, reserved_ports
+from tests.support.processes import DEADLINE_S, reserved_ports
 
 pytestmark = pytest.mark.asyncio
 

@@ -15,10 +15,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 import pytest
 from aiohttp import ClientConnectionError, ClientConnectorError, ClientPayloadError, request
 
-from certificates import Authority
-from documents import ROOT, blocks
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
+from tests import ROOT
+from tests.support.certificates import Authority
+from tests.support.documents import blocks
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

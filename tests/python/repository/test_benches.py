@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import importlib.util
 import json
 import pathlib
 import subprocess
@@ -14,26 +15,25 @@ from xml.etree import ElementTree
 import pytest
 
 import aioraft
-import beside_openraft
-import beside_postgresql
-import beside_redis
-import chart
-import failover
-import headline
-import postgresql
-import python_calls
-import report
-import without_raft
-from load import Load
-from report import Cell
+from benches.availability import failover
+from benches.comparisons import beside_openraft, beside_postgresql, beside_redis, headline
+from benches.harness import chart, postgresql, report
+from benches.harness.load import Load
+from benches.harness.report import Cell
+from benches.hot_paths import python_calls
+from benches.programs import without_raft
+from tests import ROOT
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
-BENCHES = pathlib.Path(report.__file__).parent
+
+@pytest.fixture(autouse=True)
+def _in_the_repository(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(ROOT)
 
 
 def run(program: str, *arguments: str) -> str:
-    command = [sys.executable, str(BENCHES / program), "--rounds", "1", "--seconds", "1", *arguments]
+    command = [sys.executable, "-m", f"benches.{program}", "--rounds", "1", "--seconds", "1", *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=590, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -50,7 +50,7 @@ def cells_of(path: pathlib.Path) -> dict[tuple[str, str, int, int], dict[str, fl
 def test_side_by_side_measures_aioraft_and_the_disk_in_turns(tmp_path: pathlib.Path) -> None:
     loads = ("--in-flight", "1", "8", "--value-bytes", "64", "4096")
     printed = run(
-        "side_by_side.py", "--only", "aioraft", *loads, "--dir", str(tmp_path), "--out", str(tmp_path / "out")
+        "comparisons.side_by_side", "--only", "aioraft", *loads, "--dir", str(tmp_path), "--out", str(tmp_path / "out")
     )
     assert "Proposals of 64 bytes" in printed
     assert "raftify is left out: " in printed
@@ -70,7 +70,7 @@ def test_side_by_side_measures_aioraft_and_the_disk_in_turns(tmp_path: pathlib.P
 
 
 def test_the_binding_is_measured_in_turns_with_the_programs_that_are_built(tmp_path: pathlib.Path) -> None:
-    printed = run("beside_openraft.py", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
+    printed = run("comparisons.beside_openraft", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
     assert "| 16,384 bytes, 256 in flight " in printed
     assert "| `propose_many`, 4 x 64 commands " in printed
     found = json.loads((tmp_path / "out" / "beside-openraft.json").read_text())
@@ -83,7 +83,7 @@ def test_the_binding_is_measured_in_turns_with_the_programs_that_are_built(tmp_p
 def test_two_builds_are_compared_and_their_lag_is_measured_separately(tmp_path: pathlib.Path) -> None:
     build = pathlib.Path(aioraft.__file__).parents[1]
     selection = ("--only", "16 in flight", "--others", "--without-journal", "--lag", "--beside", str(build))
-    printed = run("beside_openraft.py", *selection, "--dir", str(tmp_path), "--out", str(tmp_path))
+    printed = run("comparisons.beside_openraft", *selection, "--dir", str(tmp_path), "--out", str(tmp_path))
     assert printed.count("ratio to aioraft, before") == len(report.FIGURES)
     assert printed.count("with the lag probe") == 2  # a table for each build, and no column in the other tables
     rounds = json.loads((tmp_path / "beside-openraft.json").read_text())["rounds"]
@@ -143,7 +143,7 @@ def test_sqlite_is_measured_beside_postgresql(tmp_path: pathlib.Path) -> None:
     with tempfile.TemporaryDirectory() as name:  # under root, PostgreSQL's user cannot enter `tmp_path`
         folder = pathlib.Path(name)
         folder.chmod(0o711)
-        printed = run("beside_postgresql.py", "--connections", "8", "--dir", name, "--out", str(tmp_path))
+        printed = run("comparisons.beside_postgresql", "--connections", "8", "--dir", name, "--out", str(tmp_path))
         assert list(folder.iterdir()) == []
     assert printed.count("SQLiteStateMachine / PostgreSQL") == 3
     found = cells_of(tmp_path / "beside-postgresql.json")
@@ -160,23 +160,18 @@ def test_postgresql_is_shown_with_its_fastest_number_of_connections() -> None:
 
 
 def test_growth_is_measured_for_each_subject(tmp_path: pathlib.Path) -> None:
-    command = [sys.executable, str(BENCHES / "growth.py"), "--scale", "0.02", "--dir", str(tmp_path)]
+    command = [sys.executable, "-m", "benches.scaling.growth", "--scale", "0.02", "--dir", str(tmp_path)]
     printed = subprocess.run(command, capture_output=True, text=True, timeout=590, check=True).stdout
     assert all(
         f"| {subject}" in printed for subject in ("keys", "items", "consumers", "watchers", "clients", "delayed")
     )
 
 
-def test_threads_are_measured_beside_tasks(tmp_path: pathlib.Path) -> None:
-    printed = run("threads.py", "--dir", str(tmp_path))
-    assert printed.count("threads, aioraft.sync") == 2  # with one call in flight, and with many
-
-
 @pytest.mark.parametrize("in_flight", [1, 8])
 def test_objects_are_measured_on_a_node_in_workers_and_through_a_client(tmp_path: pathlib.Path, in_flight: int) -> None:
     seconds = "4" if in_flight == 1 else "1"  # one call in flight is measured for a quarter of the time
     short = ("--in-flight", str(in_flight), "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
-    printed = run("applications.py", "--only", "aioraft", "--seconds", seconds, *short)
+    printed = run("comparisons.applications", "--only", "aioraft", "--seconds", seconds, *short)
     assert ("lock, release" if in_flight == 1 else "per second, 8 in flight") in printed
     found = cells_of(tmp_path / "out" / "applications.json")
     for who in ("`Node`", "`from_env`, the node's process", "a client through TCP"):
@@ -188,7 +183,9 @@ def test_objects_are_measured_on_a_node_in_workers_and_through_a_client(tmp_path
 def test_chosen_rows_are_measured_beside_redis(tmp_path: pathlib.Path, rows: tuple[str, ...]) -> None:
     if missing := beside_redis.GLIDE.missing_dependency() or beside_redis.SAQ.missing_dependency():
         pytest.skip(missing)
-    printed = run("beside_redis.py", "--only", *rows, "--scale", "0.05", "--dir", str(tmp_path), "--out", str(tmp_path))
+    printed = run(
+        "comparisons.beside_redis", "--only", *rows, "--scale", "0.05", "--dir", str(tmp_path), "--out", str(tmp_path)
+    )
     lines = [line.replace(",", "").split("|") for line in printed.strip().splitlines()[2:] if "**" not in line]
     assert len(lines) == (2 if "restart" in rows else 9)
     for *_, ours, theirs, ratio, _ in lines:
@@ -220,7 +217,7 @@ def test_python_calls_cover_the_caller_and_each_replica_but_not_the_simulator() 
 
 
 def test_a_whole_service_is_measured(tmp_path: pathlib.Path) -> None:
-    run("service.py", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
+    run("comparisons.service", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
     found = cells_of(tmp_path / "out" / "service.json")
     assert all(found["aioraft, three nodes", method, 128, 64]["rate"] > 0 for method in ("PUT", "GET"))
     assert len(cells_of(tmp_path / "out" / "service-on-node.json")) == 4
@@ -239,7 +236,7 @@ def test_end_to_end_measures_every_step_failover_and_idle_nodes(tmp_path: pathli
         "--out",
         str(tmp_path / "out"),
     )
-    printed = run("end_to_end.py", *short)
+    printed = run("hot_paths.end_to_end", *short)
     assert "Failover, kill -9 of the leader" in printed
     found = cells_of(tmp_path / "out" / "end-to-end.json")
     for who in ("the bare bridge", "one node in memory", "one node", "aioraft", "aioraft, on a follower"):
@@ -253,7 +250,7 @@ def test_end_to_end_measures_every_step_failover_and_idle_nodes(tmp_path: pathli
 
 def test_a_long_run_measures_memory_and_reopening(tmp_path: pathlib.Path) -> None:
     short = ("--proposals", "20000", "--entries", "10000", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
-    command = [sys.executable, str(BENCHES / "long_run.py"), *short]
+    command = [sys.executable, "-m", "benches.scaling.long_run", *short]
     done = subprocess.run(command, capture_output=True, text=True, timeout=110, check=False)
     assert done.returncode == 0, done.stderr
     found = json.loads((tmp_path / "out" / "long-run.json").read_text())
@@ -265,7 +262,7 @@ def test_a_long_run_measures_memory_and_reopening(tmp_path: pathlib.Path) -> Non
 
 def test_leaders_are_killed_and_the_others_pauses_measured(tmp_path: pathlib.Path) -> None:
     short = ("--kills", "2", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
-    command = [sys.executable, str(BENCHES / "failover.py"), *short]
+    command = [sys.executable, "-m", "benches.availability.failover", *short]
     done = subprocess.run(command, capture_output=True, text=True, timeout=110, check=False)
     assert done.returncode == 0, done.stderr
     assert "kill -9 of the leader of 3 to the next answer" in done.stdout
@@ -276,7 +273,7 @@ def test_leaders_are_killed_and_the_others_pauses_measured(tmp_path: pathlib.Pat
 
 def test_the_failover_of_a_web_service_is_measured(tmp_path: pathlib.Path) -> None:
     short = ("--kills", "1", "--per-second", "50", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
-    command = [sys.executable, str(BENCHES / "web_failover.py"), *short]
+    command = [sys.executable, "-m", "benches.availability.web_failover", *short]
     done = subprocess.run(command, capture_output=True, text=True, timeout=110, check=False)
     assert done.returncode == 0, done.stderr
     kills = json.loads((tmp_path / "out" / "web-failover.json").read_text())["kills"]
@@ -391,15 +388,15 @@ def test_the_headline_run_continues_after_a_failure_and_names_the_command(monkey
 
     def run_program(command: list[str], check: bool) -> subprocess.CompletedProcess[str]:
         assert command[-3:] == ["--dir", "disk", "--publish"]
-        programs.append(pathlib.Path(command[1]))
-        return subprocess.CompletedProcess(command, int(programs[-1].name == "applications.py"))
+        programs.append(command[2])
+        return subprocess.CompletedProcess(command, int(programs[-1].endswith(".applications")))
 
     monkeypatch.setattr(subprocess, "run", run_program)
-    with pytest.raises(SystemExit, match=r"applications\.py") as failure:
+    with pytest.raises(SystemExit, match=r"comparisons\.applications") as failure:
         headline.measure_sources("disk")
-    assert "failover.py" not in str(failure.value)
+    assert "failover" not in str(failure.value)
     assert len(programs) == len(headline.SOURCES)
-    assert all(program.is_file() for program in programs)
+    assert all(importlib.util.find_spec(program) for program in programs)
 
 
 def test_a_headline_figure_comes_from_below_its_subheading() -> None:

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from documents import ROOT
+from tests import ROOT
 
 BRIDGE = ROOT / "src/python/bridge"
 LAYERS = re.findall(r"^//! \| `(\w+)` \|", (BRIDGE / "mod.rs").read_text(encoding="utf-8"), re.MULTILINE)

@@ -2,7 +2,7 @@
 
 import pytest
 
-import effects_archive
+from tests.formats import effects_archive
 
 LOGS = effects_archive.read()
 

@@ -13,29 +13,31 @@ import pytest
 
 import aioraft
 import aioraft.sqlite
-import caches_archive
-import catalog_archive
-import cluster_archive
-import database_archive
-import jobs_archive
-import lists_archive
-import make_archive
-import merges_archive
-import moment_archive
-import results_archive
-import retries_archive
-import sqlite_archive
-import topics_archive
-import typed_archive
-import versions_archive
-import ways_archive
 from aioraft import _cli, _core
 from aioraft.objects import Counter, Dict, List, Queue
 from aioraft.testing import Cluster
-from make_archive import Gift, Item
-from processes import reserved_addresses
-from records import doubled, migrated, record
-from waiting import until
+from tests.formats import (
+    caches_archive,
+    catalog_archive,
+    cluster_archive,
+    database_archive,
+    jobs_archive,
+    lists_archive,
+    make_archive,
+    merges_archive,
+    moment_archive,
+    results_archive,
+    retries_archive,
+    sqlite_archive,
+    topics_archive,
+    typed_archive,
+    versions_archive,
+    ways_archive,
+)
+from tests.formats.make_archive import Gift, Item
+from tests.support.processes import reserved_addresses
+from tests.support.records import doubled, migrated, record
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.processes
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from documents import ROOT
+from tests import ROOT
 
 ERRORS = "python/aioraft/_binding/_compat/errors.py"
 OUTCOMES = "python/aioraft/_binding/_wire/_outcomes.py"

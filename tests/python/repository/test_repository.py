@@ -10,10 +10,9 @@ import pytest
 from packaging.requirements import Requirement
 
 import aioraft
-import chart
 import crate_licenses
-import report
-from documents import ROOT
+from benches.harness import chart, report
+from tests import ROOT
 
 
 def test_intel_macs_get_a_version_of_cryptography_that_has_a_wheel() -> None:

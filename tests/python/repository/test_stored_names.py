@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-import names_archive
+from tests.formats import names_archive
 
 RELEASED = json.loads(names_archive.ARCHIVE.read_text())
 

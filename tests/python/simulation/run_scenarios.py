@@ -2,16 +2,13 @@
 
 import argparse
 import logging
-import pathlib
 import random
 import re
 import sys
 import time
 
-sys.path += [str(pathlib.Path(__file__).parents[2] / it) for it in ("chaos", "soak", "python/support")]
-
 from aioraft.testing import SimulationError
-from scenarios import scenarios
+from tests.python.simulation.scenarios import scenarios
 
 SEEDS_PER_BUG = 200
 

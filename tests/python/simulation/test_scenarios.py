@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
-import run_scenarios
 from aioraft._binding._system.page_cache import shows_unsynced
-from scenarios import scenarios
+from tests.python.simulation import run_scenarios
+from tests.python.simulation.scenarios import scenarios
 
 SCENARIOS = scenarios()
 

@@ -16,7 +16,7 @@ import pytest
 
 import aioraft
 from aioraft._core import DriverHandle
-from driver_help import (
+from tests.support.driver_help import (
     DEADLINE,
     LOOPS,
     Scripted,

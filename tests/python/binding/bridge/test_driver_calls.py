@@ -14,7 +14,16 @@ import pytest
 
 import aioraft
 from aioraft._core import DriverHandle
-from driver_help import DEADLINE, Scripted, make_core, on_every_loop, outcome, refusal, started, waiting_calls
+from tests.support.driver_help import (
+    DEADLINE,
+    Scripted,
+    make_core,
+    on_every_loop,
+    outcome,
+    refusal,
+    started,
+    waiting_calls,
+)
 
 pytestmark = pytest.mark.unit
 

@@ -10,10 +10,10 @@ import sys
 
 import pytest
 
-import driver_programs
-from driver_help import DEADLINE
-from programs import A_MOMENT_S, assert_it_ends
-from thorough import rounds
+from tests.support.driver_help import DEADLINE
+from tests.support.exits import A_MOMENT_S, assert_it_ends
+from tests.support.programs import driver_programs
+from tests.support.thorough import rounds
 
 pytestmark = pytest.mark.processes
 

@@ -23,7 +23,7 @@ import pytest
 import aioraft
 from aioraft._binding._wire._status import from_driver
 from aioraft._core import DriverHandle
-from driver_help import (
+from tests.support.driver_help import (
     DEADLINE,
     LOOPS,
     Scripted,
@@ -37,7 +37,7 @@ from driver_help import (
     wait_without_threads,
     waiting_calls,
 )
-from stub_driver import log_over
+from tests.support.stub_driver import log_over
 
 pytestmark = pytest.mark.unit
 

@@ -23,7 +23,7 @@ import pytest
 import aioraft
 from aioraft._binding._log._commits import Commits
 from aioraft._core import DriverHandle
-from driver_help import (
+from tests.support.driver_help import (
     DEADLINE,
     LOOPS,
     Scripted,
@@ -35,7 +35,7 @@ from driver_help import (
     started,
     wait_without_threads,
 )
-from stub_driver import log_over
+from tests.support.stub_driver import log_over
 
 pytestmark = pytest.mark.unit
 

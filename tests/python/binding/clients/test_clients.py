@@ -14,11 +14,11 @@ import pytest
 import aioraft
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from beside import Place, beside, for_ever
-from driver_help import DEADLINE
-from machines import Adder
-from relay import Relay
-from waiting import until
+from tests.support.beside import Place, beside, for_ever
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Adder
+from tests.support.relay import Relay
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

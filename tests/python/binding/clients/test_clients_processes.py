@@ -19,13 +19,13 @@ import pytest
 
 import aioraft
 from aioraft.testing.plugin import RaftCluster
-from counting_node import ACKNOWLEDGED, UNKNOWN, Sequence
-from driver_help import DEADLINE
-from locking_node import boottime
-from machines import Adder
-from processes import Process, Processes, make_random, three_processes
-from thorough import rounds
-from waiting import until
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Adder
+from tests.support.processes import Process, Processes, make_random, three_processes
+from tests.support.programs.counting_node import ACKNOWLEDGED, UNKNOWN, Sequence
+from tests.support.programs.locking_node import boottime
+from tests.support.thorough import rounds
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 

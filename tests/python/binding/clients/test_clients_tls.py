@@ -12,10 +12,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import aioraft
 from aioraft.objects import Dict
-from certificates import DAY, Authority
-from processes import DEADLINE_S, reserved_addresses
-from test_tls import config, nodes
-from waiting import until
+from tests.support.certificates import DAY, Authority
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.tls_nodes import config, nodes
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 

@@ -12,7 +12,7 @@ import pytest
 import aioraft
 from aioraft._binding._wire import _outcomes
 from aioraft._binding._wire._entries import OBJECT
-from machines import Adder
+from tests.support.machines import Adder
 
 pytestmark = pytest.mark.unit
 

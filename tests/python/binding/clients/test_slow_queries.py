@@ -9,8 +9,8 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
-from processes import reserved_addresses
-from waiting import until
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

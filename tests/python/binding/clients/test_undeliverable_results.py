@@ -10,8 +10,8 @@ import pytest
 import aioraft
 from aioraft._binding._compat.errors import says_result_unsendable
 from aioraft._binding._wire._outcomes import error_of, too_long
-from machine_ways import WAYS, two_callers
-from warehouses import Stock
+from tests.support.machine_ways import WAYS, two_callers
+from tests.support.warehouses import Stock
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
 

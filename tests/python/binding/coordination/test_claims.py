@@ -22,7 +22,7 @@ from aioraft._binding._coordination._timer import Timer
 from aioraft._binding._log import _claims
 from aioraft._binding._log._claims import Claim, Claims
 from aioraft._binding._runtime import runtime
-from stub_driver import StubCore, log_over, settle
+from tests.support.stub_driver import StubCore, log_over, settle
 
 if TYPE_CHECKING:
     from aioraft._core import Claims as Table

@@ -11,10 +11,10 @@ import aioraft
 from aioraft._binding._coordination import _drop_in
 from aioraft.coordination import Election, Leader, LeaderElection, LeadershipChecker
 from aioraft.testing.plugin import RaftCluster
-from beside import Place, beside, for_ever
-from driver_help import DEADLINE, outcome
-from machines import Adder
-from waiting import until
+from tests.support.beside import Place, beside, for_ever
+from tests.support.driver_help import DEADLINE, outcome
+from tests.support.machines import Adder
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

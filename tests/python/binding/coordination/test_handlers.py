@@ -19,8 +19,8 @@ import aioraft.sync
 from aioraft._binding._background import _supervisor
 from aioraft.objects import Counter, Queue
 from aioraft.testing import TEST_CONFIG, Cluster
-from processes import DEADLINE_S
-from waiting import until
+from tests.support.processes import DEADLINE_S
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

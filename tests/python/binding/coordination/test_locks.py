@@ -17,10 +17,10 @@ import aioraft
 from aioraft._binding._runtime._cancel_scope import CancelScope
 from aioraft.coordination import DistributedLock
 from aioraft.testing.plugin import RaftCluster
-from beside import Place, beside, for_ever
-from driver_help import DEADLINE, outcome
-from machines import Adder
-from waiting import until
+from tests.support.beside import Place, beside, for_ever
+from tests.support.driver_help import DEADLINE, outcome
+from tests.support.machines import Adder
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

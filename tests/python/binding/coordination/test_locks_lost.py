@@ -20,10 +20,10 @@ from aioraft._binding._runtime import runtime
 from aioraft.coordination import DistributedLock
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from beside import Place, beside, for_ever
-from driver_help import DEADLINE, outcome
-from machines import Adder
-from waiting import until
+from tests.support.beside import Place, beside, for_ever
+from tests.support.driver_help import DEADLINE, outcome
+from tests.support.machines import Adder
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -11,8 +11,8 @@ import sys
 import pytest
 
 import aioraft
-from driver_help import DEADLINE
-from test_locks_on_exit import holder, is_held, nodes_of, take
+from tests.support.driver_help import DEADLINE
+from tests.support.lock_holders import holder, is_held, nodes_of, take
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes, pytest.mark.slow]
 

@@ -20,11 +20,12 @@ from typing import Any
 
 import pytest
 
-from driver_help import DEADLINE
-from locking_node import boottime
-from processes import HERE, Processes, make_random, three_of_kind
-from thorough import rounds
-from waiting import until
+from tests.support import PROGRAMS
+from tests.support.driver_help import DEADLINE
+from tests.support.processes import Processes, make_random, three_of_kind
+from tests.support.programs.locking_node import boottime
+from tests.support.thorough import rounds
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes, pytest.mark.slow]
 
@@ -34,7 +35,7 @@ TTL_S = 1.0
 class Locking(Processes):
     """Replicas that record when they hold the lock and which ticks they run."""
 
-    program = HERE / "locking_node.py"
+    program = PROGRAMS / "locking_node.py"
 
 
 @dataclasses.dataclass

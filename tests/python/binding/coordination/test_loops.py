@@ -20,36 +20,17 @@ import aioraft.sync
 from aioraft.coordination import Grant
 from aioraft.objects import Queue
 from aioraft.testing import TEST_CONFIG, Cluster, _time_listeners
-from beside import beside, for_ever
-from waiting import until
+from tests.support.beside import Gate, beside, for_ever
+from tests.support.single_nodes import ALONE, PATIENT
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual
 
-PATIENT = dataclasses.replace(TEST_CONFIG, close_timeout=30)
-ALONE: dict[str, Any] = {"id": 1, "members": {1: "127.0.0.1:0"}, "data_dir": None, "config": PATIENT}
 JOBS = {"jobs": Queue[int](attempts=3)}
 
 
 def jobs_of(home: aioraft.Calls[Any]) -> Queue[int]:
     return home.state if isinstance(home, aioraft.Group) else Queue[int].on(home, "jobs")
-
-
-class Gate:
-    """A handler that waits until the test opens it."""
-
-    def __init__(self) -> None:
-        self.begun = asyncio.Queue[Any]()
-        self.ended = asyncio.Queue[str]()
-        self.open = asyncio.Event()
-
-    async def __call__(self, argument: object) -> None:
-        self.begun.put_nowait(argument)
-        how = "cancelled"
-        try:
-            await self.open.wait()
-            how = "lost" if getattr(argument, "lost", False) else "finished"
-        finally:
-            self.ended.put_nowait(how)
 
 
 @pytest.mark.asyncio

@@ -13,10 +13,10 @@ import aioraft
 import aioraft.sync
 from aioraft._binding._coordination._shards import _shard_of
 from aioraft.testing import Cluster
-from machines import Adder
-from processes import DEADLINE_S
-from rooms import has_copy
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S
+from tests.support.rooms import has_copy
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

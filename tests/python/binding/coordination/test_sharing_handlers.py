@@ -15,10 +15,10 @@ from aioraft._binding._background._handler_loops import LoopTask
 from aioraft._binding._background._supervisor import Handler
 from aioraft._binding._coordination._shards import Share
 from aioraft.testing import Cluster
-from beside import beside
-from machines import Adder
-from processes import DEADLINE_S
-from waiting import until
+from tests.support.beside import beside
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

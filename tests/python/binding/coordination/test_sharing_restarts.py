@@ -12,10 +12,10 @@ import time
 import pytest
 
 import aioraft
-import sharing_process
 from aioraft.testing import Cluster
-from machines import Adder
-from thorough import rounds
+from tests.support.machines import Adder
+from tests.support.programs import sharing_process
+from tests.support.thorough import rounds
 
 pytestmark = pytest.mark.processes
 

@@ -19,10 +19,10 @@ from aioraft._binding._coordination._schedules import Interval
 from aioraft._binding._log._claims import Claims
 from aioraft.coordination import Missed, Tick
 from aioraft.testing.plugin import RaftCluster
-from beside import beside, for_ever
-from driver_help import DEADLINE, outcome
-from machines import Adder
-from waiting import until
+from tests.support.beside import beside, for_ever
+from tests.support.driver_help import DEADLINE, outcome
+from tests.support.machines import Adder
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -11,8 +11,8 @@ import pytest
 
 import aioraft
 from aioraft.testing.plugin import RaftCluster
-from driver_help import DEADLINE
-from machines import Adder
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Adder
 
 pytestmark = pytest.mark.asyncio
 

@@ -22,9 +22,10 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG
-from disks import Disks
-from processes import DEADLINE_S, HERE, Process, make_random, reserved_addresses, three_processes
-from waiting import until
+from tests.support import PROGRAMS
+from tests.support.disks import Disks
+from tests.support.processes import DEADLINE_S, Process, make_random, reserved_addresses, three_processes
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
@@ -152,7 +153,7 @@ async def test_a_web_server_ends_when_its_node_needs_a_new_process(
 ) -> None:
     with reserved_addresses(1) as members:
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, str(HERE / "leaving_node.py"), server, kind, "1", json.dumps(members)),
+            *(sys.executable, str(PROGRAMS / "leaving_node.py"), server, kind, "1", json.dumps(members)),
             str(tmp_path / "node-1"),
             stdout=subprocess.PIPE,
         )
@@ -250,7 +251,7 @@ async def test_the_leader_remains_while_the_disks_of_its_followers_pause(tmp_pat
 async def open_in_a_process(data_dir: pathlib.Path) -> dict[str, object]:
     """Start a node on `data_dir` and propose 1. Return the total, or the error's type and message."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, str(HERE / "opening_node.py"), str(data_dir), stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        sys.executable, str(PROGRAMS / "opening_node.py"), str(data_dir), stdout=subprocess.PIPE, stderr=subprocess.PIPE
     )
     try:
         out, errors = await asyncio.wait_for(process.communicate(), DEADLINE_S)

@@ -9,8 +9,8 @@ import json
 import pytest
 
 from aioraft._cli._command import ExitStatus
-from processes import DEADLINE_S, three_processes
-from test_cli import command
+from tests.support.command_line import command
+from tests.support.processes import DEADLINE_S, three_processes
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow, pytest.mark.processes]
 

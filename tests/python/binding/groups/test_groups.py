@@ -12,10 +12,10 @@ import pytest
 import aioraft
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from leaders import STEADY
-from machines import Adder, Kept, Lagging, lag
-from rooms import Room, groups_of, open_on_all
-from waiting import until
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder, Kept, Lagging, lag
+from tests.support.rooms import Room, groups_of, open_on_all
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

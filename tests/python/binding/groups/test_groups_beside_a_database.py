@@ -6,7 +6,7 @@ import aioraft
 from aioraft.objects import Objects, Queue
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import Cluster
-from warehouses import Deployment, Stock
+from tests.support.warehouses import Deployment, Stock
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
 

@@ -11,10 +11,10 @@ import pytest
 import aioraft
 from aioraft.objects import Queue
 from aioraft.testing.plugin import RaftCluster
-from beside import for_ever
-from driver_help import DEADLINE, outcome
-from machines import Adder, Kept
-from rooms import groups_of, open_on_all
+from tests.support.beside import for_ever
+from tests.support.driver_help import DEADLINE, outcome
+from tests.support.machines import Adder, Kept
+from tests.support.rooms import groups_of, open_on_all
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -21,10 +21,10 @@ from aioraft.objects import Dict
 from aioraft.objects._session._polling import Poll
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder, Kept, Stopping
-from processes import DEADLINE_S
-from rooms import Room, groups_of, has_copy, open_on_all
-from waiting import until
+from tests.support.machines import Adder, Kept, Stopping
+from tests.support.processes import DEADLINE_S
+from tests.support.rooms import Room, groups_of, has_copy, open_on_all
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

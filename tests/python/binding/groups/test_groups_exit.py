@@ -8,10 +8,10 @@ import time
 
 import aioraft
 from aioraft.testing import Cluster
-from driver_help import refusal
-from machines import Adder
-from rooms import groups_of, open_on_all
-from waiting import until
+from tests.support.driver_help import refusal
+from tests.support.machines import Adder
+from tests.support.rooms import groups_of, open_on_all
+from tests.support.waiting import until
 
 
 class ExitsAfterStop(Adder):

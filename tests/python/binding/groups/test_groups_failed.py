@@ -14,10 +14,10 @@ import aioraft
 from aioraft.objects import Local
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder, Kept, Stopping
-from processes import DEADLINE_S
-from rooms import groups_of, open_on_all
-from waiting import until
+from tests.support.machines import Adder, Kept, Stopping
+from tests.support.processes import DEADLINE_S
+from tests.support.rooms import groups_of, open_on_all
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -9,10 +9,10 @@ import pytest
 
 from aioraft._binding._replica._checks import _state_comparison
 from aioraft.testing.plugin import RaftCluster
-from leaders import STEADY
-from machines import Adder, Kept
-from rooms import Room, groups_of, open_on_all
-from waiting import until
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder, Kept
+from tests.support.rooms import Room, groups_of, open_on_all
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

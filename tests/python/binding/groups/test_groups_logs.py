@@ -15,8 +15,8 @@ import pytest
 import aioraft
 from aioraft._binding._replica._checks import _replay_check
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -15,10 +15,10 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Dict, Queue, wait_until
 from aioraft.testing import Cluster
-from machines import Adder, Kept
-from processes import DEADLINE_S
-from rooms import Room, has_copy
-from waiting import until
+from tests.support.machines import Adder, Kept
+from tests.support.processes import DEADLINE_S
+from tests.support.rooms import Room, has_copy
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

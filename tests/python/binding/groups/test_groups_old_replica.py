@@ -9,10 +9,10 @@ import pytest
 
 import aioraft
 from aioraft.testing.plugin import RaftCluster
-from leaders import STEADY
-from machines import Kept
-from rooms import groups_of, open_on_all
-from waiting import until
+from tests.support.leaders import STEADY
+from tests.support.machines import Kept
+from tests.support.rooms import groups_of, open_on_all
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -11,9 +11,9 @@ import pytest
 import aioraft
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder, Kept
-from rooms import until_connected
-from waiting import until
+from tests.support.machines import Adder, Kept
+from tests.support.rooms import until_connected
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

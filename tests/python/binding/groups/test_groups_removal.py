@@ -9,10 +9,10 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.objects import Counter
-from machines import Adder
-from processes import DEADLINE_S
-from rooms import groups_of, open_on_all
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S
+from tests.support.rooms import groups_of, open_on_all
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

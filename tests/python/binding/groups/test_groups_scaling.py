@@ -13,10 +13,10 @@ from aioraft import _cli
 from aioraft._cli._command import ExitStatus
 from aioraft._web._report import why_not_ready
 from aioraft.objects import Dict
-from processes import reserved_addresses
-from rooms import until_connected
-from test_cli_nodes import CLUSTER
-from waiting import until
+from tests.support.command_line import CLUSTER
+from tests.support.processes import reserved_addresses
+from tests.support.rooms import until_connected
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

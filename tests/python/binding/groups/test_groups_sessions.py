@@ -11,11 +11,11 @@ import pytest
 
 import aioraft
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder, Kept
-from processes import DEADLINE_S
-from relay import Relay
-from rooms import groups_of
-from waiting import until
+from tests.support.machines import Adder, Kept
+from tests.support.processes import DEADLINE_S
+from tests.support.relay import Relay
+from tests.support.rooms import groups_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -8,8 +8,8 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG
-from machines import Adder
-from rooms import Room
+from tests.support.machines import Adder
+from tests.support.rooms import Room
 
 
 @pytest.mark.slow

@@ -15,11 +15,11 @@ import pytest
 import aioraft
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from leaders import STEADY
-from machines import Adder, Counting, Kept, Stopping
-from processes import DEADLINE_S
-from rooms import Room, groups_of, open_on_all
-from waiting import until
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder, Counting, Kept, Stopping
+from tests.support.processes import DEADLINE_S
+from tests.support.rooms import Room, groups_of, open_on_all
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

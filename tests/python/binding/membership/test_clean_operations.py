@@ -9,7 +9,7 @@ import aioraft
 from aioraft._binding._cluster._workers._takeover_markers import SharedLifetime
 from aioraft.objects import Counter
 from aioraft.testing import World
-from scenarios.drains import drain, voters
+from tests.python.simulation.scenarios.drains import drain, voters
 
 
 def play(script, *, founders=3, spares=1, replicas=None, **settings):

@@ -10,9 +10,9 @@ import aioraft
 from aioraft import _cli
 from aioraft._cli._command import ExitStatus
 from aioraft.testing import TEST_CONFIG
-from machines import Adder
-from processes import reserved_addresses
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

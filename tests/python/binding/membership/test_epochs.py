@@ -15,10 +15,10 @@ import aioraft
 from aioraft import _core
 from aioraft.objects import Dict, Queue, Topic
 from aioraft.testing import TEST_CONFIG
-from machines import Kept
-from processes import DEADLINE_S, reserved_addresses
-from rooms import has_copy
-from waiting import until
+from tests.support.machines import Kept
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.rooms import has_copy
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,21 +9,15 @@ import pytest
 
 import aioraft
 from aioraft._binding._errors import safe_repr
-from machines import Adder
+from tests.support.machines import Adder
+from tests.support.single_nodes import node
 
 pytestmark = pytest.mark.unit
-
-MEMBERS = {1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"}
 
 
 class NotShown:
     def __repr__(self) -> str:
         raise RuntimeError("no repr")
-
-
-def node(**changes: Any) -> aioraft.Node[int]:
-    arguments: dict[str, Any] = {"id": 1, "members": MEMBERS, "data_dir": None, "state_machine": Adder()}
-    return aioraft.Node(**(arguments | changes))
 
 
 @pytest.mark.parametrize(

@@ -15,11 +15,11 @@ import aioraft
 from aioraft import AddLearner, Demote, Outcome, Promote, Remove, UpdateMember
 from aioraft.testing import TEST_CONFIG, Cluster
 from aioraft.testing.plugin import RaftCluster
-from driver_help import DEADLINE
-from leaders import STEADY
-from machines import Adder
-from processes import make_random
-from waiting import until
+from tests.support.driver_help import DEADLINE
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder
+from tests.support.processes import make_random
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from processes import (
+from tests.support import PROGRAMS
+from tests.support.processes import (
     DEADLINE_S,
-    HERE,
     QUICK_ELECTIONS,
     Process,
     Processes,
@@ -29,7 +29,7 @@ MORE = 200
 class Managing(Processes):
     """Replicas that change their members."""
 
-    program = HERE / "member_node.py"
+    program = PROGRAMS / "member_node.py"
 
     async def assert_voters(self, numbers: set[int]) -> None:
         for members in await self.ask(self.running, "members"):

@@ -9,9 +9,9 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG
-from machines import Adder
-from test_members import node
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.single_nodes import node
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(

@@ -16,9 +16,9 @@ import aioraft.asgi
 from aioraft._web import _shutdown
 from aioraft.objects import Dict, Queue
 from aioraft.testing import advance
-from machines import Adder
-from processes import reserved_addresses
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

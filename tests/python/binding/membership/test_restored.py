@@ -14,8 +14,8 @@ from aioraft import _core
 from aioraft._binding._cluster._split_brain_guard import SplitBrainGuard
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

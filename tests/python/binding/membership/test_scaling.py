@@ -16,8 +16,9 @@ import pytest
 
 import aioraft
 from aioraft.objects import Dict
-from processes import HERE, make_random, reserved_addresses
-from waiting import until
+from tests.support import PROGRAMS
+from tests.support.processes import make_random, reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.nightly, pytest.mark.processes]
 
@@ -37,7 +38,7 @@ class Fleet:
             policy = {"voters": 3, "zone": "abc"[number % 3], "forget_after": 6}
             text = json.dumps({**settings, **policy, "data_dir": tempfile.mkdtemp(dir=self.folder)})
             self.running[number] = await asyncio.create_subprocess_exec(
-                sys.executable, HERE / "scaled_node.py", text, stdout=asyncio.subprocess.PIPE
+                sys.executable, PROGRAMS / "scaled_node.py", text, stdout=asyncio.subprocess.PIPE
             )
             self.readers.append(asyncio.create_task(self._read(number)))
         self.last.clear()

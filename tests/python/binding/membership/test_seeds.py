@@ -22,10 +22,11 @@ import aioraft
 from aioraft._binding._wire._status import Status
 from aioraft._core import AdminClient, recorded
 from aioraft.testing import TEST_CONFIG
-from machines import Adder
-from processes import CROWDED, DEADLINE_S, HERE, make_random, reserved_addresses
-from thorough import rounds
-from waiting import until
+from tests.support import PROGRAMS
+from tests.support.machines import Adder
+from tests.support.processes import CROWDED, DEADLINE_S, make_random, reserved_addresses
+from tests.support.thorough import rounds
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
@@ -480,7 +481,7 @@ class Process:
         """Start the process, and wait until its imports are done, however long they take on this machine."""
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
-            str(HERE / "seeded_node.py"),
+            str(PROGRAMS / "seeded_node.py"),
             json.dumps(self._settings),
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

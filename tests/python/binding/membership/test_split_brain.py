@@ -12,9 +12,9 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from machines import Adder
-from sites import CONFIG, Site, open_site, voters
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.sites import CONFIG, Site, open_site, voters
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

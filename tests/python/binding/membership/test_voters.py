@@ -19,8 +19,8 @@ from aioraft._binding._cluster._removed_node import finish_archiving, is_retired
 from aioraft._cli._server._settings import read_settings
 from aioraft._core import AdminClient, recorded
 from aioraft.objects import Counter
-from sites import CONFIG, Site, open_site, voters
-from waiting import until
+from tests.support.sites import CONFIG, Site, open_site, voters
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual
 

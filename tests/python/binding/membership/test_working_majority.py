@@ -7,8 +7,8 @@ import pytest
 import aioraft
 from aioraft.objects import Counter
 from aioraft.testing import Cluster
-from machines import Adder
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 

@@ -15,11 +15,11 @@ from aioraft._cli._command import ExitStatus
 from aioraft.objects import Dict
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
-from leaders import STEADY
-from machines import Adder
-from processes import reserved_addresses
-from typed import Typed
-from waiting import until
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder
+from tests.support.processes import reserved_addresses
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -13,9 +13,9 @@ import pytest
 
 import aioraft
 from aioraft.testing import Cluster
-from documents import ROOT, blocks, text_of
-from machines import Adder
-from processes import HERE
+from tests import ROOT
+from tests.support.documents import blocks, text_of
+from tests.support.machines import Adder
 
 
 @pytest.mark.asyncio
@@ -63,8 +63,7 @@ TERMINAL, JSON = blocks("docs/operations/monitoring.md#logging", "python")
 def run_documented(program: str) -> list[str]:
     """Run a logging configuration from the document, followed by a node. Return the logged lines."""
     done = subprocess.run(
-        [sys.executable, "-c", f"{program}\nimport logging_program"],
-        cwd=HERE,
+        [sys.executable, "-c", f"{program}\nimport tests.support.programs.logging_program"],
         capture_output=True,
         text=True,
         timeout=60,

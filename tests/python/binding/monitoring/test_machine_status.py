@@ -9,8 +9,8 @@ import aioraft
 from aioraft._binding._replica import _state_machine_health
 from aioraft.objects import Counter
 from aioraft.testing import Cluster
-from typed import Typed
-from waiting import until
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 

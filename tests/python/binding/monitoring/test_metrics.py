@@ -14,10 +14,10 @@ import pytest
 import aioraft
 from aioraft import Histogram
 from aioraft.testing import TEST_CONFIG, Cluster
-from driver_help import DEADLINE
-from leaders import STEADY
-from machines import Adder, Kept
-from waiting import until
+from tests.support.driver_help import DEADLINE
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder, Kept
+from tests.support.waiting import until
 
 APPLY_S = 0.02
 

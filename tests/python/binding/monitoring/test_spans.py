@@ -13,8 +13,8 @@ import pytest
 import aioraft
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG, Cluster
-from processes import DEADLINE_S
-from waiting import until
+from tests.support.processes import DEADLINE_S
+from tests.support.waiting import until
 
 SECRET = "a value of the application"
 

@@ -9,8 +9,8 @@ import pytest
 
 from aioraft import _core
 from aioraft._cli._command import ExitStatus
-from typed import Typed
-from waiting import until
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.asyncio,

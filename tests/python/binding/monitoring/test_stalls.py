@@ -16,9 +16,9 @@ from aioraft._binding._memory import Budget
 from aioraft.objects import Counter
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import Cluster
-from processes import reserved_addresses
-from typed import Typed
-from waiting import until
+from tests.support.processes import reserved_addresses
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 

@@ -11,10 +11,10 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
-from leaders import STEADY
-from machines import Adder
-from processes import DEADLINE_S, make_random, three_processes
-from waiting import until
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S, make_random, three_processes
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

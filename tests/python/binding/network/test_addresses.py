@@ -14,9 +14,9 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG
-from machines import Adder, Kept
-from processes import reserved_addresses
-from waiting import until
+from tests.support.machines import Adder, Kept
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 

@@ -21,10 +21,10 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from machines import Adder
-from processes import DEADLINE_S, Process, Processes, make_random, reserved_addresses, three_processes
-from tunnels import Tunnel, three_behind_tunnels
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S, Process, Processes, make_random, reserved_addresses, three_processes
+from tests.support.tunnels import Tunnel, three_behind_tunnels
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 

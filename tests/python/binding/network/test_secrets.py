@@ -24,9 +24,9 @@ from aioraft import _cli
 from aioraft._cli._server._settings import Http, read_settings
 from aioraft._web._report import report
 from aioraft.testing import TEST_CONFIG, Cluster
-from certificates import Authority
-from driver_help import DEADLINE
-from machines import Adder
+from tests.support.certificates import Authority
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Adder
 
 READABLE: dict[str, Callable[[str], bytes]] = {
     "as it was": str.encode,

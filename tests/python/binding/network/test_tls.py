@@ -12,37 +12,21 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
 
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
-from certificates import DAY, Authority
-from documents import blocks, commands
-from machines import Adder
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
+from tests.support.certificates import DAY, Authority
+from tests.support.documents import blocks, commands
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.tls_nodes import REFUSALS, config, nodes
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
-
-
-def config(tls: aioraft.TLS | None) -> aioraft.Config:
-    return aioraft.Config(election_timeout=0.3, heartbeat_interval=0.03, close_timeout=1.0, tls=tls)
-
-
-@contextlib.asynccontextmanager
-async def nodes(certificates: Mapping[int, aioraft.TLS | None]) -> AsyncIterator[list[aioraft.Node[int]]]:
-    """Run a node for each id, with its TLS settings."""
-    with reserved_addresses(len(certificates)) as members:
-        async with contextlib.AsyncExitStack() as stack:
-            yield [
-                await stack.enter_async_context(
-                    aioraft.Node(id=number, members=members, data_dir=None, state_machine=Adder(), config=config(tls))
-                )
-                for number, tls in certificates.items()
-            ]
 
 
 async def ask(node: aioraft.Node[Any], tls: aioraft.TLS | None, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -93,15 +77,6 @@ async def test_nodes_with_names_find_each_other(tmp_path: pathlib.Path) -> None:
             await asyncio.gather(*(stack.enter_async_context(node) for node in again))
             assert again[2].id == 4
             assert await again[2].propose(b"1") == 2
-
-
-REFUSALS = {
-    "plain": ("it does not support TLS", "accepts connections with TLS only"),
-    "another CA": ("is not from a CA that is trusted here", "is not from a CA that it trusts"),
-    "expired": ("its certificate has expired", "has expired, or is not valid yet"),
-    "another name": ("is for 127.0.0.9, and the node is known at 127.0.0.1",) * 2,
-    "another role": ("the certificate of node 2 is limited to other roles",) * 2,
-}
 
 
 @pytest.mark.parametrize("wrong", REFUSALS)

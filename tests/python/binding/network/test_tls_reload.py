@@ -15,10 +15,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 import aioraft
 from aioraft._binding._wire._admin import AdminError
 from aioraft._core import AdminClient
-from certificates import DAY, Authority
-from processes import DEADLINE_S
-from test_tls import config, nodes
-from waiting import until
+from tests.support.certificates import DAY, Authority
+from tests.support.processes import DEADLINE_S
+from tests.support.tls_nodes import config, nodes
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 

@@ -15,7 +15,7 @@ from aioraft._binding._log._commits import Commits
 from aioraft.coordination import DistributedLock, Election
 from aioraft.objects import Counter, Queue
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder
+from tests.support.machines import Adder
 
 pytestmark = pytest.mark.asyncio
 

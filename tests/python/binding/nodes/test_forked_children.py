@@ -15,9 +15,10 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG
-from machines import Adder
-from processes import DEADLINE_S, HERE, reserved_addresses
-from waiting import until
+from tests.support import PROGRAMS
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
@@ -50,7 +51,7 @@ async def node_with_forked_child(
     `how` is "by Python" for `os.fork`, or "beside Python" for libc's `fork`, which skips Python's at-fork hooks.
     """
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, str(HERE / "forking_node.py"), address, str(folder / "data"), str(folder / "clients")),
+        *(sys.executable, str(PROGRAMS / "forking_node.py"), address, str(folder / "data"), str(folder / "clients")),
         *(how, end),
         stdout=subprocess.PIPE,
     )

@@ -10,8 +10,8 @@ import aioraft
 import aioraft.sync
 from aioraft.objects import List, Objects
 from aioraft.testing import Cluster
-from machines import Kept
-from waiting import until
+from tests.support.machines import Kept
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-import node_programs
-from programs import A_MOMENT_S, assert_it_ends
-from thorough import rounds
+from tests.support.exits import A_MOMENT_S, assert_it_ends
+from tests.support.programs import node_programs
+from tests.support.thorough import rounds
 
 pytestmark = pytest.mark.processes
 

@@ -13,9 +13,9 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
-from machines import Adder
-from processes import reserved_addresses
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

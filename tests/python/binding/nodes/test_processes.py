@@ -18,9 +18,10 @@ from collections.abc import Mapping
 import pytest
 
 import aioraft
-import ending_node
-from counting_node import PADDING_BYTES
-from processes import DEADLINE_S, HERE, make_random, reserved_addresses, three_processes
+from tests.support import PROGRAMS
+from tests.support.processes import DEADLINE_S, make_random, reserved_addresses, three_processes
+from tests.support.programs import ending_node
+from tests.support.programs.counting_node import PADDING_BYTES
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
@@ -270,7 +271,7 @@ async def start_ending(
 ) -> asyncio.subprocess.Process:
     return await asyncio.create_subprocess_exec(
         sys.executable,
-        str(HERE / "ending_node.py"),
+        str(PROGRAMS / "ending_node.py"),
         way,
         json.dumps(members),
         str(folder / "data"),

@@ -1,10 +1,11 @@
 """A brief shortage of threads or file descriptors has no lasting effect. Each case has its own process."""
 
-import pathlib
 import subprocess
 import sys
 
 import pytest
+
+from tests.support import PROGRAMS
 
 pytestmark = [
     pytest.mark.processes,
@@ -12,7 +13,7 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts threads against RLIMIT_NPROC"),
 ]
 
-PROGRAMS = pathlib.Path(__file__).parents[2] / "support" / "shortage_programs.py"
+PROGRAM = PROGRAMS / "shortage_programs.py"
 
 
 @pytest.mark.parametrize(
@@ -33,7 +34,7 @@ PROGRAMS = pathlib.Path(__file__).parents[2] / "support" / "shortage_programs.py
     ],
 )
 def test_work_continues_after_a_shortage(program):
-    command = [sys.executable, PROGRAMS, *program.split()]
+    command = [sys.executable, PROGRAM, *program.split()]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert ended.returncode == 0, ended.stderr
     assert "panicked" not in ended.stderr

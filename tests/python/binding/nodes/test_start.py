@@ -12,7 +12,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG
-from machines import Adder
+from tests.support.machines import Adder
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.unit]
 

@@ -10,10 +10,11 @@ import pytest
 
 import aioraft
 from aioraft.testing.plugin import RaftCluster
-from leaders import STEADY
-from machines import Adder
-from processes import HERE, Process, Processes, make_random, three_of_kind
-from thorough import rounds
+from tests.support import PROGRAMS
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder
+from tests.support.processes import Process, Processes, make_random, three_of_kind
+from tests.support.thorough import rounds
 
 pytestmark = pytest.mark.asyncio
 
@@ -28,7 +29,7 @@ DEFAULTS = {field: getattr(aioraft.Config(), field) for field in ("election_time
 class SteadyProcesses(Processes):
     """Replicas under a steady load."""
 
-    program = HERE / "steady_node.py"
+    program = PROGRAMS / "steady_node.py"
 
 
 # On request

@@ -16,11 +16,11 @@ from aioraft._binding._session._session import Session
 from aioraft.objects import Dict, Objects
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder
-from processes import DEADLINE_S
-from relay import Relay
-from rooms import Room
-from waiting import until
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S
+from tests.support.relay import Relay
+from tests.support.rooms import Room
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -8,8 +8,8 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
-from machine_ways import WAYS, two_callers
-from warehouses import Stock
+from tests.support.machine_ways import WAYS, two_callers
+from tests.support.warehouses import Stock
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
 

@@ -12,8 +12,8 @@ import pytest
 
 import aioraft
 from aioraft.testing import Cluster
-from machines import Adder, Kept
-from stub_driver import StubCore, log_over, settle
+from tests.support.machines import Adder, Kept
+from tests.support.stub_driver import StubCore, log_over, settle
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

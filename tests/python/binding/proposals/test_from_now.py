@@ -11,8 +11,8 @@ from aioraft._binding._log import _commits
 from aioraft.objects import Counter, Topic
 from aioraft.objects._topics import _feed
 from aioraft.testing import Cluster, World
-from machines import Adder, Kept
-from processes import DEADLINE_S
+from tests.support.machines import Adder, Kept
+from tests.support.processes import DEADLINE_S
 
 
 class Entries:

@@ -15,8 +15,8 @@ import aioraft
 from aioraft import using
 from aioraft.objects._replica._transactions import _idempotency_records
 from aioraft.testing import TEST_CONFIG
-from shops import PLACES, ClosedError, Shop, make, shops
-from waiting import until
+from tests.support.shops import PLACES, ClosedError, Shop, make, shops
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -18,9 +18,9 @@ from aiohttp.test_utils import TestClient, TestServer
 import aioraft
 from aioraft.aiohttp import NODE
 from aioraft.testing import TEST_CONFIG, Cluster
-from documents import blocks
-from machines import Adder, Kept
-from waiting import until
+from tests.support.documents import blocks
+from tests.support.machines import Adder, Kept
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual
 

@@ -11,7 +11,7 @@ from aioraft._binding._wire._moved import CopyMovedError
 from aioraft._binding._wire._outcomes import DeclinedError
 from aioraft.objects import Dict, Objects
 from aioraft.testing import Cluster
-from machines import Kept
+from tests.support.machines import Kept
 
 pytestmark = pytest.mark.asyncio
 

@@ -10,8 +10,8 @@ import pytest
 
 import aioraft
 from aioraft.testing import Cluster
-from machines import Adder, BatchAdder
-from stub_driver import StubCore, settle
+from tests.support.machines import Adder, BatchAdder
+from tests.support.stub_driver import StubCore, settle
 
 pytestmark = pytest.mark.asyncio
 

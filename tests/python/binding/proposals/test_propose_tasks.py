@@ -16,8 +16,8 @@ import pytest
 
 import aioraft
 from aioraft.testing import Cluster
-from driver_help import DEADLINE
-from machines import Adder
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Adder
 
 TASKS = 50  # enough that one callback of the event loop resumes several tasks
 number_of_task = contextvars.ContextVar[int]("number_of_task")

@@ -16,7 +16,7 @@ from aioraft import _cli
 from aioraft._binding._runtime._deadline import Deadline
 from aioraft._binding._wire._entries import digest_in, encode_key
 from aioraft.testing import TEST_CONFIG, Cluster
-from machine_ways import WAYS, two_callers
+from tests.support.machine_ways import WAYS, two_callers
 
 pytestmark = pytest.mark.virtual
 

@@ -21,8 +21,8 @@ import aioraft.sync
 from aioraft import raw
 from aioraft.objects import Counter, Dict, Queue, Table
 from aioraft.testing import TEST_CONFIG
-from driver_help import DEADLINE
-from machines import Kept
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Kept
 
 IS_FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
 THREADS = 16

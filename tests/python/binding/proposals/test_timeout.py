@@ -13,9 +13,9 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
-from documents import blocks
-from machines import Adder, Lagging, lag
-from waiting import until
+from tests.support.documents import blocks
+from tests.support.machines import Adder, Lagging, lag
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from raw_calls import CALLS, AnyCalls, call_over_lies
+from tests.support.raw_calls import CALLS, AnyCalls, call_over_lies
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from aioraft import raw
 from aioraft.raw import MessageType, ReadOnlyOption, StateRole
-from raw_cluster import Cluster, entry
+from tests.support.raw_cluster import Cluster, entry
 
 
 def test_a_leader_confirms_that_it_leads_before_it_answers() -> None:

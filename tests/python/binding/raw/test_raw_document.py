@@ -11,7 +11,8 @@ import sys
 import pytest
 
 from aioraft import raw
-from documents import ROOT, blocks
+from tests import ROOT
+from tests.support.documents import blocks
 
 NAMES = pathlib.Path(__file__).with_name("rraft_names.txt")
 """The public names of rraft-py 0.2.27, as its stubs list them: those of each class, and those outside classes."""

@@ -12,7 +12,7 @@ import pytest
 
 from aioraft import raw
 from aioraft.raw import MessageType
-from raw_cluster import Cluster, entry
+from tests.support.raw_cluster import Cluster, entry
 
 
 class Recorder:

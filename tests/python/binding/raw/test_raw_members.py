@@ -12,8 +12,8 @@ import pytest
 
 from aioraft import raw
 from aioraft.raw import ConfChangeTransition, ConfChangeType, EntryType, VoteResult
-from documents import blocks
-from raw_cluster import Cluster, leaders
+from tests.support.documents import blocks
+from tests.support.raw_cluster import Cluster, leaders
 
 ADD, REMOVE, LEARN = ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE, ConfChangeType.ADD_LEARNER_NODE
 

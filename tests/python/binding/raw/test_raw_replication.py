@@ -6,7 +6,7 @@ import pytest
 
 from aioraft import raw
 from aioraft.raw import MessageType, ProgressState
-from raw_cluster import Cluster, entry
+from tests.support.raw_cluster import Cluster, entry
 
 
 def test_committed_entries_are_applied_everywhere_in_one_order() -> None:

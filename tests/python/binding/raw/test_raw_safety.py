@@ -6,7 +6,7 @@ import pytest
 
 from aioraft import raw
 from aioraft.raw import MessageType, StateRole
-from raw_cluster import Cluster, entry, leaders
+from tests.support.raw_cluster import Cluster, entry, leaders
 
 
 @pytest.mark.parametrize(

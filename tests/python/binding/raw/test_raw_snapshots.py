@@ -6,7 +6,7 @@ import pytest
 
 from aioraft import raw
 from aioraft.raw import MessageType, ProgressState, SnapshotStatus
-from raw_cluster import Cluster
+from tests.support.raw_cluster import Cluster
 
 
 def compacted() -> Cluster:

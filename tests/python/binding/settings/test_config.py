@@ -10,7 +10,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._errors import safe_repr
-from documents import blocks
+from tests.support.documents import blocks
 
 pytestmark = pytest.mark.unit
 

@@ -12,9 +12,9 @@ import pytest
 
 import aioraft
 from aioraft.testing import Cluster
-from certificates import Authority
-from machines import Adder
-from processes import DEADLINE_S
+from tests.support.certificates import Authority
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S
 
 pytestmark = pytest.mark.asyncio
 

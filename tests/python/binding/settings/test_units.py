@@ -10,7 +10,7 @@ import aioraft
 from aioraft import _cli
 from aioraft._binding._cluster._workers._environment import read_environment
 from aioraft._cli._server._settings import read_settings
-from documents import blocks
+from tests.support.documents import blocks
 
 pytestmark = [pytest.mark.unit, pytest.mark.filterwarnings("error")]
 

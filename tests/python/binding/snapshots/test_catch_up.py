@@ -7,10 +7,10 @@ import pytest
 import aioraft
 from aioraft._binding._memory import _process_usage
 from aioraft.testing import TEST_CONFIG, Cluster
-from databases import Statements, fill, sql
-from machines import Kept
-from moments import RETAINING
-from waiting import until
+from tests.support.databases import Statements, fill, sql
+from tests.support.machines import Kept
+from tests.support.moments import RETAINING
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.virtual, pytest.mark.slow]
 

@@ -11,7 +11,7 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Objects
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation
-from waiting import until
+from tests.support.waiting import until
 
 CONFIG = dataclasses.replace(TEST_CONFIG, snapshot_trail=0)
 

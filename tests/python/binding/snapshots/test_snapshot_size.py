@@ -15,8 +15,8 @@ import pytest
 
 import aioraft
 from aioraft._core import DriverHandle
-from driver_help import DEADLINE, Scripted, started, wait_without_threads
-from stalls import forget_peak, longest_stall_s, longest_wait_s, resident_bytes
+from tests.support.driver_help import DEADLINE, Scripted, started, wait_without_threads
+from tests.support.stalls import forget_peak, longest_stall_s, longest_wait_s, resident_bytes
 
 pytestmark = pytest.mark.processes
 

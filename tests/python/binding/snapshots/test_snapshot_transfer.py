@@ -9,10 +9,11 @@ import statistics
 
 import pytest
 
-from counting_node import ACKNOWLEDGED, WITHOUT_RESULT
-from large_node import CHUNK_BYTES, STATE_BYTES
-from processes import HERE, Process, Processes, make_random, three_of_kind
-from waiting import until
+from tests.support import PROGRAMS
+from tests.support.processes import Process, Processes, make_random, three_of_kind
+from tests.support.programs.counting_node import ACKNOWLEDGED, WITHOUT_RESULT
+from tests.support.programs.large_node import CHUNK_BYTES, STATE_BYTES
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.processes
 
@@ -26,7 +27,7 @@ ATTEMPTS = 5
 
 
 class LargeStates(Processes):
-    program = HERE / "large_node.py"
+    program = PROGRAMS / "large_node.py"
     deadline_s = 300.0
     succeeded = (ACKNOWLEDGED, WITHOUT_RESULT)
 

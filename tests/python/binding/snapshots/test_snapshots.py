@@ -20,11 +20,11 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
-from driver_help import outcome
-from leaders import STEADY
-from machines import Adder, Counting
-from processes import reserved_addresses
-from waiting import until
+from tests.support.driver_help import outcome
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder, Counting
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
 
 QUICK = {"election_timeout": 0.1, "heartbeat_interval": 0.01}
 

@@ -17,73 +17,19 @@ from typing import Any
 
 import pytest
 
-from counting_node import ACKNOWLEDGED, WITHOUT_RESULT
-from disks import Disks
-from processes import DEADLINE_S, HERE, Process, Processes, make_random, three_of_kind
-from snapshot_node import CAPTURING, RESTORED, RESTORING, WRITING
-from tunnels import three_behind_tunnels
-from waiting import until
+from tests.support.disks import Disks
+from tests.support.processes import DEADLINE_S, Process, make_random, three_of_kind
+from tests.support.programs.snapshot_node import CAPTURING, RESTORED, RESTORING, WRITING
+from tests.support.snapshot_processes import IN_FLIGHT, Snapshotting, files, has_only_file
+from tests.support.tunnels import three_behind_tunnels
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
-IN_FLIGHT = 8
 OFTEN = {"snapshot_entries": 300, "snapshot_trail": 50}
 MIB = 1 << 20
 SLOW = {"snapshot_rate": 2 * MIB}
 """At this rate, a snapshot of a few MiB takes a second or two: long enough to interrupt the transfer."""
-
-
-class Snapshotting(Processes):
-    """Three processes whose state machines have snapshots."""
-
-    program = HERE / "snapshot_node.py"
-    succeeded = (ACKNOWLEDGED, WITHOUT_RESULT)
-
-    def others(self, *but: Process) -> list[Process]:
-        return [process for process in self.all if process not in but]
-
-    async def load(self, processes: list[Process] | None = None) -> None:
-        await self.ask(self.all if processes is None else processes, "load", in_flight=IN_FLIGHT)
-
-    async def status(self, process: Process) -> dict[str, Any]:
-        status: dict[str, Any] = await process.ask("status")
-        return status
-
-    async def compact_beyond(self, late: Process, index: int) -> None:
-        """Make the other nodes compact their logs beyond `index`, so that `late` needs a snapshot."""
-        others = self.others(late)
-        while True:
-            for process in others:
-                if (await self.status(process))["snapshot_index"] <= index:
-                    await process.ask("snapshot")
-            statuses = [await self.status(process) for process in others]
-            if all(status["first_index"] > index + 1 for status in statuses):
-                return
-            await self.more(others, 50)
-
-    async def assert_all_is_well(self) -> None:
-        """Stop the load. Check that no command is lost or applied twice, and that no old snapshot file remains."""
-        await self.stop_load()
-        await self.assert_counted_once()
-        await self.assert_nothing_left()
-
-    async def assert_nothing_left(self) -> None:
-        """Take a snapshot on each node, and wait until it, or a later automatic one, is the node's only file."""
-        for index, process in zip(await self.ask(self.all, "snapshot"), self.all, strict=True):
-            is_alone = functools.partial(has_only_file, process, index, or_later=True)
-            await until(is_alone, f"{files(process)} to be that of {index} only")
-
-
-def files(process: Process) -> list[pathlib.Path]:
-    return sorted((process.data_dir / "snapshots").iterdir())
-
-
-def has_only_file(process: Process, index: int, *, or_later: bool = False) -> bool:
-    names = [file.name for file in files(process)]
-    if len(names) != 1 or not names[0].endswith(".snapshot"):
-        return False
-    found = int(names[0].split("-")[1], 16)
-    return found >= index if or_later else found == index
 
 
 def received_bytes(process: Process) -> int:

@@ -8,10 +8,10 @@ import pytest
 import aioraft
 from aioraft._binding._replica._checks import _state_comparison
 from aioraft.testing import Cluster
-from machine_forms import beside_objects, in_batches
-from machines import Kept
-from test_objects_versions import builds
-from waiting import until
+from tests.support.deployments import builds
+from tests.support.machine_forms import beside_objects, in_batches
+from tests.support.machines import Kept
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -13,9 +13,10 @@ import pytest
 import pytest_asyncio
 
 from aioraft._cli._command import ExitStatus
-from banks import EDITS, FORMER, HARMLESS, POISON
-from processes import DEADLINE_S, HERE, Process, Processes, three_of_kind
-from test_cli import command
+from tests.support import PROGRAMS
+from tests.support.banks import EDITS, FORMER, HARMLESS, POISON
+from tests.support.command_line import command
+from tests.support.processes import DEADLINE_S, Process, Processes, three_of_kind
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
@@ -25,7 +26,7 @@ REPLAYED = {"command": 15010, "function": 9}
 
 
 class Banks(Processes):
-    program = HERE / "edited_node.py"
+    program = PROGRAMS / "edited_node.py"
 
     async def run(self, build: str, processes: Iterable[Process]) -> list[str | None]:
         """Start processes with this build. Return the error of each that refuses, and end that one."""

@@ -10,11 +10,11 @@ import aioraft
 from aioraft._binding._replica._checks import _row_scan_schedule
 from aioraft._web._report import why_not_ready
 from aioraft.testing import Cluster
-from databases import Statements, configured, fill, sql
-from machine_forms import beside_objects, in_batches
-from machines import Kept
-from test_objects_versions import builds
-from waiting import until
+from tests.support.databases import Statements, configured, fill, sql
+from tests.support.deployments import builds
+from tests.support.machine_forms import beside_objects, in_batches
+from tests.support.machines import Kept
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 

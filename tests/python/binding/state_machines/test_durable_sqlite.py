@@ -17,13 +17,14 @@ from typing import Any
 import pytest
 
 import aioraft
-from durable_sqlite import Accounts
-from processes import DEADLINE_S, FAULT, HERE, make_random, reserved_addresses
-from thorough import rounds
+from examples.durable_sqlite import Accounts
+from tests.support import PROGRAMS
+from tests.support.processes import DEADLINE_S, FAULT, make_random, reserved_addresses
+from tests.support.thorough import rounds
 
 pytestmark = pytest.mark.processes
 
-PROGRAM = HERE / "durable_node.py"
+PROGRAM = PROGRAMS / "durable_node.py"
 EXAMPLE = pathlib.Path(__file__).parents[4] / "examples" / "durable_sqlite.py"
 ROUNDS = int(os.environ.get("AIORAFT_KILL_ROUNDS") or rounds(3, nightly=10))
 
@@ -127,7 +128,6 @@ async def run_and_kill(
             *arguments,
             stdout=asyncio.subprocess.PIPE,
             stderr=log,
-            env=os.environ | {"PYTHONPATH": str(EXAMPLE.parent)},
         )
     assert process.stdout is not None
     said: list[bytes] = []

@@ -13,9 +13,9 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Objects
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation, SimulationError
-from machines import Adder, Kept
-from processes import DEADLINE_S
-from test_objects_versions import builds
+from tests.support.deployments import builds
+from tests.support.machines import Adder, Kept
+from tests.support.processes import DEADLINE_S
 
 
 def alone(data_dir, machine, **settings):

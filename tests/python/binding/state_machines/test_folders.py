@@ -10,8 +10,8 @@ from aioraft import _cli
 from aioraft._binding._system.page_cache import shows_unsynced
 from aioraft.objects import Counter
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation, SimulationError, World
-from databases import Ledger
-from processes import reserved_addresses
+from tests.support.databases import Ledger
+from tests.support.processes import reserved_addresses
 
 
 def lone_node(machine, data_dir):

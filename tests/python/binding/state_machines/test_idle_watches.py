@@ -9,7 +9,7 @@ import pytest
 import aioraft
 from aioraft.objects import Dict, watch_query
 from aioraft.testing import Cluster
-from warehouses import Stock
+from tests.support.warehouses import Stock
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
 

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from processes import reserved_addresses
-from sqlite_node import MEMORY_BYTES, Running, running
-from waiting import until
+from tests.support.processes import reserved_addresses
+from tests.support.programs.sqlite_node import MEMORY_BYTES, Running, running
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.processes
 

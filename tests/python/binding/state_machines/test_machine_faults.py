@@ -10,7 +10,7 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Objects
 from aioraft.testing import Cluster
-from machines import Kept
+from tests.support.machines import Kept
 
 pytestmark = pytest.mark.virtual
 

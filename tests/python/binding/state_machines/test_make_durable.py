@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from processes import reserved_addresses
-from waiting import until
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,7 +7,7 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from counting_services import SERVICES, WITHOUT_MACHINE, Service, single_node
+from tests.support.counting_services import SERVICES, WITHOUT_MACHINE, Service, single_node
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("no_timed_checkpoints")]
 

@@ -10,7 +10,7 @@ from aioraft import _core
 from aioraft._cli._command import ExitStatus
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import TEST_CONFIG
-from typed import Typed
+from tests.support.typed import Typed
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

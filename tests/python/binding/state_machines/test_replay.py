@@ -15,10 +15,10 @@ import aioraft
 from aioraft import _core
 from aioraft._binding._replica._checks import _replay_check
 from aioraft.testing import Cluster
-from banks import FORMER, POISON, Ledger, bank_class, checks_are_stored
-from machines import Adder, Kept
-from records import OwnDict
-from waiting import until
+from tests.support.banks import FORMER, POISON, Ledger, bank_class, checks_are_stored
+from tests.support.machines import Adder, Kept
+from tests.support.records import OwnDict
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -12,9 +12,9 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft.objects import Counter, Objects
-from databases import Ledger, Statements, sql, with_versions
-from moments import RETAINING
-from warehouses import Deployment, Stock, Stock2
+from tests.support.databases import Ledger, Statements, sql, with_versions
+from tests.support.moments import RETAINING
+from tests.support.warehouses import Deployment, Stock, Stock2
 
 pytestmark = pytest.mark.asyncio
 

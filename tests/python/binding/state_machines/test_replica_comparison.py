@@ -19,9 +19,9 @@ from aioraft._binding._wire._status import describe_missing_report
 from aioraft._web._report import report
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table
 from aioraft.testing import Cluster
-from machines import Adder, BatchAdder, Kept
-from test_objects_versions import builds
-from waiting import until
+from tests.support.deployments import builds
+from tests.support.machines import Adder, BatchAdder, Kept
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -9,9 +9,9 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.testing import Cluster, Simulation, SimulationError
-from machine_ways import WAYS, two_callers
-from waiting import until
-from warehouses import Deployment
+from tests.support.machine_ways import WAYS, two_callers
+from tests.support.waiting import until
+from tests.support.warehouses import Deployment
 
 pytestmark = pytest.mark.virtual
 

@@ -10,7 +10,7 @@ import aioraft
 from aioraft._binding._replica._checks._state_comparison import StateComparison
 from aioraft.objects import Counter, Dict, List, Set
 from aioraft.testing import World
-from machines import Kept
+from tests.support.machines import Kept
 
 
 class Digested(Kept):

@@ -12,7 +12,7 @@ import pytest
 import aioraft
 from aioraft._binding._state_machine import claim, has_batch, has_snapshot, read_durable_applied
 from aioraft.testing import Cluster
-from machines import Adder, BatchAdder
+from tests.support.machines import Adder, BatchAdder
 
 pytestmark = pytest.mark.unit
 

@@ -9,7 +9,7 @@ import aioraft
 import aioraft.sync
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import Cluster, Simulation
-from warehouses import Stock
+from tests.support.warehouses import Stock
 
 NAMES = ["is_fault", "open_folder", "close_folder", "scheduled_command", "comparable_state"]
 

@@ -9,8 +9,8 @@ import pytest
 import aioraft
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import TEST_CONFIG
-from waiting import until
-from warehouses import Deployment
+from tests.support.waiting import until
+from tests.support.warehouses import Deployment
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio, pytest.mark.slow]
 

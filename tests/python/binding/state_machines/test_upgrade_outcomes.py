@@ -13,8 +13,8 @@ import aioraft
 from aioraft import _cli
 from aioraft._binding._wire._entries import UPGRADE
 from aioraft._binding._wire._version_reports import encode_upgrade
-from waiting import until
-from warehouses import Deployment, Lenient, Stock, Stock2, without_snapshots
+from tests.support.waiting import until
+from tests.support.warehouses import Deployment, Lenient, Stock, Stock2, without_snapshots
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
 

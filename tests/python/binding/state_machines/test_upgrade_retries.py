@@ -8,7 +8,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._wire._version_reports import decode_failure, encode_failure
-from warehouses import Deployment, Lenient, Stock, Stock2, Stock3, deployed
+from tests.support.warehouses import Deployment, Lenient, Stock, Stock2, Stock3, deployed
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
 

@@ -10,7 +10,7 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation
-from warehouses import Deployment, Lenient, Stock, Stock2, Stock3, deployed, without_snapshots
+from tests.support.warehouses import Deployment, Lenient, Stock, Stock2, Stock3, deployed, without_snapshots
 
 pytestmark = pytest.mark.virtual
 

@@ -11,10 +11,10 @@ import aioraft.sync
 from aioraft.objects import Counter, Objects
 from aioraft.testing import TEST_CONFIG, Cluster, World
 from aioraft.testing._world._faults import network_partition
-from machine_ways import WAYS, two_callers
-from processes import reserved_addresses
-from waiting import until
-from warehouses import Deployment, Stock, Stock2, Stock3, deployed
+from tests.support.machine_ways import WAYS, two_callers
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
+from tests.support.warehouses import Deployment, Stock, Stock2, Stock3, deployed
 
 pytestmark = pytest.mark.virtual
 

@@ -9,8 +9,8 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
-from machine_ways import WAYS, two_callers
-from waiting import until
+from tests.support.machine_ways import WAYS, two_callers
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
 

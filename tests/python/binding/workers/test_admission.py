@@ -15,8 +15,8 @@ from aioraft._binding._cluster._endpoint_file import EndpointFile
 from aioraft._binding._cluster._workers._admission_record import AdmissionRecord
 from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
 
 CONFIG = aioraft.Config(election_timeout=0.3, heartbeat_interval=0.05, close_timeout=1)
 ATTEMPT_S = 3

@@ -8,7 +8,7 @@ import aioraft
 from aioraft._binding._replica import _replica
 from aioraft._web._report import why_not_ready
 from aioraft.testing import World
-from machines import Kept
+from tests.support.machines import Kept
 
 
 class Broken(Kept):

@@ -21,9 +21,9 @@ import aioraft.asgi
 import aioraft.sync
 from aioraft._binding._cluster._workers import _socket
 from aioraft.objects import Counter, Dict, Queue
-from machines import Kept
-from processes import reserved_addresses
-from waiting import until
+from tests.support.machines import Kept
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -8,8 +8,8 @@ import pytest
 import aioraft
 from aioraft._binding._cluster._workers import _worker
 from aioraft.testing import TEST_CONFIG, World
-from machines import Kept
-from processes import reserved_addresses
+from tests.support.machines import Kept
+from tests.support.processes import reserved_addresses
 
 
 @pytest.mark.slow

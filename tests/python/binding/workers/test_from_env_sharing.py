@@ -20,9 +20,9 @@ from aioraft._binding._runtime import runtime
 from aioraft._binding._wire._queries import Operate
 from aioraft._cli import main
 from aioraft.objects import Counter, Dict, Topic
-from machines import Kept
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
+from tests.support.machines import Kept
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
 
 from_env = aioraft.Node.from_env
 

@@ -19,10 +19,10 @@ import aioraft.sync
 from aioraft._binding._cluster._workers import _node_supervisor, _takeover_signal, _worker
 from aioraft._binding._system import serving
 from aioraft.objects import Counter, Dict
-from certificates import Authority
-from machines import Kept
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
+from tests.support.certificates import Authority
+from tests.support.machines import Kept
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -10,9 +10,9 @@ import sys
 
 import pytest
 
-import roaming_worker
-from certificates import Authority
-from processes import DEADLINE_S, reserved_addresses
+from tests.support.certificates import Authority
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.programs import roaming_worker
 
 pytestmark = pytest.mark.processes
 

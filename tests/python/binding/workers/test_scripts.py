@@ -13,7 +13,7 @@ from aioraft._binding._replica._missing_machine_guard import MachinePresence
 from aioraft.testing import World
 from aioraft.testing._world._faults import network_partition
 from aioraft.testing._world._machines import Process
-from counting_services import SERVICES, WITHOUT_MACHINE
+from tests.support.counting_services import SERVICES, WITHOUT_MACHINE
 
 BARE, OBJECTS = WITHOUT_MACHINE.values()
 DATABASE, MEMORY = SERVICES["Database"], SERVICES["memory"]

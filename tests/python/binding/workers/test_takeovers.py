@@ -12,7 +12,7 @@ from aioraft._binding._cluster._workers import _orphaned_sessions
 from aioraft._binding._cluster._workers._declared_state import Build
 from aioraft.objects import Counter
 from aioraft.testing import World
-from machines import Kept
+from tests.support.machines import Kept
 
 
 def host_of(machine):

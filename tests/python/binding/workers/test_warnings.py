@@ -6,7 +6,7 @@ import pytest
 
 import aioraft.sync
 from aioraft.objects import Queue
-from test_loops import ALONE
+from tests.support.single_nodes import ALONE
 
 
 @pytest.mark.asyncio

@@ -8,7 +8,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import World
-from test_roaming import Scene
+from tests.support.worker_scenes import Scene
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ A model has the methods of its object, with the same parameters. For `sequences.
 - `_views`: the calls that together show its state.
 """
 
-from declared import ARGUMENTS, ORDERS
+from tests.python.contract.declared import ARGUMENTS, ORDERS
 
 from .mappings import DictModel, MapModel
 from .queue import QueueModel

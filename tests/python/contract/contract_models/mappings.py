@@ -5,7 +5,7 @@ import math
 import time
 
 from aioraft.objects import Update
-from expectations import About, Chosen, Yields
+from tests.python.contract.expectations import About, Chosen, Yields
 
 from .simple import in_64_bits
 

@@ -6,7 +6,7 @@ import itertools
 
 import aioraft
 from aioraft.objects import FailedJob, Job, JobCounts, JobStatus
-from expectations import Chosen
+from tests.python.contract.expectations import Chosen
 
 
 @dataclasses.dataclass(eq=False)

@@ -1,6 +1,6 @@
 """Counter, List and Set."""
 
-from expectations import Yields
+from tests.python.contract.expectations import Yields
 
 
 def in_64_bits(number):

@@ -2,7 +2,7 @@
 
 import aioraft
 from aioraft.objects import Message
-from expectations import Chosen, Yields
+from tests.python.contract.expectations import Chosen, Yields
 
 
 class TopicModel:

@@ -24,13 +24,10 @@ from aioraft._cli._cluster import _clients, _members
 from aioraft._cli._command import CommandError
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._disk import _data_dir
-from documents import text_of
+from tests.support.command_line import command
+from tests.support.documents import text_of
 
 PAGES = ("docs/operations/running.md", "docs/operations/recovery.md", "docs/reference/cli.md")
-
-
-def command(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([sys.executable, "-m", "aioraft", *arguments], capture_output=True, text=True, timeout=60)
 
 
 shared_parser = functools.cache(_cli._parser)

@@ -9,7 +9,6 @@ import pathlib
 import subprocess
 import sys
 import zlib
-from typing import Any
 
 import pytest
 
@@ -18,13 +17,14 @@ from aioraft import _core
 from aioraft._cli import main
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._disk._backup import Backup, Checked, Restored
-from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder, Kept
-from processes import DEADLINE_S, reserved_addresses
-from test_cli_nodes import CLUSTER, followers, refusing_address
-from typed import Typed
-from waiting import until
+from tests.support.backups import node_of, token_of
+from tests.support.command_line import CLUSTER, refusing_address
+from tests.support.leaders import followers
+from tests.support.machines import Adder, Kept
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -32,21 +32,10 @@ def typed(capsys: pytest.CaptureFixture[str]) -> Typed:
     return Typed(capsys)
 
 
-def node_of(number: int, members: dict[int, str], data: pathlib.Path, machine: aioraft.StateMachine[int]) -> Any:
-    return aioraft.Node(
-        id=number, members=members, data_dir=data, state_machine=machine, cluster=CLUSTER[1], config=TEST_CONFIG
-    )
-
-
 async def write(node: aioraft.Node[int], acknowledged: list[int]) -> None:
     """Add 1 until cancelled, and record each acknowledged total."""
     while True:
         acknowledged.append(await node.propose(b"1"))
-
-
-async def token_of(calls: aioraft.Calls[Any]) -> int:
-    async with calls.lock("import") as grant:
-        return grant.token
 
 
 @pytest.mark.slow

@@ -13,12 +13,12 @@ from aioraft._cli._command import ExitStatus
 from aioraft._cli._disk._backup import Backup, Restored
 from aioraft.objects import Counter
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder, Kept
-from processes import DEADLINE_S, reserved_addresses
-from rooms import Room, groups_of, open_on_all
-from test_cli_backup import node_of, token_of
-from typed import Typed
-from waiting import until
+from tests.support.backups import node_of, token_of
+from tests.support.machines import Adder, Kept
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.rooms import Room, groups_of, open_on_all
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -13,11 +13,10 @@ import aioraft
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from leaders import STEADY
-from machines import Adder
-from test_cli import command
-from test_cli_nodes import CLUSTER, as_json, complaint, said
-from waiting import until
+from tests.support.command_line import CLUSTER, as_json, command, complaint, said
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

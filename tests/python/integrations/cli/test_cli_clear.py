@@ -12,8 +12,8 @@ from aioraft import _cli
 from aioraft._cli._command import ExitStatus
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Topic
 from aioraft.testing import TEST_CONFIG, Cluster
-from typed import Typed
-from waiting import until
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -13,10 +13,10 @@ import pytest
 
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Topic
 from aioraft.testing import Cluster
-from deployments import Deployment
-from previous_logs import founded_before_the_registry
-from records import BOLT, Item, record, renamed
-from typed import Typed
+from tests.support.deployments import Deployment
+from tests.support.previous_logs import founded_before_the_registry
+from tests.support.records import BOLT, Item, record, renamed
+from tests.support.typed import Typed
 
 pytestmark = pytest.mark.asyncio
 

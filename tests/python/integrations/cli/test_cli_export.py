@@ -24,10 +24,10 @@ from aioraft._cli._data._import import _Line
 from aioraft._cli._data._json_lines import records
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
 from aioraft.testing.plugin import RaftCluster
-from documents import blocks
-from machines import Kept
-from processes import DEADLINE_S
-from typed import Typed
+from tests.support.documents import blocks
+from tests.support.machines import Kept
+from tests.support.processes import DEADLINE_S
+from tests.support.typed import Typed
 
 
 @pytest.fixture

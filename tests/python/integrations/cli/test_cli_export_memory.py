@@ -11,8 +11,8 @@ from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._data._backup_objects import BackupObjects
 from aioraft.objects import Dict, Objects
 from aioraft.testing import Cluster
-from moments import RETAINING, lines_of, now
-from typed import Typed
+from tests.support.moments import RETAINING, lines_of, now
+from tests.support.typed import Typed
 
 pytestmark = pytest.mark.asyncio
 

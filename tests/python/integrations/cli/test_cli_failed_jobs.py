@@ -11,8 +11,8 @@ from aioraft import _cli
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.objects import Dict, Objects, Queue
 from aioraft.testing import Cluster
-from typed import Typed
-from waiting import until
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

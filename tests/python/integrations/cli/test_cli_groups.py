@@ -16,12 +16,12 @@ from aioraft._binding._wire._admin import AdminError
 from aioraft._binding._wire._status import GroupInfo, GroupRow
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.testing.plugin import RaftCluster
-from beside import for_ever
-from leaders import STEADY
-from machines import Adder, Kept, Stopping
-from rooms import Room, groups_of, open_on_all
-from test_cli_nodes import all_connected, as_json, complaint, said
-from waiting import until
+from tests.support.beside import for_ever
+from tests.support.command_line import as_json, complaint, said
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder, Breaking, Kept, Stopping
+from tests.support.rooms import Room, groups_of, open_on_all
+from tests.support.waiting import all_connected, until
 
 
 async def wait_for_leaders(groups: Iterable[aioraft.Group[Any]]) -> None:
@@ -145,15 +145,6 @@ async def test_status_counts_the_groups(raft_cluster: RaftCluster) -> None:
         await until(lambda: sum(counted("led")) == 4, "nor its leader")
         await node.aclose()
         assert node.status().groups == aioraft.GroupCounts(known=4, copies=4, led=0, leaderless=4, failed=0)
-
-
-class Breaking(Kept):
-    """Raises an `OSError` for `b"break"`. That stops the copy, because other replicas might not get the error."""
-
-    def apply(self, entry: aioraft.Entry) -> int:
-        if entry.data == b"break":
-            raise OSError("no such device")
-        return super().apply(entry)
 
 
 @pytest.mark.slow

@@ -18,12 +18,10 @@ from aioraft._web._list_endpoints import answer_locks, answer_metrics
 from aioraft._web._report import lock_holders, report
 from aioraft.objects import Dict
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder, Kept
-from rooms import Room, until_connected
-from test_cli_groups import Breaking
-from test_cli_keys import Run
-from test_cli_nodes import CLUSTER, run, said
-from waiting import until
+from tests.support.command_line import CLUSTER, Run, run, said
+from tests.support.machines import Adder, Breaking, Kept
+from tests.support.rooms import Room, until_connected
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

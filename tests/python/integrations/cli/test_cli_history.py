@@ -17,9 +17,9 @@ from aioraft import _cli
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
-from machines import Kept
-from moments import BEYOND_SMALL_LOG, RETAINING, SMALL_LOG, compact_all, now, with_notices
-from waiting import until
+from tests.support.machines import Kept
+from tests.support.moments import BEYOND_SMALL_LOG, RETAINING, SMALL_LOG, compact_all, now, with_notices
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,9 +9,9 @@ import pytest
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.objects import Dict, List, Map, Queue, Set, Topic
 from aioraft.testing import Cluster
-from deployments import Deployment
-from records import BOLT, Item, OwnDict, doubled, migrated, record, renamed
-from typed import Typed
+from tests.support.deployments import Deployment
+from tests.support.records import BOLT, Item, OwnDict, doubled, migrated, record, renamed
+from tests.support.typed import Typed
 
 pytestmark = pytest.mark.asyncio
 

@@ -12,36 +12,19 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import types
 from collections.abc import Callable
-from typing import Any, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any
 
 import pytest
 import pytest_asyncio
 
 import aioraft
-import make_archive
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._disk._data_dir import Report
-from banks import FORMER, POISON, Ledger
-from test_cli import command
-
-
-def traces(data_dir: pathlib.Path) -> dict[pathlib.Path, tuple[int, int, bytes]]:
-    """Return all that `inspect` must not change: names, modification times, modes and contents."""
-    return {
-        path: (path.stat().st_mtime_ns, path.stat().st_mode, path.read_bytes() if path.is_file() else b"")
-        for path in (data_dir, *data_dir.rglob("*"))
-    }
-
-
-def looked(data_dir: pathlib.Path, *arguments: str, status: Status = Status.OK) -> Any:
-    """Return the report of a directory that is not in use, and check that the directory is unchanged."""
-    before = traces(data_dir)
-    done = command("inspect", "--json", str(data_dir), *arguments)
-    assert before == traces(data_dir)
-    assert (done.returncode, done.stderr) == (status, ""), done
-    return json.loads(done.stdout)
+from tests.formats import make_archive
+from tests.support.banks import FORMER, POISON, Ledger
+from tests.support.command_line import command
+from tests.support.inspections import flip, keys_in, keys_of, looked, traces
 
 
 @pytest_asyncio.fixture
@@ -138,9 +121,8 @@ async def work(node: aioraft.Node[int]) -> None:
 async def test_a_killed_nodes_directory_has_all_acknowledged_entries(tmp_path: pathlib.Path) -> None:
     data_dir = tmp_path / "data"
     program = f"""
-import asyncio, os, pathlib, sys
-sys.path.insert(0, {str(make_archive.HERE)!r})
-import make_archive
+import asyncio, os, pathlib
+from tests.formats import make_archive
 async def main():
     async with make_archive.node(pathlib.Path({str(data_dir)!r}), make_archive.Stock()) as node:
         for _ in range(5):
@@ -161,12 +143,6 @@ def newest(data_dir: pathlib.Path) -> pathlib.Path:
 def cut(data_dir: pathlib.Path) -> None:
     path = newest(data_dir)
     os.truncate(path, path.stat().st_size - 10)
-
-
-def flip(path: pathlib.Path, at: int) -> None:
-    content = bytearray(path.read_bytes())
-    content[at] ^= 1
-    path.write_bytes(content)
 
 
 def snapshot_of(data_dir: pathlib.Path) -> pathlib.Path:
@@ -296,28 +272,6 @@ async def test_a_failed_write_to_standard_output_is_reported(data_dir: pathlib.P
     assert re.fullmatch(
         r"aioraft: cannot write the output: .*No space left.*; redirect standard output .*\n", done.stderr
     )
-
-
-def keys_of(kind: Any, prefix: str = "") -> dict[str, Any]:
-    """Return the paths of all keys of a TypedDict, including those inside lists and optional values."""
-    if get_origin(kind) in (types.UnionType, list):
-        return {key: hint for part in get_args(kind) for key, hint in keys_of(part, prefix).items()}
-    if not is_typeddict(kind):
-        return {}
-    keys: dict[str, Any] = {}
-    for key, hint in get_type_hints(kind).items():
-        keys |= {f"{prefix}{key}": hint, **keys_of(hint, f"{prefix}{key}.")}
-    return keys
-
-
-def keys_in(value: Any, prefix: str = "") -> set[str]:
-    if isinstance(value, list):
-        return {key for item in value for key in keys_in(item, prefix)}
-    if not isinstance(value, dict):
-        return set()
-    return {f"{prefix}{key}" for key in value} | {
-        key for name, item in value.items() for key in keys_in(item, f"{prefix}{name}.")
-    }
 
 
 @pytest.mark.slow

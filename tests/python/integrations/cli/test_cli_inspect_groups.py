@@ -15,10 +15,10 @@ import aioraft
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._disk._data_dir import Report
 from aioraft.testing.plugin import RaftCluster
-from machines import Kept
-from rooms import Room
-from test_cli import command
-from test_cli_inspect import flip, keys_in, keys_of, looked
+from tests.support.command_line import command
+from tests.support.inspections import flip, keys_in, keys_of, looked
+from tests.support.machines import Kept
+from tests.support.rooms import Room
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("no_timed_checkpoints")]
 

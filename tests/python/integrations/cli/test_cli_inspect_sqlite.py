@@ -14,9 +14,9 @@ from aioraft import _cli
 from aioraft._cli._command import ExitStatus
 from aioraft.sqlite import Database, connect
 from aioraft.testing import Cluster
-from databases import Ledger, Statements, configured, fill, sql, tamper
-from machines import Kept
-from moments import compact_all, restored_node
+from tests.support.databases import Ledger, Statements, configured, fill, sql, tamper
+from tests.support.machines import Kept
+from tests.support.moments import compact_all, restored_node
 
 pytestmark = pytest.mark.slow
 

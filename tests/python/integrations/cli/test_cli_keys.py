@@ -20,28 +20,14 @@ from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._data._keys import _update_as_json, _update_as_lines
 from aioraft.objects import Dict, Objects, Update
 from aioraft.testing.plugin import RaftCluster
-from test_cli_nodes import CLUSTER, followers
+from tests.support.command_line import CLUSTER, Run
+from tests.support.leaders import followers
 
 pytestmark = pytest.mark.asyncio
 
 
 def make() -> Objects:
     return Objects({"keys": Dict[str](), "prices": Dict[float](), "any": Dict[Any]()})
-
-
-class Run:
-    """Runs commands in this process, which is faster than starting an interpreter for each."""
-
-    def __init__(self, address: str, capsys: pytest.CaptureFixture[str]) -> None:
-        self._asked = ("--node", address, *CLUSTER)
-        self._capsys = capsys
-
-    async def said(self, *arguments: str, status: Status = Status.OK) -> str:
-        """Return a command's standard output, or its standard error if it is expected to fail."""
-        ended = await asyncio.to_thread(_cli.main, [*arguments, *self._asked])
-        printed, complained = self._capsys.readouterr()
-        assert (ended, not complained) == (status, status is Status.OK), complained
-        return complained or printed
 
 
 @pytest.mark.slow

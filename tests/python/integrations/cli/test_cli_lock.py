@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import os
 import pathlib
 import signal
 import sys
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -18,11 +16,11 @@ import aioraft
 from aioraft._cli._cluster import _locks
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.testing.plugin import RaftCluster
-from beside import beside, for_ever
-from machines import Adder
-from processes import DEADLINE_S
-from test_cli_nodes import CLUSTER
-from typed import Typed
+from tests.support.beside import beside, for_ever
+from tests.support.command_line import CLUSTER
+from tests.support.lock_command import ONE_THREAD, run, running, under
+from tests.support.machines import Adder
+from tests.support.typed import Typed
 
 pytestmark = pytest.mark.asyncio
 
@@ -31,37 +29,6 @@ UNTIL_TERM = "trap 'exit 7' TERM; sleep 100 >/dev/null 2>&1 & echo runs; wait"
 """A script that runs until SIGTERM. `sleep` does not inherit our pipes, because it may survive: a shell can lose a
 signal for a child that it is just starting.
 """
-
-
-@contextlib.asynccontextmanager
-async def running(
-    *arguments: str, program: tuple[str, ...] = ("-m", "aioraft")
-) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Run the command `aioraft` in a subprocess, while the nodes run in this process."""
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        *(*program, *arguments),
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-    )
-    try:
-        async with asyncio.timeout(DEADLINE_S):
-            yield process
-    finally:
-        if process.returncode is None:
-            process.kill()
-        await process.communicate()
-
-
-async def run(*arguments: str) -> tuple[int | None, str, str]:
-    async with running(*arguments) as process:
-        said, complained = await process.communicate()
-        return process.returncode, said.decode(), complained.decode()
-
-
-def under(node: aioraft.Node[int], *command: str, verb: str = "lock", options: tuple[str, ...] = ()) -> list[str]:
-    return [verb, "backup", "--node", node.address, *CLUSTER, *options, "--", *command]
 
 
 @pytest.mark.slow
@@ -205,17 +172,6 @@ signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 print("runs", flush=True)
 while True:
     print(signal.sigwait([signal.SIGTERM]).name, flush=True)
-"""
-
-
-ONE_THREAD = """
-import signal, sys
-from aioraft._cli._lock_commands._locked_command import LockedCommand
-LockedCommand(sys.argv[1:], 0.5).begin({"AIORAFT_LOCK": "backup"})
-signal.pause()
-"""
-"""Runs a command as `aioraft lock` does, but without a client's threads: Linux may send the parent-death signal once
-for each thread.
 """
 
 

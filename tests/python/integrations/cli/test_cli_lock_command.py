@@ -14,9 +14,9 @@ import pytest
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._lock_commands import _locked_command
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder
-from processes import DEADLINE_S
-from test_cli_lock import ONE_THREAD, run, running, under
+from tests.support.lock_command import ONE_THREAD, run, running, under
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S
 
 pytestmark = pytest.mark.asyncio
 

@@ -12,9 +12,9 @@ from aioraft._cli._command import ExitStatus
 from aioraft.sqlite import Database, Statement, connect
 from aioraft.sqlite._database._format import HEADER, Request, Step, encode_request
 from aioraft.testing import Cluster
-from certificates import Authority
-from typed import Typed
-from waiting import until
+from tests.support.certificates import Authority
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

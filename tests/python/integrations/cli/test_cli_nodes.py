@@ -10,10 +10,8 @@ import pathlib
 import re
 import signal
 import socket
-import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -26,17 +24,15 @@ from aioraft._cli._cluster._members import Members, StatusAnswer
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from leaders import STEADY
-from machines import Adder
-from processes import DEADLINE_S, make_random, three_of_kind, three_processes
-from test_cli import command
-from test_cli_inspect import keys_in, keys_of
-from test_snapshots_processes import Snapshotting
-from waiting import until
+from tests.support.command_line import CLUSTER, as_json, command, complaint, refusing_address, run, said
+from tests.support.inspections import keys_in, keys_of
+from tests.support.leaders import STEADY, followers
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S, make_random, three_of_kind, three_processes
+from tests.support.snapshot_processes import Snapshotting
+from tests.support.waiting import all_connected, until
 
 pytestmark = pytest.mark.asyncio
-
-CLUSTER = ("--cluster", "aioraft.testing")
 
 
 class Stock(Adder):
@@ -60,47 +56,6 @@ class Stock(Adder):
 
     def restore(self, data: bytes) -> None:
         self.total = int(data)
-
-
-async def run(*arguments: str, cluster: tuple[str, ...] = CLUSTER) -> subprocess.CompletedProcess[str]:
-    """Run a command in a subprocess, without blocking the nodes that run in this process."""
-    return await asyncio.to_thread(command, *arguments, *cluster)
-
-
-async def said(*arguments: str, status: Status = Status.OK) -> str:
-    done = await run(*arguments)
-    assert (done.returncode, done.stderr) == (status, ""), done
-    return done.stdout
-
-
-async def as_json(*arguments: str, status: Status = Status.OK) -> Any:
-    return json.loads(await said(*arguments, "--json", status=status))
-
-
-async def complaint(*arguments: str, status: Status, cluster: tuple[str, ...] = CLUSTER) -> str:
-    """Run a command that must fail with `status`, and return its one-line error message."""
-    done = await run(*arguments, cluster=cluster)
-    assert (done.returncode, done.stdout) == (status, ""), done
-    assert done.stderr.startswith(f"aioraft {arguments[0]}: ")
-    assert done.stderr.count("\n") == 1
-    return done.stderr
-
-
-@contextlib.contextmanager
-def refusing_address() -> Iterator[str]:
-    """Yield an address that refuses connections."""
-    with socket.socket() as reserved:
-        reserved.bind(("127.0.0.1", 0))
-        yield f"127.0.0.1:{reserved.getsockname()[1]}"
-
-
-async def all_connected(cluster: Any) -> None:
-    """Wait until all nodes are connected to each other. A leader can be elected before that."""
-    await until(lambda: all(peer.connected for node in cluster.nodes for peer in node.status().peers), "all to meet")
-
-
-def followers(cluster: Any, leader: aioraft.Node[Any]) -> list[aioraft.Node[Any]]:
-    return [node for node in cluster.nodes if node.id != leader.id]
 
 
 # Commands that report

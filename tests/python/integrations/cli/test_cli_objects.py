@@ -12,8 +12,8 @@ from aioraft._cli._command import ExitStatus as Status
 from aioraft.objects import Counter, Dict, Objects, Queue
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import Cluster
-from typed import Typed
-from waiting import until
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

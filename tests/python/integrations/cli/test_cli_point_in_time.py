@@ -14,14 +14,14 @@ from aioraft import _cli
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.objects import Counter
 from aioraft.testing import TEST_CONFIG
-from durable_sqlite import Accounts
-from machines import Counting, Kept
-from moments import BEYOND_SMALL_LOG, RETAINING, SMALL_LOG, compact_all, now, restored_node
-from processes import reserved_addresses
-from rooms import groups_of, open_on_all
-from test_cli_backup import node_of, token_of
-from typed import Typed
-from waiting import until
+from examples.durable_sqlite import Accounts
+from tests.support.backups import node_of, token_of
+from tests.support.machines import Counting, Kept
+from tests.support.moments import BEYOND_SMALL_LOG, RETAINING, SMALL_LOG, compact_all, now, restored_node
+from tests.support.processes import reserved_addresses
+from tests.support.rooms import groups_of, open_on_all
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

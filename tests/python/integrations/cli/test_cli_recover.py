@@ -15,9 +15,9 @@ import aioraft
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._disk._data_dir import Recovery
 from aioraft.testing.plugin import RaftCluster
-from processes import DEADLINE_S, reserved_addresses
-from rooms import Room, groups_of, open_on_all
-from test_cli import command
+from tests.support.command_line import command
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.rooms import Room, groups_of, open_on_all
 
 
 class Adder(aioraft.StateMachine[int]):

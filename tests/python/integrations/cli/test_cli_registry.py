@@ -6,17 +6,17 @@ import json
 import pytest
 
 import aioraft
-import catalog_archive
 from aioraft import _cli
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.objects import Counter, Dict, Objects, Queue, Topic
 from aioraft.testing import Cluster
-from catalog_archive import First, Last, Paid, Renamed
-from certificates import Authority
-from make_archive import Stock
-from previous_logs import founded_before_the_registry
-from processes import DEADLINE_S
-from typed import Typed
+from tests.formats import catalog_archive
+from tests.formats.catalog_archive import First, Last, Paid, Renamed
+from tests.formats.make_archive import Stock
+from tests.support.certificates import Authority
+from tests.support.previous_logs import founded_before_the_registry
+from tests.support.processes import DEADLINE_S
+from tests.support.typed import Typed
 
 pytestmark = pytest.mark.asyncio
 

@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
-import make_archive
 from aioraft._binding._codec._values import decoder, encoder
 from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._data._backup_objects import BackupObjects
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
 from aioraft.testing.plugin import RaftCluster
-from replicas import alone, snapshot
-from typed import Typed
+from tests.formats import make_archive
+from tests.support.replicas import alone, snapshot
+from tests.support.typed import Typed
 
 
 @pytest.fixture

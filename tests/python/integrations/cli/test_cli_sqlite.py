@@ -14,9 +14,9 @@ from aioraft import _cli
 from aioraft._cli._command import ExitStatus
 from aioraft.sqlite import Database, MigrationError, connect
 from aioraft.testing import Cluster
-from databases import ACCOUNTS, Ledger, Statements, numbers, sql
-from moments import RETAINING, now, restored_node
-from typed import Typed
+from tests.support.databases import ACCOUNTS, Ledger, Statements, numbers, sql
+from tests.support.moments import RETAINING, now, restored_node
+from tests.support.typed import Typed
 
 pytestmark = pytest.mark.slow
 

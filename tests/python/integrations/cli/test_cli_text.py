@@ -16,7 +16,7 @@ from aioraft._cli import _files
 from aioraft._cli._command import CommandError, Subcommand
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._server._node import _PrintableFormatter, _read_file
-from processes import DEADLINE_S
+from tests.support.processes import DEADLINE_S
 
 LATIN_1 = os.fsdecode("grün".encode("latin-1"))
 ESCAPE = "a\x1b]0;title\x07"

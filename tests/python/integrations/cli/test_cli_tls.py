@@ -5,8 +5,8 @@ import pytest
 import aioraft
 from aioraft._cli._command import ExitStatus
 from aioraft.objects import Counter
-from certificates import Authority
-from typed import Typed
+from tests.support.certificates import Authority
+from tests.support.typed import Typed
 
 
 @pytest.mark.asyncio

@@ -19,8 +19,8 @@ from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._data import _import
 from aioraft._cli._data._log import LoggedEntry
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Topic
-from moments import RETAINING, items_of, lines_of, now, restored_node, with_notices
-from typed import Typed
+from tests.support.moments import RETAINING, items_of, lines_of, now, restored_node, with_notices
+from tests.support.typed import Typed
 
 pytestmark = pytest.mark.asyncio
 

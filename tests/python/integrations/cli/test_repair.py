@@ -14,14 +14,14 @@ from aioraft._cli._command import ExitStatus
 from aioraft._cli._disk import _repair
 from aioraft.sqlite import _store
 from aioraft.testing import Cluster
-from databases import Statements, overwrite, sql, tamper
-from leaders import STEADY
-from machines import Kept
-from moments import RETAINING
-from processes import DEADLINE_S
-from test_objects_versions import builds
-from typed import Typed
-from waiting import until
+from tests.support.databases import Statements, overwrite, sql, tamper
+from tests.support.deployments import builds
+from tests.support.leaders import STEADY
+from tests.support.machines import Kept
+from tests.support.moments import RETAINING
+from tests.support.processes import DEADLINE_S
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

@@ -17,9 +17,9 @@ import pytest
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.objects import Dict
-from processes import DEADLINE_S
-from served import QUICK, Served, serving, three_served
-from test_cli import command
+from tests.support.command_line import command
+from tests.support.processes import DEADLINE_S
+from tests.support.served import QUICK, Served, serving, three_served
 
 ALONE = f"""
 [node]

@@ -25,7 +25,7 @@ from aioraft._cli._server._objects import _encode_result, make_objects
 from aioraft._cli._server._settings import Http
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
-from processes import make_random, reserved_addresses
+from tests.support.processes import make_random, reserved_addresses
 
 pytestmark = pytest.mark.asyncio
 

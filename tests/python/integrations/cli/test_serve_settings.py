@@ -21,7 +21,7 @@ from aioraft._cli._server._settings import (
     read_settings,
     with_toml_names,
 )
-from test_cli import command
+from tests.support.command_line import command
 
 pytestmark = pytest.mark.unit
 

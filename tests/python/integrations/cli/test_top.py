@@ -26,9 +26,9 @@ from rich.console import Console
 from aioraft._cli._cluster._members import CountedGroups, Member, Members, NodeStatus, Peer
 from aioraft._cli._cluster._top import NodeAnswer, Overview, PolledNode, Samples, overview, screen
 from aioraft._cli._command import ExitStatus as Status
-from processes import DEADLINE_S
-from served import Served, hears_hang_ups, three_served
-from test_cli import command
+from tests.support.command_line import command
+from tests.support.processes import DEADLINE_S
+from tests.support.served import Served, hears_hang_ups, three_served
 
 NOW = 1000.0
 COLUMNS, LINES = 80, 24

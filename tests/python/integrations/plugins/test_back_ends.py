@@ -15,10 +15,10 @@ import aioraft.socketio
 import aioraft.sync
 from aioraft.objects import Dict, Topic
 from aioraft.testing import Cluster
-from deployments import Deployment
-from machines import Kept
-from processes import reserved_addresses
-from waiting import until
+from tests.support.deployments import Deployment
+from tests.support.machines import Kept
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 FIVE = limits.parse("5/hour")

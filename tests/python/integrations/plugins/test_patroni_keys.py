@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from aioraft._patroni._node import Keys
-from replicas import Replicas, alone
+from tests.support.replicas import Replicas, alone
 
 pytestmark = pytest.mark.unit
 

@@ -19,8 +19,8 @@ from aioraft.objects import Counter
 from aioraft.prometheus import RaftCollector
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import Cluster
-from test_prometheus import scrape
-from waiting import until
+from tests.support.metrics import scrape
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from databases import Statements
+from tests.support.databases import Statements
 
 
 @pytest.fixture

@@ -17,10 +17,10 @@ import aioraft.sync
 from aioraft._web._report import why_not_ready
 from aioraft.sqlite import Database, Result, RowCountError, Statement, connect
 from aioraft.testing import Cluster
-from databases import ACCOUNTS, Statements, connected, numbers
-from machine_ways import two_callers
-from waiting import until
-from warehouses import Deployment
+from tests.support.databases import ACCOUNTS, Statements, connected, numbers
+from tests.support.machine_ways import two_callers
+from tests.support.waiting import until
+from tests.support.warehouses import Deployment
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -10,9 +10,9 @@ from asyncio.subprocess import PIPE
 import pytest
 
 import aioraft
-import sql_worker
 from aioraft.sqlite import Database, connect
-from processes import DEADLINE_S, reserved_addresses
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.programs import sql_worker
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.asyncio]
 

@@ -8,7 +8,7 @@ from aioraft._binding._wire._outcomes import error_of, of_error
 from aioraft.sqlite import Database, connect
 from aioraft.sqlite._database._errors import SQLError, sql_error_in
 from aioraft.testing import Cluster
-from databases import ACCOUNTS
+from tests.support.databases import ACCOUNTS
 
 INSERT = "INSERT INTO account (name) VALUES (?)"
 

@@ -8,7 +8,7 @@ from aioraft.sqlite import Database
 from aioraft.sqlite._database import _fts3_indexes
 from aioraft.sqlite._database._format import SQLITE_LIMITS
 from aioraft.sqlite._database._import import prepare_state
-from sql_requests import copy_state, read, write
+from tests.support.sql_requests import copy_state, read, write
 
 LIMIT = 10_000
 INSERT = "INSERT INTO page VALUES (?)"

@@ -11,7 +11,7 @@ from aioraft.sqlite._database._errors import SQLError, sql_error_in
 from aioraft.sqlite._database._format import HEADER, Request, Step, decode_answer, encode_request
 from aioraft.sqlite._database._requests import RequestBuilder, Script
 from aioraft.testing import Cluster
-from databases import ACCOUNTS, Statements, connected, entries_of, numbers
+from tests.support.databases import ACCOUNTS, Statements, connected, entries_of, numbers
 
 SCHEMA = f"""
     {ACCOUNTS["accounts"]};

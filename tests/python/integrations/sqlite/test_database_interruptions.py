@@ -9,8 +9,8 @@ from aioraft._binding._runtime import runtime
 from aioraft.sqlite import Database, Statement, _slow_writes
 from aioraft.sqlite._database._format import Request, Step, encode_request
 from aioraft.sqlite._database._requests import RequestBuilder
-from databases import entries_of, numbers, sql
-from sql_requests import read, write
+from tests.support.databases import entries_of, numbers, sql
+from tests.support.sql_requests import read, write
 
 pytestmark = pytest.mark.unit
 

@@ -8,7 +8,7 @@ import aioraft
 from aioraft.sqlite import Database, MigrationError, connect
 from aioraft.sqlite._database._migrations import load_migrations
 from aioraft.testing import Cluster
-from databases import connected, write_files
+from tests.support.databases import connected, write_files
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

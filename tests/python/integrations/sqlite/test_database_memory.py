@@ -7,8 +7,8 @@ import pytest
 from aioraft._binding._memory._process_usage import Gauge, Usage
 from aioraft.sqlite import Database
 from aioraft.sqlite._database._errors import SQLError
-from databases import numbers
-from sql_requests import read, read_pooled, write
+from tests.support.databases import numbers
+from tests.support.sql_requests import read, read_pooled, write
 
 
 def grow_memory(monkeypatch, *, spare_bytes):

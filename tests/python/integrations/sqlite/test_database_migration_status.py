@@ -13,9 +13,9 @@ from aioraft._cli._cluster._members import NodeMigrations
 from aioraft.sqlite import Database, MigrationError, connect
 from aioraft.sqlite._database._migration_tracker import MigrationTracker
 from aioraft.testing import TEST_CONFIG, Cluster
-from slow_migrations import FIRST, SECOND, delay_writes
-from typed import Typed
-from waiting import until
+from tests.support.slow_migrations import FIRST, SECOND, delay_writes
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 

@@ -13,8 +13,8 @@ from aioraft.sqlite import Database, connect
 from aioraft.sqlite._database._migration_timeout import MigrationTimeout
 from aioraft.sqlite._database._migrator import Migrator
 from aioraft.testing import TEST_CONFIG, Cluster
-from slow_migrations import FIRST, SECOND, delay_writes
-from waiting import until
+from tests.support.slow_migrations import FIRST, SECOND, delay_writes
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 

@@ -18,10 +18,10 @@ from aioraft.sqlite._database import _machine
 from aioraft.sqlite._database._migrations import decode_script, load_migrations
 from aioraft.sqlite._database._migrator import Migrator
 from aioraft.testing import Cluster
-from certificates import Authority
-from databases import ACCOUNTS, connected
-from test_tls import config
-from waiting import until
+from tests.support.certificates import Authority
+from tests.support.databases import ACCOUNTS, connected
+from tests.support.tls_nodes import config
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

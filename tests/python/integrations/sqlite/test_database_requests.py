@@ -11,8 +11,8 @@ from aioraft.sqlite._database import _execution, _statement_analysis
 from aioraft.sqlite._database._errors import SQLError
 from aioraft.sqlite._database._format import Request, Step, decode_answer, encode_request
 from aioraft.testing import Cluster
-from databases import entries_of, numbers
-from sql_requests import question, read, write
+from tests.support.databases import entries_of, numbers
+from tests.support.sql_requests import question, read, write
 
 INSERT = "INSERT INTO t VALUES (?, ?)"
 

@@ -11,9 +11,9 @@ from asyncio.subprocess import PIPE
 import pytest
 
 from aioraft import _cli, _core
-from processes import DEADLINE_S, reserved_addresses
-from typed import Typed
-from waiting import until
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.asyncio]
 

@@ -6,8 +6,8 @@ import sqlite3
 import pytest
 
 from aioraft.sqlite import Database
-from databases import connected
-from sql_requests import copy_state, question, read, read_pooled, write
+from tests.support.databases import connected
+from tests.support.sql_requests import copy_state, question, read, read_pooled, write
 
 PEOPLE = "CREATE TABLE team (id); CREATE TABLE person (name); CREATE VIEW answer AS SELECT 1 AS n"
 NEW_VIEW = "DROP VIEW answer; CREATE VIEW answer AS SELECT 2 AS n"

@@ -11,8 +11,8 @@ from aioraft._binding._runtime import runtime
 from aioraft.sqlite import Database, connect
 from aioraft.sqlite._database._requests import RequestBuilder
 from aioraft.testing import Cluster
-from databases import Statements, entries_of
-from sql_requests import copy_state, read, write
+from tests.support.databases import Statements, entries_of
+from tests.support.sql_requests import copy_state, read, write
 
 ADD = RequestBuilder(is_write=True).add("INSERT INTO t VALUES (1)", [()]).encode()
 COUNT = "SELECT count(*) FROM t"

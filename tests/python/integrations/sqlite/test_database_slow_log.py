@@ -13,8 +13,8 @@ from aioraft.sqlite._database import _execution, _machine, _slow_log
 from aioraft.sqlite._database._errors import ConstraintViolation
 from aioraft.sqlite._database._format import Request, Step, decode_answer, encode_request
 from aioraft.sqlite._database._statement_analysis import analyze
-from databases import connected, entries_of, numbers
-from waiting import until
+from tests.support.databases import connected, entries_of, numbers
+from tests.support.waiting import until
 
 
 class Clock:

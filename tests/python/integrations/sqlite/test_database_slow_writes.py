@@ -22,9 +22,9 @@ from aioraft.sqlite import Database, connect
 from aioraft.sqlite._slow_writes import SlowWrite
 from aioraft.sqlite._transactions import Transactions
 from aioraft.testing import Cluster
-from processes import DEADLINE_S
-from typed import Typed
-from waiting import until
+from tests.support.processes import DEADLINE_S
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

@@ -6,7 +6,7 @@ import sqlite3
 import pytest
 
 from aioraft.sqlite import Database
-from sql_requests import read, write
+from tests.support.sql_requests import read, write
 
 SCHEMA = """
     CREATE VIRTUAL TABLE page USING fts4 (body); INSERT INTO page VALUES ('red fox');

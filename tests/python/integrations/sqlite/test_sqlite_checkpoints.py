@@ -14,9 +14,9 @@ import pytest
 import aioraft
 from aioraft._binding._embedded_database import UNFINISHED
 from aioraft.testing import Cluster
-from databases import Statements, configured, fill, run, sql, with_versions
-from waiting import until
-from warehouses import Deployment
+from tests.support.databases import Statements, configured, fill, run, sql, with_versions
+from tests.support.waiting import until
+from tests.support.warehouses import Deployment
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 

@@ -10,7 +10,7 @@ import pytest
 
 import aioraft
 from aioraft.sqlite import SQLiteStateMachine
-from databases import DATE, DATE_S, Statements, configured, entries_of, numbers, run, sql, with_versions
+from tests.support.databases import DATE, DATE_S, Statements, configured, entries_of, numbers, run, sql, with_versions
 
 pytestmark = pytest.mark.unit
 

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 import aioraft
-from databases import Statements, configured, fill, run
+from tests.support.databases import Statements, configured, fill, run
 
 pytestmark = [pytest.mark.unit, pytest.mark.slow]
 

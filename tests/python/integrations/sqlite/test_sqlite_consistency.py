@@ -15,9 +15,9 @@ from aioraft._binding._wire._row_checks import REQUEST_PART, RangeRequest
 from aioraft.sqlite import _wal
 from aioraft.sqlite._store import Store
 from aioraft.testing import Cluster
-from databases import Statements, configured, fill, numbers, sql, tamper
-from typed import Typed
-from waiting import until
+from tests.support.databases import Statements, configured, fill, numbers, sql, tamper
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 

@@ -10,8 +10,8 @@ import aioraft
 from aioraft.sqlite import Database
 from aioraft.sqlite._deterministic_functions import DeterministicFunctions
 from aioraft.sqlite._iso_dates import ISO_FUNCTIONS
-from databases import DATE, Statements, numbers, run, sql
-from sql_requests import read, write
+from tests.support.databases import DATE, Statements, numbers, run, sql
+from tests.support.sql_requests import read, write
 
 MIDNIGHT_S = 86_400 * 20_000
 

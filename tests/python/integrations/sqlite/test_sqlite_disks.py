@@ -7,7 +7,8 @@ import sys
 
 import pytest
 
-from disks import HERE, Disks, build_shim, can_build_shim, preload
+from tests.support import PROGRAMS
+from tests.support.disks import Disks, build_shim, can_build_shim, preload
 
 pytestmark = [
     pytest.mark.processes,
@@ -21,7 +22,7 @@ def run_program(tmp_path):
     for disk in "data", "tmp":
         (tmp_path / disk).mkdir()
     environment = os.environ | preload(build_shim(tmp_path), tmp_path) | {"SQLITE_TMPDIR": str(tmp_path / "tmp")}
-    command = sys.executable, HERE / "sqlite_disk_programs.py"
+    command = sys.executable, PROGRAMS / "sqlite_disk_programs.py"
     return lambda *arguments: subprocess.check_output([*command, *arguments], env=environment, text=True).strip()
 
 

@@ -8,12 +8,12 @@ from unittest import mock
 
 import pytest
 
-import forking_programs
 from aioraft._binding._runtime import _sqlite_fork_gate
 from aioraft._binding._runtime._sqlite_fork_gate import ForkGate, fork_gate
-from databases import configured, fill, numbers, run
-from processes import DEADLINE_S
-from sql_requests import copy_state
+from tests.support.databases import configured, fill, numbers, run
+from tests.support.processes import DEADLINE_S
+from tests.support.programs import forking_programs
+from tests.support.sql_requests import copy_state
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")]
 

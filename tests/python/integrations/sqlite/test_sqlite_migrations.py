@@ -12,9 +12,9 @@ from aioraft.sqlite import SQLiteStateMachine
 from aioraft.sqlite._sql_normalization import sql_digest
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing._cluster import _CLUSTER_NAME as CLUSTER
-from processes import reserved_addresses
-from waiting import until
-from warehouses import Deployment
+from tests.support.processes import reserved_addresses
+from tests.support.waiting import until
+from tests.support.warehouses import Deployment
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
 

@@ -12,8 +12,8 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation, SimulationError
-from databases import Statements, sql, with_versions
-from warehouses import Deployment
+from tests.support.databases import Statements, sql, with_versions
+from tests.support.warehouses import Deployment
 
 pytestmark = pytest.mark.virtual
 

@@ -14,9 +14,9 @@ from asyncio.subprocess import PIPE
 import pytest
 
 import aioraft
-import rows_node
 from aioraft import _cli
-from processes import reserved_addresses
+from tests.support.processes import reserved_addresses
+from tests.support.programs import rows_node
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 

@@ -15,11 +15,11 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
-from databases import Statements, fill, numbers, sql
-from leaders import STEADY
-from processes import DEADLINE_S
-from waiting import until
-from warehouses import Deployment
+from tests.support.databases import Statements, fill, numbers, sql
+from tests.support.leaders import STEADY
+from tests.support.processes import DEADLINE_S
+from tests.support.waiting import until
+from tests.support.warehouses import Deployment
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

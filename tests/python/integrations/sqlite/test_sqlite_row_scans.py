@@ -9,7 +9,7 @@ from aioraft._binding._embedded_database import START, UNREADABLE, Position, Ran
 from aioraft._binding._replica._checks._apply_failures import History
 from aioraft._binding._replica._checks._table_differences import ScannedRange, TableDifferences
 from aioraft.sqlite._compared_tables import Tables
-from databases import Statements, configured, entries_of, fill, numbers, overwrite, run, sql, tamper
+from tests.support.databases import Statements, configured, entries_of, fill, numbers, overwrite, run, sql, tamper
 
 
 def scanner_of(machine):

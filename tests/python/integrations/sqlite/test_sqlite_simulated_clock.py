@@ -10,7 +10,7 @@ import pytest
 import aioraft
 from aioraft.sqlite import Database, connect
 from aioraft.testing import Cluster, World
-from databases import configured, sql
+from tests.support.databases import configured, sql
 
 
 @pytest.mark.slow

@@ -12,9 +12,9 @@ import pytest
 from aioraft._cli._command import ExitStatus
 from aioraft.sqlite import _file_copies, _integrity
 from aioraft.testing import TEST_CONFIG, Cluster
-from databases import Statements, fill, numbers, overwrite, run, sql, tamper
-from typed import Typed
-from waiting import until
+from tests.support.databases import Statements, fill, numbers, overwrite, run, sql, tamper
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 COUNT = b"SELECT count(*) FROM shelf"
 

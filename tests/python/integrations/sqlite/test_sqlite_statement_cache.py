@@ -10,8 +10,8 @@ from aioraft._binding._embedded_database import UNFINISHED
 from aioraft._binding._runtime import runtime
 from aioraft.sqlite import Database
 from aioraft.sqlite._database._requests import RequestBuilder
-from databases import Statements, entries_of
-from sql_requests import write
+from tests.support.databases import Statements, entries_of
+from tests.support.sql_requests import write
 
 pytestmark = pytest.mark.unit
 

@@ -6,7 +6,7 @@ import sqlite3
 
 import pytest
 
-from databases import fill, run
+from tests.support.databases import fill, run
 
 pytestmark = pytest.mark.unit
 

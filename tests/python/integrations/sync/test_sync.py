@@ -21,10 +21,10 @@ from aioraft.objects import Counter, Dict, Queue
 from aioraft.sync import _wrapping
 from aioraft.sync._process import process_state
 from aioraft.testing import TEST_CONFIG
-from driver_help import DEADLINE
-from machines import Kept
-from processes import make_random, reserved_addresses
-from thorough import rounds
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Kept
+from tests.support.processes import make_random, reserved_addresses
+from tests.support.thorough import rounds
 
 THREADS = 16
 

@@ -21,8 +21,8 @@ import aioraft.sync
 from aioraft.coordination import DistributedLock, LeaderElection
 from aioraft.objects import Counter, Dict, Queue
 from aioraft.prometheus import RaftCollector
-from processes import DEADLINE_S
-from waiting import until
+from tests.support.processes import DEADLINE_S
+from tests.support.waiting import until
 
 TOKEN = "a-token-that-is-long-enough"
 AUTHORIZED = {"Authorization": f"Bearer {TOKEN}"}

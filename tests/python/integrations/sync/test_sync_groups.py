@@ -11,10 +11,10 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.testing import TEST_CONFIG
-from driver_help import DEADLINE
-from machines import Kept
-from processes import reserved_addresses
-from rooms import Room
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Kept
+from tests.support.processes import reserved_addresses
+from tests.support.rooms import Room
 
 
 class BlockingRoom(aioraft.sync.Blocking, Room): ...

@@ -12,10 +12,10 @@ import pytest
 
 import aioraft
 import aioraft.sync
-import synchronous
 from aioraft.objects import Counter, List
 from aioraft.testing import TEST_CONFIG
-from processes import DEADLINE_S, reserved_addresses
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.programs import synchronous
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 

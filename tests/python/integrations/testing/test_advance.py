@@ -22,8 +22,8 @@ from aioraft.coordination import Grant, Tick
 from aioraft.objects import Counter, Dict, Queue
 from aioraft.testing import TEST_CONFIG, Simulation, advance, advance_sync
 from aioraft.testing.plugin import RaftCluster
-from beside import beside, for_ever
-from machines import Adder
+from tests.support.beside import beside, for_ever
+from tests.support.machines import Adder
 
 ALONE: dict[str, Any] = {"id": 1, "members": {1: "127.0.0.1:0"}, "data_dir": None, "config": TEST_CONFIG}
 YEAR_S = 366 * 86_400

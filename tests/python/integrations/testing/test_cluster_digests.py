@@ -7,7 +7,7 @@ import pytest
 import aioraft
 from aioraft.objects import Counter
 from aioraft.testing import Cluster
-from machines import Kept
+from tests.support.machines import Kept
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -23,7 +23,7 @@ import pytest
 import aioraft
 from aioraft.testing import Simulation, SimulationError, SimulationReport
 from aioraft.testing._set_order import reorder_sets
-from machines import Adder, BatchAdder
+from tests.support.machines import Adder, BatchAdder
 
 NUMBERS = [b"1", b"20", b"300"]
 

@@ -7,7 +7,7 @@ import textwrap
 
 import pytest
 
-from documents import blocks
+from tests.support.documents import blocks
 
 PLAIN = (
     *("-p", "no:cacheprovider", "-W", "ignore::pytest.PytestDeprecationWarning"),

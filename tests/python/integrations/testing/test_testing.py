@@ -11,7 +11,7 @@ import pytest
 import aioraft
 from aioraft.testing import Cluster, Simulation
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder
+from tests.support.machines import Adder
 
 USER_TEST = """
     import aioraft

@@ -14,9 +14,9 @@ from aioraft._core import Faults
 from aioraft.objects import Counter
 from aioraft.objects._evolution._rollout._announcer import Announcer
 from aioraft.testing import TEST_CONFIG, Cluster
-from driver_help import DEADLINE
-from machines import Adder
-from warehouses import Stock2
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Adder
+from tests.support.warehouses import Stock2
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,7 +7,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import SimulationError, World
-from versioned_builds import MODES, New, Old, build
+from tests.support.versioned_builds import MODES, New, Old, build
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ import pytest
 
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import SimulationError, World
-from documents import files
-from versioned_builds import MODES, New, Newest, Old, build
+from tests.support.documents import files
+from tests.support.versioned_builds import MODES, New, Newest, Old, build
 
 pytestmark = pytest.mark.slow
 

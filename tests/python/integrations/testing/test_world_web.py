@@ -23,7 +23,7 @@ import aioraft.aiohttp
 import aioraft.asgi
 from aioraft.objects import Counter
 from aioraft.testing import SimulationError, World
-from documents import files
+from tests.support.documents import files
 
 FILE = pathlib.Path(__file__)
 
@@ -184,7 +184,7 @@ def test_the_tutorials_service_runs_with_its_dashboard_and_a_stand_in(service):
         mails.add(text)
 
     def app():
-        import service
+        from benches.comparisons import service
 
         service.send_mail = send_mail
         return service.application()

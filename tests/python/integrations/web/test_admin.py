@@ -18,11 +18,12 @@ import aioraft
 from aioraft._web import _status_history
 from aioraft._web._status_history import Recorder
 from aioraft.testing import TEST_CONFIG
-from driver_help import on_every_loop
-from machines import Kept, Stopping
-from processes import DEADLINE_S
-from waiting import until
-from web_servers import SERVERS
+from tests.support.driver_help import on_every_loop
+from tests.support.machines import Kept, Stopping
+from tests.support.processes import DEADLINE_S
+from tests.support.single_nodes import alone
+from tests.support.waiting import until
+from tests.support.web_servers import SERVERS
 
 pytestmark = [
     pytest.mark.parametrize("server", SERVERS),
@@ -33,18 +34,6 @@ pytestmark = [
 
 TOKEN = "a token of the test-geschützt"
 DEADLINE = ClientTimeout(total=DEADLINE_S)
-
-
-def alone(members: dict[int, str] | None = None) -> aioraft.Node[int]:
-    """Return the node of a single-node cluster or, with `members`, a node whose peers do not run."""
-    return aioraft.Node(
-        id=1,
-        members=members or {1: "127.0.0.1:7401"},
-        data_dir=None,
-        state_machine=Kept(),
-        listen="127.0.0.1:0",
-        config=TEST_CONFIG,
-    )
 
 
 async def read_events(response: ClientResponse) -> AsyncIterator[dict[str, Any]]:

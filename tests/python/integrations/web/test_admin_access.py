@@ -5,8 +5,8 @@ import pytest
 from aiohttp import ClientSession
 
 import aioraft.asgi
-from test_admin import alone
-from web_servers import served_by_aiohttp
+from tests.support.single_nodes import alone
+from tests.support.web_servers import served_by_aiohttp
 
 pytestmark = pytest.mark.asyncio
 TOKEN = "t" * 16

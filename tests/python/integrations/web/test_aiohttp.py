@@ -14,10 +14,10 @@ from aiohttp.test_utils import TestClient, TestServer
 import aioraft
 import aioraft.aiohttp
 from aioraft.testing import TEST_CONFIG
-from machines import Adder
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
-from web_servers import running
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
+from tests.support.web_servers import running
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from processes import DEADLINE_S
+from tests.support.processes import DEADLINE_S
 
 pytestmark = pytest.mark.unit
 

@@ -13,10 +13,10 @@ from aiohttp import ClientConnectorError, ClientSession
 
 import aioraft.asgi
 from aioraft._web import _dashboard_port
-from processes import reserved_port
-from test_admin import alone
-from waiting import until
-from web_servers import SERVERS, served_by_aiohttp
+from tests.support.processes import reserved_port
+from tests.support.single_nodes import alone
+from tests.support.waiting import until
+from tests.support.web_servers import SERVERS, served_by_aiohttp
 
 pytestmark = pytest.mark.asyncio
 TOKEN = "t" * 16

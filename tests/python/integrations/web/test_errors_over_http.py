@@ -22,9 +22,9 @@ import aioraft.aiohttp
 import aioraft.asgi
 from aioraft._web._error_responses import STATUSES
 from aioraft.objects import Dict
-from processes import DEADLINE_S, reserved_addresses
-from test_admin import alone
-from web_servers import running, running_on_uvicorn
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.single_nodes import alone
+from tests.support.web_servers import running, running_on_uvicorn
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -10,10 +10,10 @@ from yarl import URL
 
 import aioraft.aiohttp
 from aioraft.testing import Cluster
-from leaders import STEADY
-from machines import Adder
-from waiting import until
-from web_servers import running
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder
+from tests.support.waiting import until
+from tests.support.web_servers import running
 
 pytestmark = pytest.mark.asyncio
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from processes import DEADLINE_S, reserved_addresses
+from tests.support.processes import DEADLINE_S, reserved_addresses
 
 pytestmark = pytest.mark.processes
 

@@ -19,15 +19,16 @@ import aioraft.aiohttp
 import aioraft.asgi
 from aioraft._web import _aiohttp_proxy
 from aioraft.testing import TEST_CONFIG
-from leaders import STEADY
-from machines import Adder
-from processes import DEADLINE_S, HERE, reserved_addresses
-from waiting import until
-from web_servers import running
+from tests.support import PROGRAMS
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
+from tests.support.web_servers import running
 
 pytestmark = pytest.mark.processes
 
-PROGRAM = HERE / "leaving_node.py"
+PROGRAM = PROGRAMS / "leaving_node.py"
 
 
 @pytest.mark.slow

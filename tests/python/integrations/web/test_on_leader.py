@@ -15,12 +15,12 @@ from yarl import URL
 import aioraft
 import aioraft.aiohttp
 from aioraft.testing import TEST_CONFIG
-from driver_help import on_every_loop
-from leaders import STEADY
-from machines import Adder
-from processes import DEADLINE_S, reserved_addresses
-from waiting import until
-from web_servers import address_of, bound, running
+from tests.support.driver_help import on_every_loop
+from tests.support.leaders import STEADY
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S, reserved_addresses
+from tests.support.waiting import until
+from tests.support.web_servers import address_of, bound, running
 
 DEADLINE = ClientTimeout(total=DEADLINE_S)
 CHUNK = bytes(range(256)) * 256

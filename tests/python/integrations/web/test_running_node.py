@@ -14,7 +14,7 @@ import aioraft.asgi
 import aioraft.sync
 from aioraft._web._shutdown import GracefulShutdown
 from aioraft.testing import Cluster
-from machines import Adder
+from tests.support.machines import Adder
 
 pytestmark = pytest.mark.asyncio
 

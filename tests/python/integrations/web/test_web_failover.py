@@ -6,7 +6,7 @@ import pathlib
 
 import pytest
 
-from web_failover import kill_leaders
+from benches.availability.web_failover import kill_leaders
 
 pytestmark = pytest.mark.processes
 

@@ -8,7 +8,7 @@ from aioraft._web._status_history import Recorder
 from aioraft.objects import Counter
 from aioraft.sqlite import Database, connect
 from aioraft.testing import Cluster
-from waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 

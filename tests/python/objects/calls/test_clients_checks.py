@@ -13,9 +13,9 @@ import aioraft
 from aioraft.objects import Counter, Objects, Set
 from aioraft.objects._replica._serving._entry_validation import Admission
 from aioraft.testing import Cluster
-from processes import DEADLINE_S
-from relay import Relay
-from waiting import until
+from tests.support.processes import DEADLINE_S
+from tests.support.relay import Relay
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

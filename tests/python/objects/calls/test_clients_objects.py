@@ -18,10 +18,11 @@ import pytest_asyncio
 import aioraft
 from aioraft.objects import Counter, Dict, Local, Objects, Queue, Set, Waiters
 from aioraft.testing import TEST_CONFIG, Cluster
-from beside import beside
-from driver_help import DEADLINE
-from test_objects_versions import New, Old, builds, new, old
-from waiting import until
+from tests.support.beside import beside
+from tests.support.deployments import builds
+from tests.support.driver_help import DEADLINE
+from tests.support.versioned_objects import New, Old, new, old
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -16,8 +16,9 @@ from aioraft._binding._wire._status import why_no_leader
 from aioraft._web._report import why_not_ready
 from aioraft.objects import Counter, Dict, Local, Objects, Table
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation
-from driver_help import DEADLINE
-from test_objects_versions import New, builds, new, old
+from tests.support.deployments import builds
+from tests.support.driver_help import DEADLINE
+from tests.support.versioned_objects import New, new, old
 
 SHORT_S = 0.2
 

@@ -14,8 +14,8 @@ from aioraft._prometheus_series import samples_of
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Table, Topic
 from aioraft.objects._wire._queries import Browse
 from aioraft.testing import Cluster
-from deployments import Deployment
-from processes import DEADLINE_S
+from tests.support.deployments import Deployment
+from tests.support.processes import DEADLINE_S
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -9,9 +9,9 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Dict, List, Queue
 from aioraft.testing import Cluster
-from previous_logs import founded_before_the_registry
-from records import BOLT, Item, doubled, migrated, record
-from waiting import until
+from tests.support.previous_logs import founded_before_the_registry
+from tests.support.records import BOLT, Item, doubled, migrated, record
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -12,9 +12,9 @@ import aioraft
 from aioraft._binding._codec._values import decoder, encoder
 from aioraft.objects import Dict, Objects
 from aioraft.testing import Cluster
-from records import Item, OwnDict, record
-from test_objects_versions import builds
-from waiting import until
+from tests.support.deployments import builds, ways_to_put
+from tests.support.records import Item, OwnDict, record
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
@@ -28,14 +28,6 @@ def old():
 
 def new():
     return Objects({"items": OwnDict[Paid](), "likes": OwnDict[int]()})
-
-
-def ways_to_put(calls, items, value, timeout):
-    return [
-        items.put("plain", value, timeout=timeout),
-        aioraft.using(items, key=repr(value)).put("keyed", value, timeout=timeout),
-        calls.transact(lambda t: t.on(items).put("transacted", value), timeout=timeout),
-    ]
 
 
 @pytest.mark.slow

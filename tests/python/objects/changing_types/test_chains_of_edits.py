@@ -14,9 +14,9 @@ import pytest
 import aioraft
 from aioraft.objects import Dict, Queue
 from aioraft.testing import TEST_CONFIG
-from processes import reserved_addresses
-from records import migrated, record
-from typed import Typed
+from tests.support.processes import reserved_addresses
+from tests.support.records import migrated, record
+from tests.support.typed import Typed
 
 EDITS = ("add", "declare", "rename", "remove", "reuse", "migrate")
 FIELDS_OF_ALL = ("a", "b")

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from processes import DEADLINE_S, HERE, reserved_addresses
+from tests.support import PROGRAMS
+from tests.support.processes import DEADLINE_S, reserved_addresses
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
@@ -31,7 +32,7 @@ class Nodes:
         with (self.folder / f"{number}.log").open("w") as log:
             self.running[number] = await asyncio.create_subprocess_exec(
                 sys.executable,
-                HERE / "changing_node.py",
+                PROGRAMS / "changing_node.py",
                 *arguments,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,

@@ -11,8 +11,8 @@ import pytest
 import aioraft
 from aioraft.objects import Dict, Local, Map, Queue, Set, Topic
 from aioraft.testing import World
-from records import BOLT, Item, record
-from rollouts import play
+from tests.support.records import BOLT, Item, record
+from tests.support.rollouts import play
 
 Paid = record(name=str, count=int, paid=(bool, False))
 Few, More = enum.StrEnum("Region", "EU"), enum.StrEnum("Region", "EU US")

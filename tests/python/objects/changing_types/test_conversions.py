@@ -10,7 +10,7 @@ import pytest
 import aioraft
 from aioraft.objects import Dict, Queue, Topic
 from aioraft.testing import World
-from records import BOLT, Item, doubled, migrated, record, renamed
+from tests.support.records import BOLT, Item, doubled, migrated, record, renamed
 
 Doubled = migrated(record(name=str, amount=int), doubled)
 Renamed = renamed(record(name=str, n=(int, 0)), count="n")

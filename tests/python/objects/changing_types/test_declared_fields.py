@@ -12,9 +12,9 @@ from aioraft._binding._codec._values import encoder
 from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Dict
 from aioraft.objects._wire._registry import OPEN_TYPE_GATE, TypeGate
-from deployments import Deployment
-from records import OwnDict, added, migrated, record, removed, renamed
-from services import played
+from tests.support.deployments import Deployment
+from tests.support.records import OwnDict, added, migrated, record, removed, renamed
+from tests.support.services import played
 
 Role, FewRoles = enum.StrEnum("Role", "GUEST USER"), enum.StrEnum("Role", "USER")
 

@@ -10,14 +10,13 @@ import pytest
 
 import aioraft
 from aioraft._binding._codec._schemas import schema_of
-from aioraft._binding._codec._values import decoder, writer
-from aioraft.objects._evolution._convert._conversion import Conversion
+from aioraft._binding._codec._values import writer
 from aioraft.objects._evolution._convert._schema_history import SchemaHistory
 from aioraft.objects._evolution._convert._stored_results import packed_schema_of, parcel_of_declared, result_decoder
-from aioraft.objects._evolution._describe._encoding import describe, parse_description, with_gate
+from aioraft.objects._evolution._describe._encoding import describe, with_gate
 from aioraft.objects._evolution._describe._migrations import TypeChanged
-from records import added, migrated, record, removed, renamed
-from test_schema_history import Builds
+from tests.support.records import added, migrated, record, removed, renamed
+from tests.support.type_changes import Builds, converted
 
 pytestmark = pytest.mark.unit
 
@@ -61,12 +60,6 @@ def nested(*hints):
 
 def within(item):
     return {"a": [None, item]}
-
-
-def converted(value, new):
-    """Return a value as an own class reads it."""
-    conversion = Conversion(parse_description(describe(schema_of(type(value)))), schema_of(new), "it", {})
-    return decoder(new)(conversion.convert(writer(type(value))(value)))
 
 
 def test_older_values_read_as_declared_and_written_ones_as_written(make):

@@ -2,7 +2,6 @@
 
 import asyncio
 import dataclasses
-import enum
 import functools
 import uuid
 from typing import Annotated, Any
@@ -13,19 +12,15 @@ import pytest
 import aioraft
 from aioraft import UnknownFieldError, UnreadableValueError
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Table, wait_until, watch_query
-from deployments import Deployment, side_by_side
-from records import BOLT, Item, OwnDict, doubled, migrated, record, renamed
-from test_builds import ways_to_put
+from tests.support.deployments import Deployment, side_by_side, ways_to_put
+from tests.support.records import BOLT, Item, OwnDict, migrated, record, renamed
+from tests.support.type_changes import LARGE, SMALL, Few, Migrated, NewShirt, Shirt
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 sources = pytest.mark.parametrize("snapshot", [True, False])
 
 Paid = record(name=str, count=int, paid=(bool, False))
-Migrated = migrated(record(name=str, amount=int), doubled)
 PAID, NUT, KEPT = Paid("bolt", 7, True), Item("nut", 1), Paid("nut", 1, True)
-Few, More = enum.Enum("Size", "S"), enum.Enum("Size", "S L")
-Shirt, NewShirt = record("Shirt", size=Few), record("Shirt", size=More)
-SMALL, LARGE = NewShirt(More.S), NewShirt(More.L)
 
 
 @pytest.mark.slow

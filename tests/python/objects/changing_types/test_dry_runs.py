@@ -11,8 +11,8 @@ from aioraft._binding._runtime._background_proposals import BackgroundProposals
 from aioraft.objects import Dict, Queue, Set
 from aioraft.objects._evolution._describe import _key_types
 from aioraft.objects._evolution._rollout import _dry_run
-from records import Item, migrated, record
-from services import played
+from tests.support.records import Item, migrated, record
+from tests.support.services import played
 
 ITEMS = {str(n): Item("1", n) for n in range(80)}
 Parsed = migrated(record(n=int), lambda old: {"n": int(old["name"])})

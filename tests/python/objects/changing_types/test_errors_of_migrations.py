@@ -13,10 +13,9 @@ from aioraft._binding._codec._values import decoder
 from aioraft.objects import Dict, List, Map, Queue
 from aioraft.objects._evolution._convert._migrating import DryRunMigrating
 from aioraft.objects._evolution._convert._translation import Misfit
-from records import migrated, record, removed
-from services import played
-from test_declared_schemas import converted
-from test_schema_history import Builds
+from tests.support.records import migrated, record, removed
+from tests.support.services import played
+from tests.support.type_changes import Builds, converted
 
 Address = record("Address", street=str, phone_home=str | None, phone_work=str | None)
 Short = record("Address", street=str)

@@ -7,8 +7,8 @@ import pytest
 
 import aioraft
 from aioraft.objects import Dict
-from records import record, removed
-from services import played
+from tests.support.records import record, removed
+from tests.support.services import played
 
 Line, Noted = record("Line", count=int), record("Line", count=int, note=(str, ""))
 Gone = removed(record("Line", count=int), "note")

@@ -19,7 +19,7 @@ from aioraft.objects._evolution._convert._stored_results import (
 from aioraft.objects._replica._transactions._idempotency_records import IdempotencyRecords
 from aioraft.objects._replica._transactions._ledger import SavedLedger
 from aioraft.objects._wire._transactions import Receipt, RequestKey
-from records import BOLT, Item, doubled, migrated, record, renamed
+from tests.support.records import BOLT, Item, doubled, migrated, record, renamed
 
 pytestmark = pytest.mark.unit
 

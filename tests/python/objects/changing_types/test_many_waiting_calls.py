@@ -14,8 +14,8 @@ from aioraft.objects._evolution._rollout._member_builds import Members
 from aioraft.objects._log._shared_polling import SharedPolling, Turn
 from aioraft.objects._session._polling import Poll
 from aioraft.testing import TEST_CONFIG, Cluster
-from records import migrated, record
-from services import played
+from tests.support.records import migrated, record
+from tests.support.services import played
 
 BURST, OTHER_WRITES = 200, 10
 FewColors, MoreColors = enum.Enum("Color", "RED"), enum.Enum("Color", "RED BLUE")

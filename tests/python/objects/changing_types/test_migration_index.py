@@ -11,9 +11,9 @@ import pytest
 from aioraft._binding._replica._checks._state_comparison import StateComparison
 from aioraft.objects import Objects
 from aioraft.testing import TEST_CONFIG, Cluster
-from records import till
-from test_objects_versions import builds
-from waiting import until
+from tests.support.deployments import builds
+from tests.support.records import till
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -4,10 +4,10 @@ import pytest
 
 from aioraft.objects import Dict, Map, Objects
 from aioraft.objects._evolution._registry._object_states import ObjectState
-from deployments import Deployment
-from previous_logs import founded_before_the_registry
-from records import OwnDict
-from waiting import until
+from tests.support.deployments import Deployment
+from tests.support.previous_logs import founded_before_the_registry
+from tests.support.records import OwnDict
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

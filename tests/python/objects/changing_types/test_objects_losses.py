@@ -12,8 +12,8 @@ import aioraft
 from aioraft._binding._codec._values import decoder, encoder
 from aioraft._binding._wire._entries import OBJECT, TIME
 from aioraft.objects import Dict, Objects, ObjectsMismatch
-from records import Item, doubled, migrated, record
-from replicas import snapshot
+from tests.support.records import Item, doubled, migrated, record
+from tests.support.replicas import snapshot
 
 pytestmark = pytest.mark.unit
 

@@ -6,59 +6,18 @@ import asyncio
 import dataclasses
 import itertools
 import pathlib
-from collections.abc import Callable
 
 import pytest
 
 import aioraft
 from aioraft.objects import Counter, Objects
 from aioraft.testing import TEST_CONFIG, Cluster
-from machines import Kept
-from replicas import Replicas, alone, snapshot
+from tests.support.deployments import builds
+from tests.support.machines import Kept
+from tests.support.replicas import Replicas, alone, snapshot
+from tests.support.versioned_objects import New, Old, new, old
 
 pytestmark = pytest.mark.unit
-
-
-class Old(aioraft.Replicated):
-    total: int = 0
-
-    @aioraft.command
-    def add(self, n: int) -> int:
-        self.total += n
-        return self.total
-
-
-class New(aioraft.Replicated):
-    total: int = 0
-    most: int = 100
-
-    @aioraft.command(version=2)
-    def add(self, n: int, times: int = 1) -> int:
-        self.total = min(self.most, self.total + n * times)
-        return self.total
-
-    @add.before(1)
-    def _add_1(self, n: int) -> int:
-        self.total += n
-        return self.total
-
-    @aioraft.command
-    def limit(self, most: int) -> None:
-        self.most = most
-
-
-def builds(*kinds: Callable[[], aioraft.StateMachine[int]]) -> Callable[[], aioraft.StateMachine[int]]:
-    """Return a factory that uses `kinds` in order, and the last one for all further calls."""
-    left = itertools.chain(kinds, itertools.repeat(kinds[-1]))
-    return lambda: next(left)()
-
-
-def old() -> Objects:
-    return Objects({"it": Old()})
-
-
-def new() -> Objects:
-    return Objects({"it": New()})
 
 
 @pytest.mark.slow

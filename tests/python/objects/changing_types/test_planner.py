@@ -10,7 +10,7 @@ from aioraft.objects._evolution._registry._object_states import ObjectState
 from aioraft.objects._evolution._registry._registered_object import RegisteredObject, revision_of
 from aioraft.objects._evolution._rollout._planner import Member, Release, Situation, next_proposals
 from aioraft.objects._wire._registry import Limits, Registration, TypeGate
-from records import OwnDict, added, record, removed
+from tests.support.records import OwnDict, added, record, removed
 
 pytestmark = pytest.mark.unit
 

@@ -7,7 +7,7 @@ import pytest
 import aioraft
 from aioraft.objects import Dict, Objects
 from aioraft.testing import Cluster
-from waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

@@ -13,8 +13,8 @@ from aioraft._binding._cluster import _failure_log
 from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Dict, ObjectsMismatch
 from aioraft.sync import _background_start
-from machines import Adder, Kept
-from waiting import until
+from tests.support.machines import Adder, Kept
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,8 +9,9 @@ import sys
 import pytest
 
 import aioraft
-from edits import Account, Release
-from processes import DEADLINE_S, HERE, reserved_addresses
+from tests.support import PROGRAMS
+from tests.support.edits import Account, Release
+from tests.support.processes import DEADLINE_S, reserved_addresses
 
 pytestmark = pytest.mark.processes
 
@@ -22,7 +23,7 @@ class Process:
         self._account, self._settings = account, settings
 
     async def start(self, edits):
-        program = HERE / "released_process.py", json.dumps([edits, self._settings])
+        program = PROGRAMS / "released_process.py", json.dumps([edits, self._settings])
         self.child = await asyncio.create_subprocess_exec(sys.executable, *program, stdout=asyncio.subprocess.PIPE)
         serves = asyncio.Event()
         self._reading = asyncio.create_task(self._read(serves))

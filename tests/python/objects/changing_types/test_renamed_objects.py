@@ -4,7 +4,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Counter, Dict, List
-from deployments import Deployment
+from tests.support.deployments import Deployment
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,7 +4,6 @@ import datetime
 import decimal
 import enum
 from typing import Any, Literal, NamedTuple
-from unittest import mock
 
 import msgspec
 import pydantic
@@ -12,45 +11,12 @@ import pytest
 
 import aioraft
 from aioraft._binding._codec._schemas import schema_of
-from aioraft._binding._codec._values import argument_writer, decoder
-from aioraft.objects._evolution._convert._schema_history import Revision, SchemaHistory
-from aioraft.objects._evolution._convert._schema_prefix import prefix_of, split_prefix
+from aioraft.objects._evolution._convert._schema_prefix import split_prefix
 from aioraft.objects._evolution._convert._translation import Misfit
-from aioraft.objects._evolution._describe._encoding import describe
-from records import BOLT, Item, doubled, migrated, record, renamed
-from test_objects_changed_types import COMPATIBLE, CONVERSIONS, INCOMPATIBLE, Start, Stop
+from tests.support.records import BOLT, Item, doubled, migrated, record, renamed
+from tests.support.type_changes import COMPATIBLE, CONVERSIONS, INCOMPATIBLE, Builds, Start, Stop
 
 pytestmark = pytest.mark.unit
-
-
-class Builds:
-    """Each type is the parent of the next."""
-
-    def __init__(self, *hints):
-        self.hints = hints
-        self.history = SchemaHistory(
-            tuple(Revision(n, describe(schema_of(it)), 0, max(0, n - 1)) for n, it in enumerate(hints))
-        )
-        self.stored = None
-
-    def encode(self, build, value):
-        return prefix_of((build,)) + argument_writer(self.hints[build], keeps_unset=False)(value)
-
-    def put(self, build, value):
-        written = self.encode(build, value)
-        self.stored = written if self.stored is None else self.over(written)
-        return self
-
-    def over(self, written):
-        """Also check that skipping parts of the values, as format 7 does, changes no byte."""
-        merged = self.history.merge(self.stored, written, keeps_defaults=True)
-        with mock.patch("aioraft.objects._evolution._convert._merging._may_keep", return_value=True):
-            assert SchemaHistory(self.history.revisions).merge(self.stored, written, keeps_defaults=True) == merged
-        return self.history.merge(self.stored, written)
-
-    def get(self, build):
-        (tag, data), hint = split_prefix(self.stored), self.hints[build]
-        return decoder(hint)(self.history.migrating(tag, build, schema_of(hint)).of(data))
 
 
 Paid = record(name=str, count=int, paid=(bool, False))

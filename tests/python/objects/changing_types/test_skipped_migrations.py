@@ -8,8 +8,8 @@ import pytest
 import aioraft
 from aioraft.objects import Dict
 from aioraft.objects._evolution._registry._skipped_migrations import SkippedMigrations
-from records import OwnDict, migrated, record
-from services import played
+from tests.support.records import OwnDict, migrated, record
+from tests.support.services import played
 
 REMEDY = r"does not run for its subclass Order.*@aioraft.migration\(Order, version=3\)"
 

@@ -7,9 +7,8 @@ import pytest
 
 import aioraft
 from aioraft.objects._evolution._convert._translation import Misfit
-from records import BOLT, Item, doubled, migrated, record, removed, renamed
-from test_declared_schemas import converted
-from test_schema_history import Builds
+from tests.support.records import BOLT, Item, doubled, migrated, record, removed, renamed
+from tests.support.type_changes import Builds, converted
 
 pytestmark = pytest.mark.unit
 

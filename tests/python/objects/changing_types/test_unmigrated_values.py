@@ -5,9 +5,9 @@ import pytest
 import aioraft
 from aioraft import UnknownFieldError
 from aioraft.objects import Dict, List, Map
-from deployments import Deployment
-from records import migrated, record, removed
-from services import played
+from tests.support.deployments import Deployment
+from tests.support.records import migrated, record, removed
+from tests.support.services import played
 
 
 def order(**fields):

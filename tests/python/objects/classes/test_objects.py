@@ -14,8 +14,8 @@ import aioraft
 from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Counter, Dict, Objects, Table
 from aioraft.testing import TEST_CONFIG, Cluster
-from driver_help import DEADLINE
-from machines import Kept
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Kept
 
 
 class Ledger(aioraft.Replicated):

@@ -17,8 +17,8 @@ from aioraft._binding._wire._entries import OBJECT, TIME
 from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table
 from aioraft.objects._classes import _replicated as _schema
 from aioraft.objects._wire._headers import command_header
-from machines import Adder, Kept
-from replicas import Replicas, alone, snapshot
+from tests.support.machines import Adder, Kept
+from tests.support.replicas import Replicas, alone, snapshot
 
 pytestmark = pytest.mark.unit
 

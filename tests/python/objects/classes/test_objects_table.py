@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from aioraft._binding._codec._values import encoder
 from aioraft._core import Rows
 from aioraft.objects import Table
-from thorough import rounds
+from tests.support.thorough import rounds
 
 pytestmark = pytest.mark.unit
 

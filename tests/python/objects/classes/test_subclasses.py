@@ -10,8 +10,8 @@ import pytest
 
 import aioraft
 from aioraft.objects import Dict, Map, Objects, Queue, Set, Topic, watch_query
-from deployments import Deployment, side_by_side
-from records import BOLT, Item, OwnDict, doubled, migrated, record, renamed
+from tests.support.deployments import Deployment, side_by_side
+from tests.support.records import BOLT, Item, OwnDict, doubled, migrated, record, renamed
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

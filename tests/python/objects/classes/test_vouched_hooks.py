@@ -6,7 +6,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Table
-from rollouts import play
+from tests.support.rollouts import play
 
 RATES = {"eu": 2}
 

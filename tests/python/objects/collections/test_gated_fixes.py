@@ -9,7 +9,7 @@ from aioraft.objects import List, Local
 from aioraft.objects._evolution._command_gate import CommandGate
 from aioraft.objects._wire import _feature_levels
 from aioraft.testing import World
-from previous_logs import keep_gates_closed
+from tests.support.previous_logs import keep_gates_closed
 
 
 class Steps(List[int]):

@@ -13,8 +13,8 @@ import pytest
 
 from aioraft.objects import Dict, List, Objects, Queue, Table
 from aioraft.objects._replica import _staged_snapshot
-from heap import kept_bytes
-from replicas import Replicas, alone, snapshot
+from tests.support.heap import kept_bytes
+from tests.support.replicas import Replicas, alone, snapshot
 
 pytestmark = pytest.mark.unit
 

@@ -15,9 +15,9 @@ from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict, Objects, Queue
 from aioraft.objects._replica._eviction import Eviction
 from aioraft.testing import TEST_CONFIG, Cluster
-from deployments import Deployment
-from records import OwnDict
-from shops import PLACES, shops
+from tests.support.deployments import Deployment
+from tests.support.records import OwnDict
+from tests.support.shops import PLACES, shops
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -7,7 +7,7 @@ from typing import Any, Literal
 import pytest
 
 from aioraft.objects import Dict
-from replicas import alone
+from tests.support.replicas import alone
 
 pytestmark = pytest.mark.unit
 

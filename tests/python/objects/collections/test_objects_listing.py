@@ -12,8 +12,8 @@ from aioraft.objects import Dict, Set
 from aioraft.objects._tables import _scan
 from aioraft.objects._wire._key_ranges import Range, Ranges
 from aioraft.objects._wire._transactions import RANGE, Read
-from deployments import Deployment, side_by_side
-from shops import PLACES, shops
+from tests.support.deployments import Deployment, side_by_side
+from tests.support.shops import PLACES, shops
 
 KEYS = ["b/2", "a", "b/10", "b/", "b/é", "c", "b/1"]
 

@@ -20,9 +20,9 @@ from aioraft.objects._tables._table import Table
 from aioraft.objects._watching import _waiting
 from aioraft.objects._wire._headers import command_header
 from aioraft.testing import Cluster
-from replicas import Replicas, alone, snapshot
-from stub_driver import settle
-from waiting import until
+from tests.support.replicas import Replicas, alone, snapshot
+from tests.support.stub_driver import settle
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.unit
 

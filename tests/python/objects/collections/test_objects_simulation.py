@@ -12,8 +12,8 @@ import aioraft
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Table
 from aioraft.testing import Simulation, SimulationError
 from aioraft.testing.plugin import RaftSimulation
-from machines import Kept
-from thorough import rounds
+from tests.support.machines import Kept
+from tests.support.thorough import rounds
 
 KEYS = ["one", "two", "three", "four", "five", "six", "seven"]
 

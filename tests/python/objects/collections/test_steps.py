@@ -15,9 +15,9 @@ from aioraft._binding._replica._client_long_polls import ClientWaits
 from aioraft.objects import Dict, Objects, Queue, watch_query
 from aioraft.objects._replica import _objects
 from aioraft.testing import TEST_CONFIG, Cluster
-from beside import beside
-from deployments import Deployment
-from processes import DEADLINE_S
+from tests.support.beside import beside
+from tests.support.deployments import Deployment
+from tests.support.processes import DEADLINE_S
 
 pytestmark = pytest.mark.asyncio
 

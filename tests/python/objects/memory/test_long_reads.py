@@ -22,7 +22,7 @@ from aioraft.objects import Dict, List, Map, Queue, Set, watch_query
 from aioraft.objects._queues._running_job import _is_lack_of_room
 from aioraft.objects._tables import _large_results
 from aioraft.objects._transactions._result_size import is_longer_than
-from deployments import Deployment
+from tests.support.deployments import Deployment
 
 pytestmark = pytest.mark.asyncio
 

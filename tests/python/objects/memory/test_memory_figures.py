@@ -21,7 +21,7 @@ from aioraft._binding._memory._system_limits import Limit, cgroup_limits
 from aioraft._core import weigh_json, weigh_msgpack
 from aioraft.objects import Dict, List, Map, Objects, Queue, Set, Topic
 from aioraft.objects._classes._memory_estimate import SMALL_BYTES, growth_of
-from heap import kept_bytes
+from tests.support.heap import kept_bytes
 
 pytestmark = pytest.mark.unit
 

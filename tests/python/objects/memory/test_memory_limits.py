@@ -28,9 +28,9 @@ from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Table
 from aioraft.objects._wire._transactions import Guarded, entry_of
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
-from heap import kept_bytes
-from typed import Typed
-from waiting import until
+from tests.support.heap import kept_bytes
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -18,7 +18,7 @@ import aioraft
 from aioraft import _cli
 from aioraft._cli._server._settings import example
 from aioraft.objects import Dict
-from served import Served, serving
+from tests.support.served import Served, serving
 
 pytestmark = pytest.mark.processes
 

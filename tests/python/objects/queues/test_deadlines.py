@@ -11,10 +11,10 @@ import pytest
 
 import aioraft
 from aioraft.testing.plugin import RaftCluster
-from driver_help import DEADLINE
-from machines import Adder
-from rooms import groups_of, open_on_all
-from waiting import until
+from tests.support.driver_help import DEADLINE
+from tests.support.machines import Adder
+from tests.support.rooms import groups_of, open_on_all
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -12,10 +12,10 @@ import aioraft
 import aioraft.sync
 from aioraft.objects import Counter, Objects, Queue, current_job, wait_until
 from aioraft.testing import Cluster
-from beside import beside, for_ever
-from deployments import Deployment
-from test_loops import ALONE, Gate
-from waiting import until
+from tests.support.beside import Gate, beside, for_ever
+from tests.support.deployments import Deployment
+from tests.support.single_nodes import ALONE
+from tests.support.waiting import until
 
 virtual = pytest.mark.virtual
 

@@ -15,7 +15,7 @@ import pytest
 import aioraft
 from aioraft.objects import Dict, Queue, current_job, wait_until
 from aioraft.testing import World
-from previous_logs import keep_gates_closed
+from tests.support.previous_logs import keep_gates_closed
 
 FULL = aioraft.Config(max_state_bytes=200_000)
 

@@ -10,7 +10,7 @@ import pytest
 import aioraft.sync
 from aioraft.objects import Dict, Queue, current_job
 from aioraft.objects._queues._running_job import HELD_JOB
-from processes import DEADLINE_S
+from tests.support.processes import DEADLINE_S
 
 
 def until_told():

@@ -3,12 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-import datetime
-import decimal
-import enum
-import ipaddress
 import itertools
-import pathlib
 import subprocess
 import sys
 import uuid
@@ -22,44 +17,12 @@ import aioraft
 from aioraft._binding._codec._values import decoder, encoder, writer
 from aioraft.objects import Dict, Job, Local, Map, Objects, Queue, Table
 from aioraft.objects._evolution._describe._encoding import encoding_digest
-from replicas import alone
+from tests.support.replicas import alone
+from tests.support.stored_models import Colour, Line, Order, Start, Stop
 
 pytestmark = pytest.mark.unit
 
 T = TypeVar("T")
-
-
-class Colour(enum.Enum):
-    RED = "red"
-
-
-class Line(pydantic.BaseModel, frozen=True):
-    sku: str = pydantic.Field(validation_alias="SKU", default="bolt")
-    count: pydantic.PositiveInt = 1
-
-
-class Order(pydantic.BaseModel):
-    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
-    price: decimal.Decimal = decimal.Decimal("0.10")
-    colour: Colour = Colour.RED
-    day: datetime.date = datetime.date(2026, 1, 31)
-    at: pydantic.AwareDatetime = datetime.datetime(2026, 1, 31, tzinfo=datetime.UTC)
-    within: datetime.timedelta = datetime.timedelta(days=1)
-    page: pydantic.HttpUrl | None = pydantic.HttpUrl("https://example.com/a")
-    file: pathlib.PurePosixPath = pathlib.PurePosixPath("/a")
-    host: ipaddress.IPv4Address = ipaddress.IPv4Address("10.0.0.1")
-    lines: list[Line] = [Line()]
-    follows: Order | None = None
-
-
-@dataclasses.dataclass(frozen=True)
-class Start:
-    job: int
-
-
-@dataclasses.dataclass(frozen=True)
-class Stop:
-    job: int
 
 
 @dataclasses.dataclass(frozen=True)

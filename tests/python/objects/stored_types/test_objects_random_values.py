@@ -19,7 +19,7 @@ import pytest
 from aioraft._binding._codec._type_hints import field_names, setter_of, style_of
 from aioraft._binding._codec._values import checked_decoder, writer
 from aioraft.objects import Dict
-from replicas import alone
+from tests.support.replicas import alone
 
 pytestmark = pytest.mark.unit
 

@@ -17,11 +17,11 @@ import aioraft.sync
 from aioraft.objects import Dict, Objects, Queue, Table
 from aioraft.testing import TEST_CONFIG, Cluster, SimulationError
 from aioraft.testing.plugin import RaftSimulation
-from records import BOLT, Item, OwnDict, doubled, migrated, record
-from test_objects_models import Order, Start, Stop
-from test_objects_versions import builds
-from typed import Typed
-from waiting import until
+from tests.support.deployments import builds
+from tests.support.records import BOLT, Item, OwnDict, doubled, migrated, record
+from tests.support.stored_models import Order, Start, Stop
+from tests.support.typed import Typed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual
 

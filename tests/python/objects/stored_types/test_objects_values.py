@@ -21,7 +21,7 @@ from aioraft.objects._evolution._custom_classes._methods import Methods
 from aioraft.objects._evolution._custom_classes._types import local_types_of
 from aioraft.objects._evolution._describe._losses import losses
 from aioraft.objects._replica._checks._digests import ObjectDigests
-from replicas import alone, snapshot
+from tests.support.replicas import alone, snapshot
 
 pytestmark = pytest.mark.unit
 

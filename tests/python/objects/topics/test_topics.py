@@ -12,13 +12,13 @@ from aioraft.objects import Counter, Topic
 from aioraft.objects._tables import _scan
 from aioraft.objects._topics import _feed, _subscribers, _topic
 from aioraft.testing import Cluster
-from deployments import Deployment, side_by_side
-from previous_logs import founded_before_the_registry
-from processes import DEADLINE_S
-from records import BOLT, Item
-from rooms import has_copy
-from test_deployments import LARGE, SMALL, Few, Migrated, NewShirt, Shirt
-from waiting import until
+from tests.support.deployments import Deployment, side_by_side
+from tests.support.previous_logs import founded_before_the_registry
+from tests.support.processes import DEADLINE_S
+from tests.support.records import BOLT, Item
+from tests.support.rooms import has_copy
+from tests.support.type_changes import LARGE, SMALL, Few, Migrated, NewShirt, Shirt
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 readers = pytest.mark.parametrize("reader", ["node", "client"])

@@ -19,9 +19,9 @@ from aioraft.objects import Counter, Dict, Job, Queue, watch_query
 from aioraft.objects._replica._transactions._ledger import Ledger
 from aioraft.objects._wire._transactions import Commit, Decision
 from aioraft.testing import TEST_CONFIG
-from processes import make_random
-from shops import PLACES, Shop, shops
-from thorough import rounds
+from tests.support.processes import make_random
+from tests.support.shops import PLACES, Shop, shops
+from tests.support.thorough import rounds
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

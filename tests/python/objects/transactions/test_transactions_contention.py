@@ -10,7 +10,7 @@ from aioraft.objects import Dict
 from aioraft.objects._log._contention_queues import WaitQueues
 from aioraft.objects._wire._key_ranges import Range
 from aioraft.objects._wire._transactions import KEY, RANGE, Read
-from deployments import Deployment
+from tests.support.deployments import Deployment
 
 pytestmark = pytest.mark.asyncio
 

@@ -12,9 +12,9 @@ import aioraft
 from aioraft import Transaction
 from aioraft.objects._tables import _key_change_history
 from aioraft.testing import Cluster
-from rooms import has_copy
-from shops import PLACES, Shop, make, shops
-from waiting import until
+from tests.support.rooms import has_copy
+from tests.support.shops import PLACES, Shop, make, shops
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

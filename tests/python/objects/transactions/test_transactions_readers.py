@@ -10,7 +10,7 @@ from aioraft.objects._replica import _change_journal
 from aioraft.objects._replica._transactions._reader import Reader
 from aioraft.objects._tables import _scan
 from aioraft.objects._transactions import _contention
-from shops import PLACES, shops
+from tests.support.shops import PLACES, shops
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -13,8 +13,8 @@ import pytest
 import aioraft
 from aioraft import Transaction
 from aioraft.objects import Counter, Dict, Map, Queue, Set
-from make_archive import node_with
-from records import migrated, record
+from tests.formats.make_archive import node_with
+from tests.support.records import migrated, record
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

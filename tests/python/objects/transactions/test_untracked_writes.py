@@ -20,7 +20,7 @@ import aioraft.socketio
 import aioraft.sync
 from aioraft.objects import Dict, Queue, Topic
 from aioraft.testing import Cluster
-from shops import PLACES, shops
+from tests.support.shops import PLACES, shops
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 SLIPS = pytest.mark.filterwarnings("ignore::aioraft.UsageWarning")

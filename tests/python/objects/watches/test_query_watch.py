@@ -11,8 +11,8 @@ import aioraft
 import aioraft.sync
 from aioraft.objects import Counter, Dict, Local, Objects, wait_until, watch_query
 from aioraft.testing import Cluster
-from processes import DEADLINE_S
-from waiting import until
+from tests.support.processes import DEADLINE_S
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

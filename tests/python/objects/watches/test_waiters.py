@@ -17,9 +17,9 @@ from aioraft.objects._queues import _wakeups
 from aioraft.objects._tables import _scan
 from aioraft.objects._watching import _waiting
 from aioraft.testing import Cluster
-from beside import beside
-from processes import DEADLINE_S
-from waiting import until
+from tests.support.beside import beside
+from tests.support.processes import DEADLINE_S
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

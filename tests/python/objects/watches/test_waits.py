@@ -9,8 +9,8 @@ from aioraft.objects import Dict, Map, Set, wait_until, watch_query
 from aioraft.objects._replica._serving._watched_queries import _WatchedResult
 from aioraft.objects._watching import _waiting
 from aioraft.testing import Cluster
-from beside import beside
-from waiting import until
+from tests.support.beside import beside
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 

@@ -6,12 +6,12 @@ import warnings
 from unittest import mock
 
 import aioraft
-import bank_bugs
 from aioraft.objects._transactions._read_scopes import narrowed
 from aioraft.objects._wire._key_ranges import Range
 from aioraft.testing import World
-from bank_callers import ACCOUNTS, Teller, make_bank
-from bank_notes import check_notes
+from tests.chaos import bank_bugs
+from tests.chaos.bank_callers import ACCOUNTS, Teller, make_bank
+from tests.chaos.bank_notes import check_notes
 
 from . import config_of, despite_faults, node_or_client
 

@@ -5,7 +5,7 @@ from unittest import mock
 
 import aioraft
 from aioraft.testing import World
-from edits import EDITS, KEYS, Account, Release
+from tests.support.edits import EDITS, KEYS, Account, Release
 
 from . import config_of, despite_faults, node_or_client
 

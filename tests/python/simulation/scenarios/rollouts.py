@@ -11,7 +11,7 @@ from unittest import mock
 import aioraft
 from aioraft.objects import Dict
 from aioraft.testing import World
-from records import migrated
+from tests.support.records import migrated
 
 from . import Outcomes, config_of, node_or_client
 

@@ -1,0 +1,1 @@
+"""Downtime after a failure, and latency between distant nodes."""

@@ -1,0 +1,1 @@
+"""aioraft compared with other systems, and with itself in other deployment modes."""

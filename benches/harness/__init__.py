@@ -1,0 +1,1 @@
+"""What the benchmarks share: starting systems, generating load, and reporting results."""

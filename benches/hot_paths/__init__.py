@@ -1,0 +1,1 @@
+"""The cost of each layer, and the counts that CI checks."""

@@ -1,0 +1,1 @@
+"""The processes that the benchmarks start: `python -m benches.programs.NAME ARGUMENTS`."""

@@ -1,0 +1,1 @@
+"""How time and memory grow with data, groups and log length."""

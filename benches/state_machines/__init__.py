@@ -1,0 +1,1 @@
+"""The cost of SQLite state machines and of watches."""

@@ -1,0 +1,1 @@
+"""Modules that tests start as processes: `python FILE ARGUMENTS`."""
