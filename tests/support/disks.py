@@ -21,7 +21,7 @@ def build_shim(folder: pathlib.Path) -> pathlib.Path:
 
 
 def compile_shim(name: str, folder: pathlib.Path) -> pathlib.Path:
-    """Compile a library to preload, from `name`.c in this file's directory."""
+    """Compile a library to preload, from `name`.c in `shims`."""
     compiler = _compiler()
     assert compiler is not None
     library = folder / f"{name}.so"

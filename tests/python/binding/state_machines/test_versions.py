@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import pickle
+import shutil
 
 import pytest
 
@@ -44,6 +45,29 @@ async def test_a_call_that_needs_a_version_is_applied_in_it(way, tmp_path):
         entries = caller.commits(after=0)
         assert [(await anext(entries)).version for _ in expected] == expected
         await until(lambda: (caller.status().machine_version, caller.status().known_version) == (3, 3), "the status")
+
+
+@pytest.mark.asyncio
+@pytest.mark.real_time
+@pytest.mark.slow
+async def test_a_client_notices_that_a_restore_has_taken_the_version_back(tmp_path, monkeypatch):
+    monkeypatch.setattr("aioraft._binding._log._version_gate._REPORT_VALID_S", 0.001)
+    data, saved = tmp_path / "data", tmp_path / "saved"
+    async with Deployment(1, Stock, data) as cluster, cluster.connect() as client:
+        await cluster.nodes[0].propose(b"5")
+        await cluster.crash(1)
+        shutil.copytree(data, saved)
+        await cluster.deploy(Stock2, 1)
+        assert await client.query(b"upgrades", needs=2) == [2]
+
+        await cluster.crash(1)
+        shutil.rmtree(data)
+        shutil.copytree(saved, data)
+        await cluster.deploy(Stock, 1)
+        assert await client.query(b"upgrades") == []
+        with pytest.raises(aioraft.ProposalTimeoutError, match="knows only version 1") as raised:
+            await client.propose(b"double", needs=2, timeout=0.5)
+        assert raised.value.outcome is aioraft.Outcome.NOT_COMMITTED
 
 
 @pytest.mark.asyncio

@@ -8,20 +8,16 @@ import sys
 import pytest
 
 from tests.support import PROGRAMS
-from tests.support.disks import Disks, build_shim, can_build_shim, preload
+from tests.support.disks import Disks, preload
 
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.slow,
-    pytest.mark.skipif(not can_build_shim(), reason="needs Linux and a C compiler"),
-]
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 
 @pytest.fixture
-def run_program(tmp_path):
+def run_program(shim, tmp_path):
     for disk in "data", "tmp":
         (tmp_path / disk).mkdir()
-    environment = os.environ | preload(build_shim(tmp_path), tmp_path) | {"SQLITE_TMPDIR": str(tmp_path / "tmp")}
+    environment = os.environ | preload(shim, tmp_path) | {"SQLITE_TMPDIR": str(tmp_path / "tmp")}
     command = sys.executable, PROGRAMS / "sqlite_disk_programs.py"
     return lambda *arguments: subprocess.check_output([*command, *arguments], env=environment, text=True).strip()
 

@@ -35,6 +35,7 @@ class Reports(Statements):
         self.running, self.begun, self.gate = [], [], threading.Semaphore(0)
 
     def query(self, question):
+        self.last_thread = threading.current_thread().name
         self.running.append(question)
         try:
             method = getattr(self, question.decode().split()[0], None)
@@ -47,9 +48,10 @@ class Reports(Statements):
 
     def many_statements(self):
         cursor = self.db.cursor()
-        for _ in range(30):
-            cursor.execute(COUNT)
-            time.sleep(0.1)  # the interrupt arrives between two statements
+        cursor.execute(COUNT).fetchall()
+        while not self.db.is_aborted:  # SQLite itself ignores an interrupt that arrives between two statements
+            time.sleep(0.001)
+        cursor.execute(COUNT)
         self.begun.append("not interrupted")
 
     def careless(self):
@@ -131,7 +133,8 @@ async def test_a_query_ends_when_its_client_has_cancelled_it(kind, call):
         async with aioraft.connect([node.address], cluster="aioraft.testing") as client:
             task = asyncio.ensure_future(call(client))
             await until(lambda: machine.running, "the query to begin")
-            await asyncio.sleep(0.1)  # longer than its attempt on the loop
+            if kind is Threaded:  # its first attempt, on the loop, is interrupted in any case
+                await until(lambda: machine.last_thread == "aioraft-query" and machine.running, "the second attempt")
             task.cancel()
             await until(lambda: not machine.running, "the interrupt")
             return await client.query(COUNT.encode())
@@ -255,13 +258,22 @@ async def test_a_watch_keeps_up_in_order_and_a_new_watcher_gets_no_older_run(cal
         assert await last == 4
 
 
+def is_at(client, node):
+    return any(peer.connected and peer.id == node.id for peer in client.status().peers)
+
+
 async def test_a_client_stays_at_the_node_whose_thread_runs_its_query():
     async with Cluster(3, Threaded) as cluster, cluster.connect() as client:
         leader = await cluster.leader()
-        await until(lambda: any(it.connected and it.id == leader.id for it in client.status().peers), "the move")
+        await until(lambda: is_at(client, leader), "the move")
         report = await begun(leader.state_machine, client.query(b"gated", timeout=None))
         await leader.transfer_leader()
-        await asyncio.sleep(4)  # much longer than a client waits at a node that hangs
+        # A second client leaves a node that really hangs. By then, the first has waited for longer than that takes.
+        new_leader = await cluster.leader()
+        async with cluster.connect() as second:
+            await until(lambda: is_at(second, new_leader), "the move")
+            with cluster.pause_loop(new_leader.id):
+                assert await second.query(COUNT.encode(), timeout=None) == [[0]]
         [machine] = [it.state_machine for it in cluster.nodes if it.state_machine.begun]
         machine.gate.release()
         assert await report == 0

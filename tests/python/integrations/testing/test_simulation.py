@@ -592,20 +592,27 @@ def test_interrupts_and_exits_pass_through(kind: type[BaseException]) -> None:
 
 
 @pytest.mark.slow
-def test_ctrl_c_ends_a_long_run_within_a_second() -> None:
-    interrupted_at = 0.0
+def test_ctrl_c_ends_a_long_run_before_its_next_command() -> None:
+    is_running, was_interrupted = threading.Event(), threading.Event()
+    late_commands = []
+
+    def command(rng: random.Random) -> bytes:
+        is_running.set()
+        if was_interrupted.is_set():
+            late_commands.append(rng)
+        return changes(rng)
 
     def interrupt() -> None:
-        nonlocal interrupted_at
-        interrupted_at = time.monotonic()
+        is_running.wait()
         _thread.interrupt_main(signal.SIGINT)
+        was_interrupted.set()
 
-    timer = threading.Timer(0.5, interrupt)
-    timer.start()
+    thread = threading.Thread(target=interrupt, daemon=True)
+    thread.start()
     with pytest.raises(KeyboardInterrupt):
-        run(Stock, seconds=24 * 3600)
-    assert time.monotonic() - interrupted_at < 1
-    timer.join()
+        Simulation(QUICK_SEED, 3, Stock, command=command).run(seconds=24 * 3600)
+    thread.join()
+    assert len(late_commands) <= 1  # the one that was being made
 
 
 # The simulation's arguments

@@ -85,8 +85,14 @@ async def test_without_aiohttp_the_import_says_what_to_install() -> None:
     assert "pip install 'aioraft[aiohttp]'" in done.stdout
 
 
-async def test_hand_over_does_nothing_on_an_unstarted_node() -> None:
-    await aioraft.aiohttp.hand_over(make_node())
+async def test_hand_over_neither_starts_nor_closes_an_unstarted_node(caplog: pytest.LogCaptureFixture) -> None:
+    node = make_node()
+    await aioraft.aiohttp.hand_over(node)
+    assert caplog.records == []
+    with pytest.raises(aioraft.NodeClosedError):
+        await node.propose(b"1")
+    async with node:
+        assert await node.propose(b"2") == 2
 
 
 async def test_tasks_run_between_the_startup_and_the_cleanup_of_what_was_registered_before():

@@ -169,7 +169,7 @@ async def test_a_client_that_cannot_connect_times_out_with_the_reason(nowhere: s
 
 
 @pytest.mark.asyncio
-async def test_a_leadership_that_changes_while_the_node_ends_leaves_no_traceback() -> None:
+async def test_a_closed_node_announces_nothing_when_its_leadership_changes() -> None:
     counter = Counter()
     node = aioraft.Node[Any](
         id=1, members={1: "127.0.0.1:1"}, data_dir=None, listen="127.0.0.1:0", objects={"it": counter}
@@ -177,8 +177,13 @@ async def test_a_leadership_that_changes_while_the_node_ends_leaves_no_traceback
     async with node:
         await counter.add()
     home: Any = counter._home
-    home._running.rollout.announcer.announce_when_led()
-    home._running.rollout.announcer.announce()
+    announcer = home._running.rollout.announcer
+    last_announcement = announcer._pending
+    announcer.announce_when_led()
+    announcer.announce(asks_for_repeats=True)  # an announcement of this kind is never skipped as a duplicate
+    assert announcer._announce_if_led() in (None, last_announcement)
+    assert announcer._pending is last_announcement
+    assert announcer.error is None
 
 
 @pytest.mark.parametrize(
