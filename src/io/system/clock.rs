@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crate::engine::Now;
 
 /// Nanoseconds of a clock that never goes back, continues while the machine is suspended, and is not slewed by NTP. The
-/// safety of locks depends on it (rule L1). `aioraft.coordination._clock` is the same clock for Python.
+/// safety of locks depends on it (rule L1). `aioraft._binding._runtime._lease_clock` is the same clock for Python.
 ///
 /// On Linux, NTP clients slew CLOCK_MONOTONIC and CLOCK_BOOTTIME (chrony changes their rate by up to a twelfth).
 /// CLOCK_MONOTONIC_RAW is not slewed, but stops during suspension, so this function adds the time of suspension to it.

@@ -40,7 +40,7 @@ both_ways = pytest.mark.parametrize("is_sync", [False, True], ids=["asyncio", "s
 def short_pauses(monkeypatch):
     for name in ("_GRACE_S", "_CLEAN_GRACE_S", "_REPEAT_S"):
         monkeypatch.setattr(_supervisor, name, 0.02)
-    for module in ("_binding._background._loops", "_binding._coordination._shards"):
+    for module in ("_binding._background._handler_loops", "_binding._coordination._shards"):
         monkeypatch.setattr(f"aioraft.{module}.retry_delay_s", lambda _: 0.01)
 
 

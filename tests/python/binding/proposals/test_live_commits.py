@@ -27,23 +27,23 @@ class Batched(Single):
         return [None] * len(entries)
 
 
-class CountingCore:
+class CountingDriver:
     """Counts the reads from the log."""
 
-    def __init__(self, core):
-        self._core, self.log_reads = core, 0
+    def __init__(self, driver):
+        self._driver, self.log_reads = driver, 0
 
     def __getattr__(self, name):
-        return getattr(self._core, name)
+        return getattr(self._driver, name)
 
     def read_applied(self, *arguments):
         self.log_reads += 1
-        return self._core.read_applied(*arguments)
+        return self._driver.read_applied(*arguments)
 
 
 async def live_reader(node):
     commits = node.commits(after=await node.read_barrier())
-    commits._core = CountingCore(commits._core)
+    commits._driver = CountingDriver(commits._driver)
     return commits
 
 
@@ -73,13 +73,13 @@ async def test_live_readers_do_not_read_the_log_and_get_what_it_has(machine):
         [node] = cluster.nodes
         readers = [await live_reader(node) for _ in range(3)]
         tasks = [await waiting_for(reader, 20) for reader in readers]
-        log_reads = [reader._core.log_reads for reader in readers]  # of the entries with which the node began
+        log_reads = [reader._driver.log_reads for reader in readers]  # of the entries with which the node began
         for round in range(5):
             await node.propose_many([b"%d" % round] * 3)
             await asyncio.gather(node.propose(b"refused"), return_exceptions=True)
         seen = [fields(entries) for entries in await asyncio.gather(*tasks)]
         assert seen == [fields(await from_the_log(node, 20))] * 3
-        assert [reader._core.log_reads for reader in readers] == log_reads
+        assert [reader._driver.log_reads for reader in readers] == log_reads
 
 
 async def test_entries_of_objects_and_locks_are_left_out_but_move_the_position():
@@ -103,7 +103,7 @@ async def test_large_entries_are_not_kept_but_read_from_the_log():
         commands = [b"first", bytes(300_000), b"last"]
         await asyncio.gather(*map(node.propose, commands))
         assert [entry.data for entry in await task] == commands
-        assert reader._core.log_reads > 0
+        assert reader._driver.log_reads > 0
 
 
 async def test_readers_that_come_go_and_lag_each_get_every_entry_once():

@@ -170,7 +170,7 @@ async def test_x7_a_direct_read_shows_the_present_and_no_earlier_or_own_change_r
 
 
 @SLIPS
-@pytest.mark.parametrize("limit", [None, "_reads.READS_MAX", "_direct.READS_MAX", "_direct._PAIRS_MAX"])
+@pytest.mark.parametrize("limit", [None, "_reads.READS_MAX", "_direct_calls.READS_MAX", "_direct_calls._PAIRS_MAX"])
 async def test_x7_holds_for_a_reused_batch_and_beyond_the_limits(limit, monkeypatch):
     async def add(t):
         batch = {key: count + 1 for key, count in (await it.own.stock.get_many(["a", "b"])).items()}
