@@ -86,9 +86,13 @@ class ComparedMachine(Applier):
     def __init__(self, machine: StateMachine[Any]) -> None:
         self.copies = StateComparison(f"{type(machine).__name__}.apply", encode_report)
         """Exchanges digests of the state with the other replicas."""
+        # The driver reads these three attributes by name. They are set by `open`, because the checks need this wrapper.
         self.replay: ReplayCheck | None = None
+        """Checks that a restart's replay of the log reaches the same state as before; None if that is not checked."""
         self._raised: ApplyFailures | None = None
+        """Records the entries for which `apply` has raised, to compare them with the other replicas."""
         self.route: Route | None = None
+        """The replica that runs this state machine, which answers the requests of clients."""
         self.own = self._machine = machine
         self.has_digests = _overrides(machine, "state_digest")
         self.own_apply = machine.apply

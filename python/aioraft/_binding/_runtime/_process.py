@@ -256,6 +256,8 @@ def close_inherited_files() -> None:
     """In a forked child: close the files of `own_file`, whose locks it would otherwise keep after its parent was
     killed.
     """
+    # uWSGI's forks run no hooks, so `aioraft.sync` calls this later too. By then the child may have opened files of its
+    # own, and two threads may get here at once: only the one that removes an entry closes that file.
     for file, opener in _open_files.copy().items():
         if opener != os.getpid() and _open_files.pop(file, None) is not None:
             with contextlib.suppress(OSError):

@@ -153,7 +153,7 @@ class StateComparison:
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether a peer has diverged, or a `request` is still unanswered.
+        """Whether a peer's state digest differs from ours, or a `request` is still unanswered.
 
         If the node stops now, its next run must compare.
         """
