@@ -122,5 +122,6 @@ fn block_on<F: Future<Output = Option<Fatal>>>(what: &str, run: impl FnOnce() ->
         Ok(runtime) => runtime,
         Err(error) => return Some(Fatal::new(format!("the {what}'s runtime cannot be started: {error}"))),
     };
-    LocalSet::new().block_on(&runtime, run())
+    // The future is large, and an unoptimised build would copy it into each of tokio's stack frames.
+    LocalSet::new().block_on(&runtime, Box::pin(run()))
 }

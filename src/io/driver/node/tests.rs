@@ -38,6 +38,7 @@ impl Wake for NoWake {
 }
 
 fn run(test: impl Future<Output = ()>) {
+    let test = Box::pin(test); // or an unoptimised build would copy it until the stack overflows
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let test = async { tokio::time::timeout(Duration::from_secs(20), test).await.expect("waited too long") };
     tokio::task::LocalSet::new().block_on(&runtime, test);
