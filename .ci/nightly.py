@@ -18,6 +18,7 @@ STAGES: Final = (
     Stage("rust", "test-rust AIORAFT_NIGHTLY=1"),
     Stage("python", "test-python AIORAFT_NIGHTLY=1"),
     Stage("bridge", "test-bridge"),
+    Stage("cargo", "test-plain-cargo"),
     Stage("lints", "verify verify-features"),
     Stage("large", "test-large"),
     Stage("upgrade", "test-upgrade"),

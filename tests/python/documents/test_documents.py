@@ -92,6 +92,8 @@ ONLY_CHECKED: tuple[tuple[str, Callable[[str], None], str], ...] = (
     ("mkdir ../seats ", nothing, "test_lessons.py uses a temporary folder"),
     ("kubectl ", inner_command, "there is no Kubernetes in the tests"),
     ("ssh ", nothing, "there is no second machine in the tests"),
+    ("cargo test", nothing, "the stage `cargo` of `make nightly` runs it"),
+    ("cargo clippy", nothing, "the same"),
     ("cargo run ", cargo_example, "what it prints is for people"),
     (".ci/run", nothing, "it is what runs this"),
     (".venv/bin/python -m benches.", nothing, "measurements take a quiet machine; test_benches.py runs parts of them"),

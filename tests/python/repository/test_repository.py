@@ -55,3 +55,10 @@ def test_a_wheel_gets_the_licences_of_what_it_links(tmp_path, monkeypatch) -> No
     assert not {"aioraft-core", "syn", "proptest", "prost-build"} & names
     assert "Yann Collet" in text  # of the C library in lz4-sys
     assert "GNU GENERAL PUBLIC LICENSE" not in text  # of LZ4's programs, which are not linked
+
+
+def test_tests_share_helpers_only_through_packages() -> None:
+    """No file imports a test file, or makes a folder of helpers importable by changing `sys.path`."""
+    forbidden = re.compile(r"^ *from tests\b.*\btest_|^sys\.path.*__file__", re.MULTILINE)
+    files = [*(ROOT / "tests").rglob("*.py"), *(ROOT / "benches").rglob("*.py")]
+    assert [file.name for file in files if forbidden.search(file.read_text(encoding="utf-8"))] == []

@@ -1,0 +1,56 @@
+##@ Test with other software and releases
+
+# Uses the options of `make build`, so that both share the compiled code.
+test-pythons: TEST_WHEEL = $(BIN)/maturin build $(TESTED) --compatibility linux --out target/pythons/dist
+test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=unit, or paths)
+	$(TEST_WHEEL)
+	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded; done
+	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),unit $(addprefix tests/python/,contract binding/workers/test_task_factories.py binding/workers/test_from_env.py binding/proposals/test_propose.py binding/proposals/test_threads.py integrations/sync/test_sync.py))
+
+# The profile dev has debug assertions and overflow checks. PROFILE=release tests the wheel of `make wheels`.
+test-windows: build ## Build the wheel for Windows, and test it under wine, which is installed if it is missing (ARGS=tests/windows)
+	$(BIN)/python .ci/windows.py --prepare
+	CARGO_PROFILE_DEV_DEBUG=0 $(BIN)/python .ci/cross.py wheels --profile $(or $(PROFILE),dev) target/windows/dist windows-x86_64
+	$(BIN)/mypy --platform win32 python
+	$(BIN)/python .ci/windows.py target/windows/dist $(ARGS)
+
+# CHROMIUM=/path/to/it if it has another name, or is not on PATH.
+test-browser: $(BROWSER_TOOLS) build ## Test the dashboard in headless Chromium, which is installed if it is missing; takes the pictures in docs/
+	CHROMIUM=$(CHROMIUM) $(BIN)/python -m pytest $(or $(ARGS),tests/browser)
+
+# PROMETHEUS=/path/to/it if it has another name, or is not on PATH.
+test-alerts: PROMETHEUS ?= $(or $(shell command -v prometheus),$(CURDIR)/.tools/usr/bin/prometheus)
+test-alerts: build ## Test the documented alerts in a real Prometheus; downloads Debian's if none is installed
+	@test -x "$(PROMETHEUS)" || $(MAKE) --no-print-directory .tools/usr/bin/prometheus
+	PROMETHEUS=$(PROMETHEUS) $(BIN)/python -m pytest $(or $(ARGS),tests/alerts)
+
+# Unpacked, not installed: the package would start a service.
+.tools/usr/bin/prometheus:
+	@mkdir -p .tools && cd .tools && { apt-get update -qq && apt-get download -qq prometheus && dpkg -x prometheus_*.deb . && rm prometheus_*.deb; } >&2 || \
+		{ echo "install Prometheus, or say where it is: make test-alerts PROMETHEUS=/path/to/it" >&2; exit 1; }
+
+test-frameworks: $(FRAMEWORK_TOOLS) build ## Test Django under gunicorn and uWSGI, Celery's beat, and gevent, on aioraft.sync
+	$(BIN)/python -m pytest $(or $(ARGS),tests/frameworks)
+
+# The tests mount the disks of three machines, which vanish with the mount namespace.
+# POSTGRES_BIN=/path/to/its/bin if PostgreSQL 15 is elsewhere.
+test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with aioraft as its configuration store (PATRONI_SOURCE=its/repository)
+	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
+
+# The former release has its own target directory. In ours, cargo would take one release's library for the other's.
+# It begins as a copy of ours without aioraft's own crates, and gets the demo's profile, so that little else is compiled.
+test-upgrade: build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
+	@test -d target/former/$(FORMER)/package || git cat-file -e '$(FORMER)^{commit}' || \
+		{ echo "this clone lacks the commit $(FORMER): git fetch --unshallow" >&2; exit 1; }
+	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER)/target && \
+		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \
+		cp ../../../.ci/quick.toml .ci && \
+		tar -c -C ../.. --format=posix --exclude='*aioraft*' release/.fingerprint release/build release/deps | tar -x -C target && \
+		maturin build $(QUICK) $(FEATURES) --compatibility linux --target-dir target --out dist && \
+		python -m zipfile -e dist/*.whl package && rm -rf target; }
+	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
+
+test-lowest: build ## Test with the oldest allowed versions of the dependencies, pydantic and pytest
+	$(BIN)/python .ci/lowest.py
+
+.PHONY: test-pythons test-windows test-browser test-alerts test-frameworks test-patroni test-upgrade test-lowest
