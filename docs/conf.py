@@ -103,6 +103,12 @@ site_map = {
     "Contributing": [
         "CONTRIBUTING",
         "docs/internals",
+        "docs/contributing/architecture",
+        "docs/contributing/invariants",
+        "docs/contributing/source-guide",
+        "docs/contributing/requests",
+        "docs/contributing/consensus",
+        "docs/contributing/compatibility",
         "docs/contributing/verification",
         "docs/contributing/releasing",
         "docs/contributing/core",

@@ -1,7 +1,7 @@
 //! The sans-I/O logic of nodes and clients. Events and the time go in, and outputs come out: this crate has no clock,
 //! file, socket or thread. So the simulator runs the same code as a real process.
 //!
-//! Comments name rules, such as P1: docs/internals.md lists them.
+//! Comments name rules, such as P1: docs/contributing/invariants.md lists them.
 //!
 //! | module | what it is |
 //! |---|---|

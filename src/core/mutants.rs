@@ -2,8 +2,8 @@
 //! docs/contributing/verification.md.
 //!
 //! Each bug is in the code where the real mistake would be made, as `mutants::on(Mutant::...)`. Without the feature
-//! `mutants`, that is the constant `false`, and no bug is compiled in. docs/internals.md explains the rules, and what a
-//! *Ready* of raft-rs is.
+//! `mutants`, that is the constant `false`, and no bug is compiled in. docs/contributing/invariants.md explains the
+//! rules, and what a *Ready* of raft-rs is.
 //!
 //! A *start* of a node is one run of its process, and its *boot number* counts these runs. A *claim* is a request for a
 //! lock, granted or still waiting.

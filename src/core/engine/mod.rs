@@ -3,7 +3,7 @@
 //!
 //! [`Engine`] wraps raft-rs' `RawNode`. The node (`src/core/node`) passes events to the `handle_*` methods, then calls
 //! [`Engine::poll`] and runs the returned [`Effect`]s in order. Comments name rules, such as P1: they are listed in
-//! docs/internals.md.
+//! docs/contributing/invariants.md.
 //!
 //! | module | what it is |
 //! |---|---|

@@ -199,10 +199,59 @@ def test_every_page_installs_in_the_same_way() -> None:
 def test_the_tests_that_the_rules_name_exist() -> None:
     sources = (*ROOT.glob("src/**/*.rs"), *ROOT.glob("tests/**/*.py"))
     known = {name for path in sources for name in re.findall(r"(?:fn|def) (\w+)", path.read_text())}
-    text = (ROOT / "docs/internals.md").read_text()
+    text = (ROOT / "docs/contributing/invariants.md").read_text()
     named = set(re.findall(r"`(?:\w+::)*((?:[a-z0-9]+_){4,}[a-z0-9]+)(?:\[[^`]*\])?`", text))
     assert named
     assert not named - known
+
+
+DESIGN_PAGES = [document for document in DOCUMENTS if document.startswith("docs/contributing/")]
+
+
+def defines(source: pathlib.Path, name: str) -> bool:
+    """Whether a file defines `function`, `Class`, `Class.method` or `Type::method`."""
+    *owners, member = re.split(r"::|\.", name)
+    text = source.read_text(encoding="utf-8")
+    for owner in owners:  # keep only its blocks, which end at the next line that is not indented
+        text = "".join(re.findall(rf"^(?:class|impl)\b.*\b{owner}\b.*\n((?:(?: .*)?\n)*)", text, re.MULTILINE))
+    return re.search(rf"\b(?:fn|def|class) {member}\b", text) is not None
+
+
+def test_links_to_functions_lead_to_their_definitions() -> None:
+    links = [
+        (name, (ROOT / page).parent / path)
+        for page in DESIGN_PAGES
+        for name, path in re.findall(r"\[`([\w.:]+)`\]\(([\w./]+\.(?:rs|py))\)", text_of(page))
+        if name not in (*pathlib.Path(path).parts, pathlib.Path(path).stem)  # those name a file or a package
+    ]
+    assert len(links) > 10
+    assert [name for name, source in links if not defines(source, name)] == []
+
+
+def test_the_paths_in_the_design_pages_exist() -> None:
+    paths = re.findall(r"`((?:src|python|tests)/[\w./]+)`", "".join(map(text_of, DESIGN_PAGES)))
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+@pytest.mark.slow
+def test_the_rules_that_comments_cite_are_listed_once() -> None:
+    listed = re.findall(r"^- \*\*([A-Z]\d+): ", text_of("docs/contributing/invariants.md"), re.MULTILINE)
+    assert len(listed) == len(set(listed))
+    sources = (*ROOT.glob("src/**/*.rs"), *ROOT.glob("python/**/*.py"))
+    cited = {rule for path in sources for rule in re.findall(r"[Rr]ules? ([A-Z]\d+)\b", path.read_text())}
+    assert cited
+    assert not cited - set(listed)
+
+
+@pytest.mark.slow
+def test_the_architecture_lists_every_named_thread() -> None:
+    sources = (*ROOT.glob("src/io/**/*.rs"), *ROOT.glob("src/python/**/*.rs"), *ROOT.glob("python/**/*.py"))
+    names = {name for path in sources for name in re.findall(r'"(aioraft(?:-[a-z]+)+)(?:-\{\})?"', path.read_text())}
+    names -= {"aioraft-echo", "aioraft-serve"}  # a test double, and a Kubernetes Service
+    listed = re.findall(r"`(aioraft[a-z-]*?)(?:-ID)?`", text_of("docs/contributing/architecture.md#threads"))
+    assert names
+    assert not names - set(listed)
 
 
 def test_every_example_is_listed() -> None:

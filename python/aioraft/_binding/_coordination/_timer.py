@@ -51,7 +51,7 @@ _AHEAD_MAX_NS: Final = 60 * SECOND_NS
 
 class _Record:
     """The time of the last tick that was claimed under one lock name. The cluster accepts only later ticks under that
-    name (rule L2 in docs/internals.md).
+    name (rule L2 in docs/contributing/invariants.md).
 
     If the wall clock is set back, the timer therefore continues in a new record, under another name, until the clock
     has reached that last tick again. Ticks that have run must not run again. So each new tick carries a number,

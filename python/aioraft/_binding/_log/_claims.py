@@ -4,7 +4,7 @@
 The table of locks is replicated state. A *claim* in it is a lock that a node holds or waits for. The leader stamps each
 `acquire` and `renew` with the time. These timestamps in the log are *replicated time*: all replicas see the same ones.
 A claim expires when its time to live (`ttl`) has passed since the last such command of its node. It can end earlier if
-the node's process has exited (rule L3 in docs/internals.md).
+the node's process has exited (rule L3 in docs/contributing/invariants.md).
 
 The node does not know the leader's timestamp. It measures on its own clock, from *before* it sent the last applied
 command. The *lease* is the `ttl` minus two margins: one for clock drift, and one in which the cancelled *body* (the

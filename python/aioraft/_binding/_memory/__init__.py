@@ -1,4 +1,6 @@
-"""Measures the memory of this process, and exchanges that with the other voters (rule B1 in docs/internals.md).
+"""Measures the memory of this process, and exchanges that with the other voters.
+
+See rule B1 in docs/contributing/invariants.md.
 
 | module | what it does |
 |---|---|

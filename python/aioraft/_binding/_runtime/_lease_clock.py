@@ -1,5 +1,5 @@
 """The clock that measures leases: it advances while the machine sleeps, and is never slewed (rule L1 in
-docs/internals.md).
+docs/contributing/invariants.md).
 
 NTP clients slew CLOCK_MONOTONIC and CLOCK_BOOTTIME: chrony changes their speed by up to a twelfth. With a slow clock,
 the holder of a lock could learn too late that its lease has ended. CLOCK_MONOTONIC_RAW is not slewed, but on Linux it

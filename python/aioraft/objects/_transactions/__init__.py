@@ -1,8 +1,8 @@
 """The caller's side of transactions, and commands with a key or a fence.
 
-docs/contributing/transactions.md defines the terms, and follows a conflict through these modules. docs/internals.md
-has the rules, X1 to X7. The replica's side is in `_replica._transactions`, and what passes between the two is in
-`_wire._transactions`.
+docs/contributing/transactions.md defines the terms, and follows a conflict through these modules.
+docs/contributing/invariants.md has the rules, X1 to X7. The replica's side is in `_replica._transactions`, and what
+passes between the two is in `_wire._transactions`.
 
 | module | purpose |
 |---|---|

@@ -1,6 +1,6 @@
 """aioraft._core.DriverHandle on the echo driver: what `snapshot` may return and raise, and what `restore` gets and may do.
 
-The echo driver has no Raft: it commits every proposal at once. Tests rule C3 of docs/internals.md.
+The echo driver has no Raft: it commits every proposal at once. Tests rule C3 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

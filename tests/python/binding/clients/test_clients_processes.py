@@ -1,6 +1,6 @@
 """Clients of node processes that are killed or frozen, and client processes that are killed.
 
-Tests rule S1 of docs/internals.md.
+Tests rule S1 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

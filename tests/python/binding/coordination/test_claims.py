@@ -1,6 +1,6 @@
 """aioraft._binding._log._claims: how long a node treats its claims as held, with a fake clock and a fake core.
 
-A claim is a lock that a node holds or waits for. Tests rule L1 of docs/internals.md.
+A claim is a lock that a node holds or waits for. Tests rule L1 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A claim is a request for a lock. It expires by replicated time, the clock that the timestamps of log entries form.
 
-Tests rule L1 of docs/internals.md.
+Tests rule L1 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The locks of a killed process are free at once if a node on its machine has seen it exit, and only then.
 
-Tests rule L3 of docs/internals.md. All locks have a `ttl` of an hour, so no lease ends during a test.
+Tests rule L3 of docs/contributing/invariants.md. All locks have a `ttl` of an hour, so no lease ends during a test.
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 The processes append their actions to a shared file. The tests compare the times, which come from a shared clock.
 
-Tests rules L1 and L2 of docs/internals.md.
+Tests rules L1 and L2 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

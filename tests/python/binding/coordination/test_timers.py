@@ -1,6 +1,6 @@
 """Node.every and Node.cron: each tick runs once, on one node, and another node takes over when that node ends.
 
-Tests rule L2 of docs/internals.md.
+Tests rule L2 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A node whose data directory is deleted or replaced while it runs. Tests rule D4 of docs/internals.md."""
+"""A node whose data directory is deleted or replaced while it runs.
+
+Tests rule D4 of docs/contributing/invariants.md.
+"""
 
 from __future__ import annotations
 

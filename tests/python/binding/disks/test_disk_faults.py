@@ -1,6 +1,6 @@
 """Disks that fill up, fail, hang or lose data: in real processes, and as damaged directories of single nodes.
 
-Tests rule P4 of docs/internals.md.
+Tests rule P4 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Disks that hang for good, or are slower than the election timeout, in real processes.
 
-Tests rules H1, H2 and H3 of docs/internals.md.
+Tests rules H1, H2 and H3 of docs/contributing/invariants.md.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""No number outlives what gave it meaning: the table "Numbers that callers hold" of docs/internals.md (rule N1).
+"""No number outlives what gave it meaning: the table of epochs in docs/contributing/consensus.md (rule N1).
 
 Each test takes numbers, causes one event of the table, and uses the numbers again.
 """

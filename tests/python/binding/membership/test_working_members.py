@@ -1,6 +1,6 @@
 """Only a voter that could carry the cluster counts: in the status, the metrics and a drain.
 
-Tests rules H3 and V6 of docs/internals.md. `binding/disks/test_half_working_disks.py` has the disks.
+Tests rules H3 and V6 of docs/contributing/invariants.md. `binding/disks/test_half_working_disks.py` has the disks.
 """
 
 import asyncio

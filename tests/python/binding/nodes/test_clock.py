@@ -1,6 +1,6 @@
 """aioraft._binding._runtime._lease_clock: the clock for leases is not slewed, and includes the time that the machine sleeps.
 
-Tests rule L1 of docs/internals.md.
+Tests rule L1 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Clusters of three real processes that are killed, restarted or stalled, and the ways in which one process can end.
 
-Tests rule D2 of docs/internals.md.
+Tests rule D2 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

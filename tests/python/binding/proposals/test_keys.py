@@ -1,6 +1,6 @@
 """`propose(key=)`: of all calls with the same key, from any node or client, only one is applied.
 
-Tests rule S1 of docs/internals.md.
+Tests rule S1 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """aioraft.Node: a node takes snapshots, compacts its log up to them, and starts from its last one.
 
-Tests rule S5 of docs/internals.md.
+Tests rule S5 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Snapshots of three real processes under load, with kills, frozen leaders and slow transfers.
 
-Tests rules C2 and D1 of docs/internals.md.
+Tests rules C2 and D1 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """examples/durable_sqlite.py: a state machine that is durable itself, killed at random points.
 
-Tests rule D2 of docs/internals.md.
+Tests rule D2 of docs/contributing/invariants.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Deadlines in a quiet log, while leaders change and nodes restart. Tests rule T1 of docs/internals.md."""
+"""Deadlines in a quiet log, while leaders change and nodes restart.
+
+Tests rule T1 of docs/contributing/invariants.md.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 //! A crash or a disk error at each step of writing, receiving and removing snapshots. `d1` in a test's name is
-//! rule D1 of docs/internals.md.
+//! rule D1 of docs/contributing/invariants.md.
 
 use std::io::ErrorKind;
 
