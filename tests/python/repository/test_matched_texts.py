@@ -19,6 +19,9 @@ PHRASES = {
     "this id is retired": ("src/core/node/admin/members.rs", ERRORS),
     "has stopped": (GROUP_CLIENTS, ERRORS),
     ", because ": (GROUP_CLIENTS, CORE_PHRASES),
+    'has stopped";': (GROUP_CLIENTS,),  # ", because " must follow it directly
+    '"{GROUP_STOPPED_REASON}{}"': (GROUP_CLIENTS,),
+    '"has stopped, because"': (CORE_PHRASES,),
     "has no copy": (GROUP_CLIENTS, CORE_PHRASES),
     "has moved": ("src/core/node/groups/table.rs", CORE_PHRASES),
     "TLS only": ("src/io/transport/tls/secure.rs", "python/aioraft/_cli/_connect.py"),
