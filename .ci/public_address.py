@@ -12,26 +12,27 @@ import sys
 from typing import Final
 
 ROOT: Final = pathlib.Path(__file__).parents[1]
-PLACEHOLDER: Final = "https://ADDRESS-OF-THIS-REPOSITORY"
 INSTALL: Final = "## Install\n\n"
 FROM_INDEX: Final = """\
 `pip install aioraft` installs a wheel, and needs no Rust. For an extra, write `pip install 'aioraft[aiohttp]'`.
 The rest of this section is about building from source.
 
 """
+FROM_CLONE: Final = "pip install .\n"
 UNRELEASED: Final = "There is no release on PyPI yet. "
 LINK: Final = re.compile(r"(!?)\[([^\]]*)\]\((?!https?:|#)([^)]+)\)")
 
 
 def readme(text: str, address: str, tag: str) -> str:
-    """Return the README with absolute links to the files of `tag`, and with the command that installs a release."""
+    """Return the README with absolute links to the files of `tag`, and the install commands for PyPI and git."""
 
     def absolute(found: re.Match[str]) -> str:
         image, label, path = found.groups()
         return f"{image}[{label}]({address}/{'raw' if image else 'blob'}/{tag}/{path})"
 
     text = text.replace(UNRELEASED, "").replace(INSTALL, INSTALL + FROM_INDEX)
-    return LINK.sub(absolute, text).replace(PLACEHOLDER, address)
+    text = text.replace(FROM_CLONE, f"{FROM_CLONE}pip install 'aioraft @ git+{address}'  # or without a clone\n")
+    return LINK.sub(absolute, text)
 
 
 def project(text: str, address: str, tag: str) -> str:

@@ -183,11 +183,10 @@ def test_make_targets_and_extras_named_in_documents_exist() -> None:
 
 
 def test_every_page_installs_in_the_same_way() -> None:
-    """There is no release yet, so a page installs from a clone, from a wheel built in a clone, or from git."""
+    """There is no release yet, so a page installs from a clone, or from a wheel built in a clone."""
     ways = [
         r"'(\.|\.\./aioraft)\[[\w,]+\]'",
         r"aioraft-\*\.whl 'aioraft\[\w+\]'",
-        r"'aioraft @ git\+https://",
     ]
     for document in DOCUMENTS:
         for command in re.findall(r"pip install [^`\n]+", (ROOT / document).read_text()):

@@ -20,8 +20,13 @@ def test_every_link_and_picture_of_the_readme_leads_to_a_file() -> None:
         path = link.removeprefix(f"{ADDRESS}/{'raw' if image else 'blob'}/v1.2.3/")
         assert path != link
         assert (ROOT / path.partition("#")[0]).exists(), link
-    assert f"@ git+{ADDRESS}'" in text
-    assert "ADDRESS" not in text
+
+
+def test_the_command_that_installs_from_git_is_added() -> None:
+    committed = (ROOT / "README.md").read_text(encoding="utf-8")
+    assert "git+" not in committed
+    text = public_address.readme(committed, ADDRESS, "v1.2.3")
+    assert text.count(f"```sh\npip install .\npip install 'aioraft @ git+{ADDRESS}'") == 1
 
 
 def test_the_page_of_a_release_installs_that_release() -> None:

@@ -21,12 +21,11 @@ PUT, GET = (command for command in COMMANDS if command.startswith("curl "))
 
 
 def test_every_command_is_known_and_tested() -> None:
-    demo, test, from_clone, from_git = COMMANDS[:4]
+    demo, test, from_clone = COMMANDS[:3]
     assert test == "make test"
     assert demo == "make demo"  # test_examples.py tests the program that this command starts
     assert from_clone == "pip install ."  # as `make wheel` does
-    assert from_git == "pip install 'aioraft @ git+https://ADDRESS-OF-THIS-REPOSITORY'"
-    processes = [command for command in COMMANDS[4:] if command not in (PUT, GET)]
+    processes = [command for command in COMMANDS[3:] if command not in (PUT, GET)]
     examples = ("shop", "one_of_three")
     assert processes == [f".venv/bin/python examples/{name}.py {number}" for name in examples for number in (1, 2, 3)]
 
