@@ -24,7 +24,7 @@ from ._binding._errors import RaftError
 from ._binding._runtime._sync_adapter import SyncCalls, unwrapped
 from ._binding._wire._metrics import Histogram, Metrics
 from ._binding._wire._status import GroupHealth, MachineStatus, MemoryStatus, Status, history_share, impairments_of
-from ._prometheus_series import SERIES, samples_of
+from ._prometheus_object_metrics import SERIES, samples_of
 
 try:
     from prometheus_client.metrics_core import (

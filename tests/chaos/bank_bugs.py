@@ -10,7 +10,7 @@ from typing import Any
 from unittest import mock
 
 from aioraft._binding._log import _log
-from aioraft.objects._replica._transactions._ledger import Ledger
+from aioraft.objects._replica._transactions._transaction_applier import Ledger
 from aioraft.objects._tables._key_change_history import History
 from aioraft.objects._transactions._attempt import Attempt
 from aioraft.objects._wire._transactions import KEY, PREFIX, RANGE, Commit, Read

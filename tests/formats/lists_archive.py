@@ -69,7 +69,7 @@ async def edit(node, items, make, first):
 async def fill(home: Any, _: Any) -> dict[str, Any]:
     expected = {}
     for way in WAYS:
-        with mock.patch("aioraft._binding._replica._checks._replay_check._CHECKPOINT_PAUSE_S", 3600.0):
+        with mock.patch("aioraft._binding._replica._checks._restart_replay_check._CHECKPOINT_PAUSE_S", 3600.0):
             async with start(way, home / way) as node:
                 for first in 10, 20:
                     await node.snapshot()

@@ -30,7 +30,7 @@ async def describe(jobs: Any) -> list[Any]:
 
 
 async def fill(home, _):
-    with mock.patch("aioraft._binding._replica._checks._replay_check._CHECKPOINT_PAUSE_S", 3600.0):
+    with mock.patch("aioraft._binding._replica._checks._restart_replay_check._CHECKPOINT_PAUSE_S", 3600.0):
         async with start(home / "data") as node:
             jobs = node.objects["jobs"]
             for first in 10, 20:

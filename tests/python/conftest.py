@@ -74,7 +74,7 @@ def disks(shim: pathlib.Path, tmp_path: pathlib.Path, monkeypatch: pytest.Monkey
 @pytest.fixture
 def no_timed_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes take no snapshot seconds after a change. With `close_timeout=0` they take none when they close either."""
-    monkeypatch.setattr("aioraft._binding._replica._checks._replay_check._CHECKPOINT_PAUSE_S", 3600.0)
+    monkeypatch.setattr("aioraft._binding._replica._checks._restart_replay_check._CHECKPOINT_PAUSE_S", 3600.0)
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -5,7 +5,7 @@
 | `_admin` | checks whether a request is allowed, and routes it |
 | `_messages` | requests and responses, independent of the framework |
 | `_cors` | decides which web pages may read the responses (CORS) |
-| `_commands` | runs the POST requests that need the token |
+| `_admin_action_endpoints` | runs the POST requests that need the token |
 | `_list_endpoints` | serves the locks, groups and metrics |
 | `_object_endpoints` | serves the application's objects, queues and timers |
 | `_report` | builds a node's status, and decides whether it is ready |

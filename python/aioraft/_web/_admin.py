@@ -21,7 +21,7 @@ from .._binding._config import is_loopback
 from .._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError, safe_repr
 from .._binding._runtime._cross_loop_calls import on_loop
 from .._binding._runtime._sync_adapter import SyncCalls, post_to, unwrapped
-from ._commands import COMMANDS, answer_command, check_token, has_token
+from ._admin_action_endpoints import COMMANDS, answer_command, check_token, has_token
 from ._cors import is_allowed_origin, member_origins, origin
 from ._dashboard_port import DashboardPort
 from ._list_endpoints import answer_groups, answer_locks, answer_metrics

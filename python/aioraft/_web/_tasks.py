@@ -12,7 +12,7 @@ from .._binding._cluster._calls import Calls
 from .._binding._errors import ConfigError, describe_type
 from .._binding._hook_detection import takes_arguments
 from .._binding._runtime import runtime
-from .._binding._runtime._process import call_on_thread
+from .._binding._runtime._os_abstraction import call_on_thread
 from .._binding._runtime._sync_adapter import SyncCalls, unwrapped
 
 Task: TypeAlias = Callable[[], object]

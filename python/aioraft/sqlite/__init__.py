@@ -15,7 +15,7 @@ logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 # | `_configuration` | adapts the statements of `configure` |
 # | `_wal` | checkpoints and syncs |
 # | `_readers`, `_query_watchdog` | the read-only connections of all threads; interrupts a query on the event loop |
-# | `_callbacks`, `_blobs` | record the exceptions that `sqlite3` discards, and those of blobs that `apply` catches |
+# | `_callback_exceptions`, `_blobs` | record the exceptions that `sqlite3` discards, or that `apply` catches |
 # | `_connections` | `self.db`, which rejects what would let a command escape from its transaction |
 # | `_refused_sql`, `_date_rules`, `_rowid_limit` | the statements, date functions and rowids that are rejected |
 # | `_deterministic_functions` | replaces SQL's clock, and rejects the functions whose values differ between nodes |

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeVar, 
 
 from .._binding._runtime._sqlite_fork_gate import fork_gate
 from ._blobs import RecordingBlob
-from ._callbacks import RecordingConnection
+from ._callback_exceptions import RecordingConnection
 from ._deterministic_functions import DeterministicFunctions
 from ._refused_sql import TEMPORARY, is_plain, why_refused
 from ._rowid_limit import ROWID_MAX, last_rowid_error

@@ -11,7 +11,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NoReturn
 
-from ._callbacks import RecordingConnection
+from ._callback_exceptions import RecordingConnection
 from ._date_rules import DATE_FUNCTIONS, DATE_KEYWORDS
 from ._iso_dates import ISO_FUNCTIONS
 

@@ -15,7 +15,7 @@ from .._binding._background._django_connections import clean_up
 from .._binding._background._supervisor import Handler, HandlerError, refuse_unrun, warn_if_sigterm_kills
 from .._binding._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
 from .._binding._runtime._cancel_scope import acted_for
-from .._binding._runtime._process import start_when_possible
+from .._binding._runtime._os_abstraction import start_when_possible
 from .._binding._runtime._tracing import tracing
 from .._binding._system.signals import block_sigterm
 from .._core import is_sigterm_deferred

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
 from .._binding._errors import ConfigError
-from .._binding._runtime._process import close_inherited_files, runtime
+from .._binding._runtime._os_abstraction import close_inherited_files, runtime
 from .._core import notice_fork
 
 T = TypeVar("T")

@@ -351,7 +351,7 @@ class DriverHandle:
     With `objects` the state machine also gets the entries of replicated objects (`Entry.kind`). With `snapshots` the
     node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
     name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
-    calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay_check.ReplayCheck`.
+    calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._restart_replay_check.ReplayCheck`.
     `metadata_snapshots` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
     """
     def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, metadata_snapshots: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0) -> DriverHandle: ...

@@ -6,7 +6,7 @@ import socket
 import sys
 
 import aioraft
-from aioraft._binding._replica._checks import _replay_check
+from aioraft._binding._replica._checks import _restart_replay_check
 from tests.python.contract.declared import Till, make_objects
 
 
@@ -20,7 +20,7 @@ async def serve(names, data_dir, settings):
 
 
 if __name__ == "__main__":
-    _replay_check._CHECKPOINT_PAUSE_S = 3600.0  # as the fixture `no_timed_checkpoints` does
+    _restart_replay_check._CHECKPOINT_PAUSE_S = 3600.0  # as the fixture `no_timed_checkpoints` does
     with socket.create_server(("127.0.0.1", 0)):  # a process that listens keeps the node
         for line in sys.stdin:
             asyncio.run(serve(*json.loads(line)))

@@ -13,7 +13,7 @@ import time
 from typing import Any
 
 import aioraft
-from aioraft._binding._replica._checks import _replay_check
+from aioraft._binding._replica._checks import _restart_replay_check
 from tests.support import banks
 from tests.support.banks import POISON, Ledger, bank_class, checks_are_stored
 
@@ -107,6 +107,8 @@ async def main() -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.CRITICAL)  # the commands raise on purpose
-    vars(_replay_check)["_CHECKPOINT_PAUSE_S"] = 3600.0  # as for a large state: only a clean close takes a snapshot
+    vars(_restart_replay_check)["_CHECKPOINT_PAUSE_S"] = (
+        3600.0  # as for a large state: only a clean close takes a snapshot
+    )
     stop_together()
     asyncio.run(main())

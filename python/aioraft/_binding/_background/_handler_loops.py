@@ -19,8 +19,8 @@ from .._config import Duration
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from .._runtime import runtime
 from .._runtime._cancel_scope import acted_for
+from .._runtime._coalesced_timeouts import Timeouts
 from .._runtime._tasks import start_task
-from .._runtime._timeouts import Timeouts
 from .._wire._metrics import TaskMetrics, TransactionCounts
 from .._wire._moved import CopyMovedError
 from ._rejoining import Rejoining

@@ -23,8 +23,8 @@ from .._errors import ConfigError, describe_type, safe_repr
 from .._hook_detection import takes_arguments
 from .._runtime import runtime
 from .._runtime._cancel_scope import CancelScope, act_for
+from .._runtime._coalesced_timeouts import Timeouts
 from .._runtime._tasks import start_task
-from .._runtime._timeouts import Timeouts
 from .._runtime._tracing import Delivery, tracing
 from ._django_connections import has_databases, own_connections
 

@@ -14,7 +14,7 @@
 | `_split_brain_guard` | asks other nodes whether they have a cluster, so that no second one forms |
 | `_restored_directory` | checks the first start of a directory that was restored from a backup |
 | `_moved_directory` | detects a data directory that was copied or moved |
-| `_state_machine_check` | refuses to start a node that lacks its directory's state machine |
+| `_missing_state_machine_check` | refuses to start a node that lacks its directory's state machine |
 | `_state_machine_folder` | creates and locks the folder for a state machine's database |
 | `_voter_policy` | checks `voters=` and related settings, and hands a closing node's votes over |
 | `_removed_node` | moves a removed node's files away, so that it can rejoin |

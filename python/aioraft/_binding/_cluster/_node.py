@@ -36,7 +36,7 @@ from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, Remov
 from .._log._route import Route
 from .._memory import Budget, catch_up_entries, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
-from .._replica._checks._replay_check import CheckSchedule
+from .._replica._checks._restart_replay_check import CheckSchedule
 from .._replica._missing_machine_guard import MachinePresence, MissingMachineGuard
 from .._replica._replica import NodeParts, Replica
 from .._replica._state_machine_health import MachineHealth
@@ -74,6 +74,7 @@ from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_replicas
+from ._missing_state_machine_check import StateMachineCheck
 from ._moved_directory import check_if_copied, record_location
 from ._object_inventory import Inventory
 from ._restored_directory import clear_restore_marker, has_yet_to_serve, refuse_other_cluster
@@ -91,7 +92,6 @@ from ._startup import (
     log_no_compaction,
     warn_of_missing_members,
 )
-from ._state_machine_check import StateMachineCheck
 from ._state_machine_folder import StateFolder, open_state_folder
 from ._voter_policy import MembershipIntent, PolicySettings, check_policy
 

@@ -14,5 +14,5 @@ then holding it under a lease.
 | `_tick_retention` | decides how long the cluster keeps a timer's last tick |
 | `_presence` | implements `Node.present` and `Node.presence` |
 | `_shards` | implements `Node.share` |
-| `_share_joining` | keeps a crashing process from joining a share many times |
+| `_shard_join_throttle` | keeps a crashing process from joining a share many times |
 """

@@ -28,7 +28,7 @@ from .._runtime._futures import failure_of
 from .._runtime._tasks import start_task
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
-from ._share_joining import joining
+from ._shard_join_throttle import joining
 
 _log = logging.getLogger("aioraft.locks")
 

@@ -58,8 +58,8 @@ from .._errors import (
 )
 from .._runtime import runtime
 from .._runtime._cancel_scope import CancelScope
+from .._runtime._coalesced_timeouts import Timeouts
 from .._runtime._time_sliced_jobs import JobQueue
-from .._runtime._timeouts import Timeouts
 from .._wire._metrics import LockMetrics
 from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER

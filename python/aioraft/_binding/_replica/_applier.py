@@ -21,7 +21,7 @@ from .._wire._inventory_rows import Contents, InGroup
 from .._wire._outcomes import NO_OBJECTS
 from ._checks._apply_failures import ApplyFailures
 from ._checks._digests import Digests
-from ._checks._replay_check import ReplayCheck
+from ._checks._restart_replay_check import ReplayCheck
 from ._checks._state_comparison import StateComparison
 from ._replica_context import ReplicaContext
 

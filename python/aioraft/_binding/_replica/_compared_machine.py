@@ -27,7 +27,7 @@ from .._wire._entries import APPLICATION, NOTE, OBJECT, REGISTER_OBJECTS
 from ._applier import Applier
 from ._checks._apply_failures import ApplyFailures
 from ._checks._digests import STATE_DIGEST_PART, Digests, value_digest
-from ._checks._replay_check import ReplayCheck
+from ._checks._restart_replay_check import ReplayCheck
 from ._checks._state_comparison import StateComparison
 from ._machine_record import MANUAL_PAGE
 from ._snapshots import OBJECTS_MAGIC, restore_in_thread

@@ -23,7 +23,7 @@ from .._runtime._sqlite_fork_gate import fork_gate
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage, is_out_of_descriptors
 from .._wire._entries import APPLICATION
 from ._checks._apply_failures import ApplyFailures
-from ._checks._replay_check import ReplayCheck
+from ._checks._restart_replay_check import ReplayCheck
 from ._checks._row_checks import RowChecks
 from ._compared_machine import ComparedMachine, _entry_kind
 from ._replica_context import ReplicaContext

@@ -44,7 +44,7 @@ from .._wire._version_reports import VersionReport
 from ._applier import Applier
 from ._checks._apply_failures import ApplyFailures
 from ._checks._divergence_readiness import Readiness
-from ._checks._replay_check import CheckSchedule, ReplayCheck
+from ._checks._restart_replay_check import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
 from ._checks._state_comparison import StateComparison
 from ._client_long_polls import ClientWaits

@@ -5,13 +5,13 @@ The layers above use no other clock, randomness or thread, so a random seed deci
 
 | module | what it does |
 |---|---|
-| `_process` | defines `runtime`: the clocks, randomness, threads, file locks and environment |
+| `_os_abstraction` | defines `runtime`: the clocks, randomness, threads, file locks and environment |
 | `_fork_imports` | keeps a fork from interrupting the imports of other threads |
 | `_sqlite_fork_gate` | keeps our threads out of SQLite while the process forks |
 | `_lease_clock` | reads the clock that measures leases |
 | `_threads` | runs work in a thread that no task owns |
 | `_tasks` | starts and shields tasks alike with every task factory and Python version |
-| `_timeouts` | provides cheap timers, and timers that do not keep a node alive |
+| `_coalesced_timeouts` | provides cheap timers, and timers that do not keep a node alive |
 | `_freezegun` | finds the real clocks and classes while a test uses freezegun |
 | `_cross_loop_calls` | runs coroutines on the event loops of other threads |
 | `_sync_adapter` | reaches the asynchronous node behind a blocking one |
@@ -23,9 +23,9 @@ The layers above use no other clock, randomness or thread, so a random seed deci
 | `_cancel_scope` | cancels the body of an `async with` whose lock is lost |
 | `_failure_backoff` | delays the errors of calls that keep failing, so that retries cannot block the loop |
 | `_time_sliced_jobs` | spreads many small jobs over iterations of the event loop |
-| `_background_proposals` | limits how many groups make their background proposals at once |
+| `_background_proposal_limit` | limits how many groups make their background proposals at once |
 """
 
-from ._process import runtime
+from ._os_abstraction import runtime
 
 __all__ = ["runtime"]

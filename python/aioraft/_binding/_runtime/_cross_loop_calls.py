@@ -9,7 +9,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from .._errors import NodeClosedError
 from ._futures import failure_of, wait_uninterrupted
-from ._process import runtime
+from ._os_abstraction import runtime
 from ._tasks import shielded, start_task
 
 T = TypeVar("T")

@@ -7,7 +7,7 @@ import contextlib
 import contextvars
 from collections.abc import Callable
 
-from ._process import runtime
+from ._os_abstraction import runtime
 
 
 def run_in_thread(name: str, function: Callable[[], object]) -> asyncio.Future[object]:

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from ._process import runtime
+from ._os_abstraction import runtime
 
 # The minimum number of jobs in each turn of the event loop.
 _JOBS_PER_TURN_MIN: Final = 32

@@ -1,1 +1,1 @@
-"""`aioraft lock` and `elect`. `_locked_command` runs their program on Unix, and `_locked_job` on Windows."""
+"""`aioraft lock` and `elect`. `_locked_command` runs their program, or on Windows `_locked_command_windows`."""

@@ -18,7 +18,7 @@ from .._connect import add_cluster_arguments, add_group_argument, tls_from_argum
 from .._parser import check_argument, seconds
 
 if sys.platform == "win32":
-    from ._locked_job import LockedCommand, forward_signals
+    from ._locked_command_windows import LockedCommand, forward_signals
 else:
     from ._locked_command import LockedCommand, forward_signals
 

@@ -17,7 +17,7 @@ from typing import Final, NoReturn
 
 from .._output import NOT_EXECUTABLE, report_not_run
 
-assert sys.platform != "win32"  # noqa: S101 - for type checkers; Windows has `_locked_job`
+assert sys.platform != "win32"  # noqa: S101 - for type checkers; Windows has `_locked_command_windows`
 
 
 _STOPPING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)

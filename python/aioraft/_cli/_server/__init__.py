@@ -8,7 +8,7 @@
 | `_app` | builds the web application, with its access checks and error responses |
 | `_requests` | reads parameters and bodies |
 | `_long_json` | sends long results in pieces |
-| `_keys` | the routes below /keys |
+| `_key_value_routes` | the routes below /keys |
 | `_objects` | the routes below /objects |
 | `_transaction` | the route /transaction |
 | `_openapi` | describes the routes in /openapi.json |

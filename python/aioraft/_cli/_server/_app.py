@@ -12,10 +12,10 @@ from aiohttp.typedefs import Handler
 import aioraft
 import aioraft.aiohttp
 from aioraft._binding._config import is_loopback
-from aioraft._web._commands import has_token
+from aioraft._web._admin_action_endpoints import has_token
 from aioraft.objects import Dict, Replicated
 
-from ._keys import key_routes
+from ._key_value_routes import key_routes
 from ._objects import object_routes, objects_hint
 from ._openapi import describe
 from ._settings import (

@@ -204,7 +204,7 @@ def _suggestion(word: str, known: Iterable[str]) -> str:
 
 def _make_http(http: dict[str, Any]) -> Http:
     if isinstance(http.get("token"), str):
-        from aioraft._web._commands import strip_token  # `aioraft --help` does not need it
+        from aioraft._web._admin_action_endpoints import strip_token  # `aioraft --help` does not need it
 
         http["token"] = strip_token("http.token", http["token"])
     return Http(**http)

@@ -8,7 +8,7 @@
 | `_signature` | encodes and decodes the arguments and the result of a method |
 | `_bound_command` | one version of a command, bound to one object |
 | `_memory_estimate` | estimates the memory that a command needs |
-| `_guarded_commands` | sends commands with an idempotency key, a fence or caller-side steps |
+| `_keyed_and_fenced_commands` | sends commands with an idempotency key, a fence or caller-side steps |
 | `_traced_commands` | sends commands inside a tracing span |
 | `_blocking` | the types of blocking commands and queries |
 | `_introspection` | what `inspect`, `help` and mocks see of a method |

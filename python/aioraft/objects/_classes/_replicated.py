@@ -47,8 +47,8 @@ from .._log._remote_wait import RemoteWait
 from .._log._transaction_context import DIRECT_CALLS
 from .._tables._table import Table, frozen_state_error
 from .._wire._headers import ObjectCommand, command_header
-from ._guarded_commands import Guards, call_guarded, call_in_steps
 from ._key_type_warnings import warn_of_set_elements, warn_of_table_keys
+from ._keyed_and_fenced_commands import Guards, call_guarded, call_in_steps
 from ._round_trip_warnings import RoundTripWarnings
 from ._signature import Signature
 from ._traced_commands import send_traced

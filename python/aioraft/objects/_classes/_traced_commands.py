@@ -15,7 +15,7 @@ from ..._binding._runtime._tracing import trace_context, tracing
 from .._log._backend import Call
 from .._log._object_log import ObjectLog
 from .._wire._type_ids import ByMigrations
-from ._guarded_commands import Guards
+from ._keyed_and_fenced_commands import Guards
 
 
 async def send_traced(

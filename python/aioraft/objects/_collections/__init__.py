@@ -9,5 +9,5 @@
 | `_increment` | on the replica: the arithmetic of `Dict.increment` |
 | `_value_signature` | on the caller: encodes values, and decodes results |
 | `_unknown_keys` | on the caller: reports the keys that its enum or literal lacks |
-| `_caller_steps` | on the caller: the parts of a command that need the application's code |
+| `_caller_side_evaluation` | on the caller: the parts of a command that need the application's code |
 """

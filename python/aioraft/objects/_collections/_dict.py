@@ -24,7 +24,7 @@ from .._watching._watch import Watch
 from .._wire._expiry import Date, ttl_from_wire
 from .._wire._feature_levels import since_level
 from .._wire._registry import NEEDS_REGISTRY, NO_LIMITS, Limits
-from ._caller_steps import compares, computes, removes
+from ._caller_side_evaluation import compares, computes, removes
 from ._collection import Collection
 from ._deadlines import Deadlines
 from ._increment import Numbers

@@ -23,7 +23,7 @@ from .._tables._large_results import Selection
 from .._tables._scan import Scan, page_of
 from .._tables._table import Table
 from .._wire._feature_levels import gated
-from ._caller_steps import compares, removes
+from ._caller_side_evaluation import compares, removes
 from ._collection import Collection
 from ._unknown_keys import MembersSignature
 from ._value_signature import K, V

@@ -7,7 +7,7 @@ docs/contributing/changing-types.md explains the words, the states of an object,
 | `_rollout` | decides what a running node or client announces, proposes, waits for and refuses while builds differ |
 | `_handover` | moves an object between the registry and a custom class |
 | `_announcements` | records what the members have announced about their builds |
-| `_command_gate` | records whether a log has switched on the commands of format 7 |
+| `_command_feature_gate` | records whether a log has switched on the commands of format 7 |
 | `_registry` | holds the ready-made objects, whose values replicas store as bytes, each with its writer's schema |
 | `_custom_classes` | handles the application's replicated classes, whose state every replica decodes |
 | `_convert` | reads and merges single values that were written with another schema |

@@ -18,7 +18,7 @@ from ..._binding._wire._status import NO_LEADER
 from ..._core import ReadyItems
 from .._classes._memory_estimate import decoded_bytes, grows, handles
 from .._classes._typed_decorators import Reads, Seconds, Writes, command, query
-from .._collections._caller_steps import removes
+from .._collections._caller_side_evaluation import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills
 from .._evolution._convert._schema_prefix import NIL

@@ -18,6 +18,6 @@
 | `_memory_gate` | admits a command only if the voters have the memory for it |
 | `_eviction` | removes the keys whose date has come, and the oldest keys of a full cache |
 | `_change_journal` | records what entries have changed, for conflicts, past states and watched queries |
-| `_watch_announcements` | lets every replica record the changes of a watched `Dict` |
+| `_watch_registration` | lets every replica record the changes of a watched `Dict` |
 | `_object_factory` | creates unused objects for each run of a node |
 """

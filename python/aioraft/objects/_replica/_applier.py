@@ -12,7 +12,7 @@ from ..._binding._log._route import Route
 from ..._binding._replica._applier import Applier, Collector, begin_test_checks
 from ..._binding._replica._checks._apply_failures import ApplyFailures
 from ..._binding._replica._checks._digests import Digests
-from ..._binding._replica._checks._replay_check import ReplayCheck
+from ..._binding._replica._checks._restart_replay_check import ReplayCheck
 from ..._binding._replica._replica import Replica, make_applier
 from ..._binding._replica._replica_context import ReplicaContext
 from ..._binding._wire._inventory_rows import InGroup

@@ -15,7 +15,7 @@ from ..._binding._errors import ConfigError, NodeClosedError, RaftError, Reentra
 from ..._binding._log._route import Route
 from ..._binding._replica._checks._apply_failures import ApplyFailures
 from ..._binding._replica._checks._digests import Digests
-from ..._binding._replica._checks._replay_check import ReplayCheck
+from ..._binding._replica._checks._restart_replay_check import ReplayCheck
 from ..._binding._replica._checks._state_comparison import StateComparison
 from ..._binding._replica._missing_machine_guard import MissingMachineGuard
 from ..._binding._replica._replica_context import ReplicaContext
@@ -39,7 +39,7 @@ from .._classes._bound_command import Method
 from .._classes._replicated import Replicated, check_objects, check_target
 from .._collections._dict import Dict
 from .._evolution._announcements import Announcements
-from .._evolution._command_gate import CommandGate
+from .._evolution._command_feature_gate import CommandGate
 from .._evolution._custom_classes._initial_fields import InitialFields, read_fields, write_fields
 from .._evolution._custom_classes._member_types import MemberTypes
 from .._evolution._custom_classes._methods import Methods
@@ -72,8 +72,8 @@ from ._serving._long_polls import ObjectWaits
 from ._serving._watched_queries import WatchedObjectQueries
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
-from ._transactions._ledger import Ledger
-from ._watch_announcements import WatchAnnouncer, changes_of, restore_watches
+from ._transactions._transaction_applier import Ledger
+from ._watch_registration import WatchAnnouncer, changes_of, restore_watches
 
 _KEYS_SWEPT_S: Final = 2.0
 """Idempotency keys that expire within this time are removed together, so that an idle log needs few entries."""

@@ -11,7 +11,7 @@ from ..._binding._wire._entries import UNREACHABLE_INDEX
 from .._evolution._rollout._rollout import Rollout
 from .._replica_context import ObjectContext
 from ._memory_gate import MemoryGate
-from ._watch_announcements import WatchAnnouncer
+from ._watch_registration import WatchAnnouncer
 
 
 class RunningReplica:

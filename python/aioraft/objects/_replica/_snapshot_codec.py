@@ -13,14 +13,14 @@ from ..._core import Entry
 from .._classes._replicated import tables_of, unknown_fields_of
 from .._compat.snapshots import MIGRATION_BARRIER, REGISTRY_BARRIER, export_barrier, full_rows_chunk
 from .._evolution._announcements import Announcements
-from .._evolution._command_gate import CommandGate
+from .._evolution._command_feature_gate import CommandGate
 from .._evolution._convert._unknown_fields import UnknownFields
 from .._evolution._custom_classes._initial_fields import Fields, check_fields, read_fields, write_fields
 from .._evolution._custom_classes._types import local_types_of
 from ._snapshot_mismatch import SnapshotMismatch, SnapshotNeedsMachine
 from ._staged_snapshot import StagedSnapshot
-from ._transactions._ledger import Ledger
-from ._watch_announcements import save_watches
+from ._transactions._transaction_applier import Ledger
+from ._watch_registration import save_watches
 
 
 class SnapshotCodec:

@@ -15,17 +15,17 @@ from .._classes._replicated import Replicated, tables_of
 from .._compat.snapshots import complete_head, read_chunks
 from .._evolution._convert._schema_prefix import prefix_of
 from .._evolution._convert._stored_values import StoredValues
-from .._evolution._custom_classes._build_reader import BuildReader, reader_for
-from .._evolution._custom_classes._classification import keeps_unknown_fields
+from .._evolution._custom_classes._cross_build_decoding import BuildReader, reader_for
 from .._evolution._custom_classes._initial_fields import Fields, InitialFields, encode_migrated
 from .._evolution._custom_classes._member_types import later_builds
+from .._evolution._custom_classes._registry_eligibility import keeps_unknown_fields
 from .._evolution._custom_classes._types import local_types_of
 from .._evolution._describe._migrations import TypeChanged
 from .._evolution._registry._registered_object import RegisteredObject
 from .._evolution._registry._registry import Registry
 from .._tables._table import Table
 from ._snapshot_mismatch import SnapshotMismatch
-from ._transactions._ledger import SavedLedger
+from ._transactions._transaction_applier import SavedLedger
 
 _STEP_S: Final = 0.002
 

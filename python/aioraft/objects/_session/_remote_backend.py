@@ -79,7 +79,7 @@ from .._wire._registry import Plan
 from .._wire._row_pages import Page
 from .._wire._transactions import Commit, Decision, Reading, ReadRequest, Receipt, entry_of, steps_of
 from .._wire._type_ids import TypeId
-from ._negotiation import Negotiation
+from ._command_admission import Negotiation
 
 _DECISION: Final[Any] = Decision | bool
 _READING: Final[Any] = Reading | None

@@ -17,7 +17,7 @@ passes between the two is in `_wire._transactions`.
 | `_errors` | builds errors that say what was written |
 | `_read_scopes` | what each method of a ready-made object reads |
 | `_key_conversion` | converts the keys of reads between builds with different key types |
-| `_fingerprints` | distinguishes a retry from a different call with the same idempotency key |
+| `_idempotency_fingerprints` | distinguishes a retry from a different call with the same idempotency key |
 | `_kept_results` | encodes the result that an idempotency key keeps |
 | `_result_size` | detects a result that is too long to keep |
 | `_option_warnings` | warns of a keyword of `transact` that was meant for the function |

@@ -31,7 +31,7 @@ from .._wire._transactions import (
     reads_objects,
 )
 from ._errors import TransactionErrors
-from ._fingerprints import ONLY_WILDCARD, FunctionDigests
+from ._idempotency_fingerprints import ONLY_WILDCARD, FunctionDigests
 
 _FEW_READS: Final = 16
 """Up to so many earlier reads go with each request. More are sent only if the replica turns out to need them."""

@@ -25,7 +25,7 @@ from ..._binding._runtime import runtime
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._tracing import tracing
 from ..._binding._wire._outcomes import error_of
-from .._classes._guarded_commands import result_of
+from .._classes._keyed_and_fenced_commands import result_of
 from .._log._backend import Compound
 from .._log._object_log import ObjectLog
 from .._log._transaction_context import DIRECT_CALLS
@@ -34,7 +34,7 @@ from ._attempt import Attempt
 from ._contention import Contention
 from ._direct_calls import DirectCalls
 from ._errors import TransactionErrors
-from ._fingerprints import FunctionDigests, as_read, digest_fingerprint, digests_of_function
+from ._idempotency_fingerprints import FunctionDigests, as_read, digest_fingerprint, digests_of_function
 from ._kept_results import decoder_for, encode_for_retries
 from ._prefetch import EncodedCall
 from ._reads import Conflict

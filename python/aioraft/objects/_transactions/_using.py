@@ -9,11 +9,11 @@ from ..._binding._errors import ConfigError, describe_type
 from ..._binding._log._fences import Holding
 from .._classes._bound_command import Method
 from .._classes._commands import Command
-from .._classes._guarded_commands import Guards
+from .._classes._keyed_and_fenced_commands import Guards
 from .._classes._replicated import GUARDS, Replicated, members_of
 from .._log._backend import Call
 from .._wire._type_ids import NO_MIGRATIONS
-from ._fingerprints import digest_fingerprint, digest_of_command
+from ._idempotency_fingerprints import digest_fingerprint, digest_of_command
 
 T = TypeVar("T", bound=Replicated)
 

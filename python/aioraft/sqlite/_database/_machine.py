@@ -30,8 +30,8 @@ from ._format import (
     isolation_of,
 )
 from ._fts3_indexes import IndexSizeMonitor
-from ._json_aggregates import guarding_memory
 from ._migration_tracker import MigrationTracker
+from ._read_memory_guard import guarding_memory
 from ._slow_log import SLOW_S, SlowLog
 from ._statement_analysis import ALLOW_RECURSION
 

@@ -7,12 +7,12 @@ Here a *machine* is a simulated host. A *run* is one call of `World.run` or `Wor
 | `_world` | `World`: sets up a run, executes it, and reports the result |
 | `_machines` | `Machine` and `Process`: how they start, fail and exit |
 | `_faults` | injects faults at random times, and deploys builds |
-| `_call_interception` | intercepts the application's calls, to trace them and to inject faults |
+| `_api_call_tracing` | intercepts the application's calls, to trace them and to inject faults |
 | `_call_faults` | injects faults just before or after a write of the application |
 | `_call_sites` | finds where in the application's code a call is made |
 | `_deployment_readiness` | checks that each deployed build starts |
 | `_sql_migrations` | tracks whether a build's SQL migrations have run |
-| `_rollbacks` | tracks which builds a version upgrade has ruled out |
+| `_rollback_guard` | tracks which builds a version upgrade has ruled out |
 | `_snapshot_exchange` | checks that builds restore each other's snapshots |
 | `_templates` | makes scratch instances of a state machine for that check |
 | `_verdict` | checks that the cluster recovers after the last fault |

@@ -18,7 +18,7 @@ from typing import Final
 
 from ._deployment_readiness import Readiness
 from ._machines import Machine, Main
-from ._rollbacks import Rollbacks
+from ._rollback_guard import Rollbacks
 from ._scheduler import Scheduler
 from ._verdict import LIMIT_S
 

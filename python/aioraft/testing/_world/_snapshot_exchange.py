@@ -25,7 +25,7 @@ from .._replicas import BYTES_TYPES, chunks_of, state_bytes, state_method
 from .._state_text import format_difference, format_value
 from ._machines import RunContext
 from ._os_patches import on_this_thread
-from ._rollbacks import group_kind
+from ._rollback_guard import group_kind
 from ._scheduler import Failure
 from ._templates import NotIsolated, Template
 

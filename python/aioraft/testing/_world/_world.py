@@ -18,15 +18,15 @@ from ..._binding._hook_detection import takes_arguments
 from ..._binding._runtime import runtime
 from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock
+from ._api_call_tracing import Calls
 from ._application import App, Application, isolated_modules
 from ._call_faults import CALL_FAULTS
-from ._call_interception import Calls
 from ._deployment_readiness import Readiness
 from ._faults import FAULTS, FaultInjector, network_partition
 from ._http_workload import HttpWorkload, Visitor, advice_for
 from ._machines import Machine, Main, RunContext
 from ._os_patches import simulated
-from ._rollbacks import Rollbacks
+from ._rollback_guard import Rollbacks
 from ._scheduler import Scheduler
 from ._snapshot_exchange import SnapshotExchange
 from ._verdict import LIMIT_S, ViolationError, format_await_stack, settle, stop_all, wait_for_jobs

@@ -1,4 +1,4 @@
-//! Lets Python check a replay (rule E2), and stores an operator's orders for one. `_replay_check.py` has the digests,
+//! Lets Python check a replay (rule E2), and stores an operator's orders for one. `_restart_replay_check.py` has the digests,
 //! and decides when they are stored. Also passes the events of a run to `_apply_failures.py`, which remembers where
 //! `apply` has raised, and to the consistency checks of a database.
 //!

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from aioraft._binding._runtime._timeouts import Timeouts
+from aioraft._binding._runtime._coalesced_timeouts import Timeouts
 
 pytestmark = pytest.mark.unit
 

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from aioraft._binding._runtime import _background_proposals
-from aioraft._binding._runtime._background_proposals import AT_ONCE, BackgroundProposals
+from aioraft._binding._runtime import _background_proposal_limit
+from aioraft._binding._runtime._background_proposal_limit import AT_ONCE, BackgroundProposals
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.unit]
 
@@ -22,7 +22,7 @@ def add(chores: BackgroundProposals, begun: Begun, name: object) -> None:
 
 
 async def test_a_chore_waits_for_the_end_of_another_and_the_newest_goes_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_background_proposals, "_TURN_MAX_S", 3600)
+    monkeypatch.setattr(_background_proposal_limit, "_TURN_MAX_S", 3600)
     chores, begun = BackgroundProposals(), Begun()
     for name in [*range(AT_ONCE), "old", "new"]:
         add(chores, begun, name)
@@ -35,7 +35,7 @@ async def test_a_chore_waits_for_the_end_of_another_and_the_newest_goes_first(mo
 
 
 async def test_groups_without_a_majority_do_not_hold_back_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_background_proposals, "_TURN_MAX_S", 0.001)
+    monkeypatch.setattr(_background_proposal_limit, "_TURN_MAX_S", 0.001)
     chores, begun, names = BackgroundProposals(), Begun(), range(3 * AT_ONCE)
     for name in names:
         add(chores, begun, name)

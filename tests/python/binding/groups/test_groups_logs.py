@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._binding._replica._checks import _replay_check
+from aioraft._binding._replica._checks import _restart_replay_check
 from aioraft.testing.plugin import RaftCluster
 from tests.support.machines import Adder
 from tests.support.waiting import until
@@ -153,7 +153,7 @@ async def test_a_resting_group_tries_a_failed_snapshot_again(raft_cluster: RaftC
 async def test_removed_groups_do_not_wait_in_memory_for_their_checkpoints(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_replay_check, "_CHECKPOINT_BYTES_PER_S", 32 << 10)  # one a second
+    monkeypatch.setattr(_restart_replay_check, "_CHECKPOINT_BYTES_PER_S", 32 << 10)  # one a second
     async with raft_cluster(1, Adder, data_dir=tmp_path) as cluster:
         kind = cluster.nodes[0].groups("saved", Saved)
         names = [str(number) for number in range(100)]

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from aioraft.objects._replica._transactions._idempotency_records import IdempotencyRecords
-from aioraft.objects._replica._transactions._ledger import SavedLedger
+from aioraft.objects._replica._transactions._transaction_applier import SavedLedger
 from aioraft.objects._wire._transactions import Receipt, RequestKey, digest_key
 
 pytestmark = pytest.mark.unit

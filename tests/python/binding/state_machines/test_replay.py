@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft import _core
-from aioraft._binding._replica._checks import _replay_check
+from aioraft._binding._replica._checks import _restart_replay_check
 from aioraft.testing import Cluster
 from tests.support.banks import FORMER, POISON, Ledger, bank_class, checks_are_stored
 from tests.support.machines import Adder, Kept
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.asyncio
 
 @pytest.fixture(autouse=True)
 def quick_checks(monkeypatch: pytest.MonkeyPatch, no_timed_checkpoints: None) -> None:
-    monkeypatch.setattr(_replay_check, "_CHECK_PAUSE_S", 0.01)
+    monkeypatch.setattr(_restart_replay_check, "_CHECK_PAUSE_S", 0.01)
 
 
 def make_node(path: pathlib.Path, config: dict[str, Any] | None = None, **state: Any) -> aioraft.Node[Any]:
@@ -70,7 +70,7 @@ async def test_a_state_machine_is_checked_since_its_snapshot(tmp_path: pathlib.P
 async def test_a_small_state_without_a_digest_gets_a_snapshot_within_seconds(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_replay_check, "_CHECKPOINT_PAUSE_S", 0.05)
+    monkeypatch.setattr(_restart_replay_check, "_CHECKPOINT_PAUSE_S", 0.05)
     async with killed_afterwards(tmp_path, state_machine=Silent(FORMER)) as node:
         await node.propose(b"10")
         await until(lambda: node.status().snapshot_index > 0, "a snapshot")
@@ -190,7 +190,7 @@ async def test_results_stand_in_for_a_field_that_is_too_long_for_a_digest(tmp_pa
 async def test_a_changed_type_passes_only_after_a_short_replay(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, limit_s: float, passes: bool
 ) -> None:
-    monkeypatch.setattr(_replay_check, "_UNCHECKED_S_MAX", limit_s)
+    monkeypatch.setattr(_restart_replay_check, "_UNCHECKED_S_MAX", limit_s)
     before = OwnDict[int]()
     async with killed_afterwards(tmp_path, objects={"prices": before}):
         await before.put("bolt", 1)

@@ -10,7 +10,7 @@ import aioraft
 from aioraft._binding._cluster import _object_inventory
 from aioraft._binding._coordination._schedules import Interval
 from aioraft._binding._coordination._tick_retention import keep_ns, last_and_next
-from aioraft._prometheus_series import samples_of
+from aioraft._prometheus_object_metrics import samples_of
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Table, Topic
 from aioraft.objects._wire._queries import Browse
 from aioraft.testing import Cluster

@@ -7,7 +7,7 @@ from typing import Literal
 import pytest
 
 import aioraft
-from aioraft._binding._runtime._background_proposals import BackgroundProposals
+from aioraft._binding._runtime._background_proposal_limit import BackgroundProposals
 from aioraft.objects import Dict, Queue, Set
 from aioraft.objects._evolution._describe import _key_types
 from aioraft.objects._evolution._rollout import _dry_run

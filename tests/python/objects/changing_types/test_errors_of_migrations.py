@@ -11,7 +11,7 @@ import aioraft
 from aioraft._binding._codec._schemas import schema_of
 from aioraft._binding._codec._values import decoder
 from aioraft.objects import Dict, List, Map, Queue
-from aioraft.objects._evolution._convert._migrating import DryRunMigrating
+from aioraft.objects._evolution._convert._migration_on_read import DryRunMigrating
 from aioraft.objects._evolution._convert._translation import Misfit
 from tests.support.records import migrated, record, removed
 from tests.support.services import played

@@ -17,7 +17,7 @@ from aioraft.objects._evolution._convert._stored_results import (
     result_decoder,
 )
 from aioraft.objects._replica._transactions._idempotency_records import IdempotencyRecords
-from aioraft.objects._replica._transactions._ledger import SavedLedger
+from aioraft.objects._replica._transactions._transaction_applier import SavedLedger
 from aioraft.objects._wire._transactions import Receipt, RequestKey
 from tests.support.records import BOLT, Item, doubled, migrated, record, renamed
 

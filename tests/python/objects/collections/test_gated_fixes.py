@@ -6,7 +6,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import List, Local
-from aioraft.objects._evolution._command_gate import CommandGate
+from aioraft.objects._evolution._command_feature_gate import CommandGate
 from aioraft.objects._wire import _feature_levels
 from aioraft.testing import World
 from tests.support.previous_logs import keep_gates_closed

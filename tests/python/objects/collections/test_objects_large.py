@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._binding._replica._checks._replay_check import ReplayCheck
+from aioraft._binding._replica._checks._restart_replay_check import ReplayCheck
 from aioraft.objects import Dict, List, Objects
 from aioraft.objects._replica import _staged_snapshot
 from aioraft.testing import TEST_CONFIG, Cluster

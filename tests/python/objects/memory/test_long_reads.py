@@ -15,7 +15,7 @@ from aioraft import MemoryLimitError
 from aioraft._binding._codec._values import encoder
 from aioraft._binding._memory import _process_usage, _system_limits
 from aioraft._cli._server._app import _error_middleware
-from aioraft._cli._server._keys import key_routes
+from aioraft._cli._server._key_value_routes import key_routes
 from aioraft._cli._server._objects import object_routes
 from aioraft._cli._server._transaction import transaction_routes
 from aioraft.objects import Dict, List, Map, Queue, Set, watch_query

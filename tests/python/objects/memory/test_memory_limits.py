@@ -312,7 +312,7 @@ async def test_clients_get_the_error_and_older_ones_its_base_class(monkeypatch: 
 
         with pytest.raises(MemoryLimitError):
             await asyncio.to_thread(put_from_a_thread)
-        monkeypatch.setattr("aioraft.objects._session._negotiation.from_node", lambda error: error)
+        monkeypatch.setattr("aioraft.objects._session._command_admission.from_node", lambda error: error)
         monkeypatch.delattr("aioraft._binding._errors.MemoryLimitError")
         with pytest.raises(aioraft.NotCommittedError, match="max_state_bytes"):
             await keys.put("a", VALUE)

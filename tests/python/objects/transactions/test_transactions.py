@@ -16,7 +16,7 @@ import aioraft
 import aioraft.sync
 from aioraft import Transaction
 from aioraft.objects import Counter, Dict, Job, Queue, watch_query
-from aioraft.objects._replica._transactions._ledger import Ledger
+from aioraft.objects._replica._transactions._transaction_applier import Ledger
 from aioraft.objects._wire._transactions import Commit, Decision
 from aioraft.testing import TEST_CONFIG
 from tests.support.processes import make_random

@@ -20,7 +20,7 @@ from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, is_utf8, is_whole, 
 from ..._errors import AppliedWithoutResultError, ConfigError, FatalError, NodeClosedError, ReadTimeoutError, safe_repr
 from ..._log._claims import Leftovers
 from ..._log._route import Route
-from ..._replica._checks._replay_check import ReplayCheck
+from ..._replica._checks._restart_replay_check import ReplayCheck
 from ..._replica._replica import GroupPlacement, Replica
 from ..._replica._upgrades import upgrade_digest
 from ..._runtime._failure_backoff import methods_with_failure_backoff

@@ -12,6 +12,6 @@
 | `_row_scan_schedule` | chooses the next range of rows, and the time for it |
 | `_paced_row_scan` | hashes a range of rows without blocking the event loop |
 | `_table_differences` | remembers which tables differ from each peer's |
-| `_replay_check` | checks that the replay after a restart gives the same state as before |
+| `_restart_replay_check` | checks that the replay after a restart gives the same state as before |
 | `_snapshot_check` | in tests, checks that a restore gives the state from which the snapshot was taken |
 """

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from ...._core import DriverHandle
 from ..._errors import WrongLoopError
-from ..._runtime._timeouts import call_later_weakly
+from ..._runtime._coalesced_timeouts import call_later_weakly
 from ..._wire._entries import plain_index
 
 _RECENT_MAX: Final = 32

@@ -23,8 +23,8 @@ from ..._codec._type_hints import msgspec
 from ..._embedded_database import Position, RangeDigests, RowScanner
 from ..._errors import WrongLoopError
 from ..._runtime import runtime
+from ..._runtime._coalesced_timeouts import call_later_weakly
 from ..._runtime._futures import has_succeeded
-from ..._runtime._timeouts import call_later_weakly
 from ..._wire._entries import plain_index
 from ..._wire._row_checks import REPORT_PART, REQUEST_PART, RangeReport, RangeRequest
 from ._apply_failures import ApplyFailures, History

@@ -27,7 +27,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from ...._core import DriverHandle, Entry
 from ..._errors import FatalError, NodeClosedError, WrongLoopError
-from ..._runtime._background_proposals import BackgroundProposals
+from ..._runtime._background_proposal_limit import BackgroundProposals
 from ..._runtime._futures import has_succeeded, ignore_failure
 from ..._wire._digest_reports import ANNOUNCEMENT, DigestReport
 from ..._wire._entries import NOTE, plain_index

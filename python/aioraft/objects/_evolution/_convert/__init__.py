@@ -8,7 +8,7 @@ A value of a ready-made object stays as its writer has encoded it, and each read
 | `_schema_history` | lists the schemas that an object's values have had |
 | `_schema_prefix` | marks a stored value with the schema in which it was written |
 | `_translation` | converts a value to another schema, without the application's code |
-| `_migrating` | converts a value for a reader, and runs the application's migrations |
+| `_migration_on_read` | converts a value for a reader, and runs the application's migrations |
 | `_merging` | keeps the fields that a writer lacks when it overwrites a value |
 | `_unmigrated_fields` | finds the overwrites that cannot keep such a field, because the value predates a migration |
 | `_stored_values` | merges and compares the encoded values in a registered object's `Table` |

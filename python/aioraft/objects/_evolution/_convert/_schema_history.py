@@ -22,7 +22,7 @@ from .._describe._field_identity import (
     unmatched_keys,
 )
 from ._merging import BlockedEdit, EditingEveryItem, Merging, combined_schema, removed_by_all
-from ._migrating import Migrating
+from ._migration_on_read import Migrating
 from ._schema_prefix import NIL, Writers, split_prefix, with_prefix
 from ._translation import Mode, Translation
 

@@ -24,7 +24,7 @@ from ...._binding._codec._type_hints import msgspec, style_of
 from ...._binding._codec._values import PLAIN, builtin, decoder, encoder, raw, untyped_writer, writer
 from .._describe._encoding import describe, parse_description, schema_digest, with_gate
 from .._describe._error_hints import WHOLE_VALUE, Place
-from ._migrating import Migrating
+from ._migration_on_read import Migrating
 from ._removed_fields import with_present_keys
 from ._schema_history import Revision, SchemaHistory, history_of
 from ._translation import Mode

@@ -5,9 +5,9 @@ command therefore waits until every member can hold its arguments (rule E5), and
 
 | module | job |
 |---|---|
-| `_classification` | decides which classes are custom ones, and which can enter the registry |
+| `_registry_eligibility` | decides which classes are custom ones, and which can enter the registry |
 | `_types` | encodes the types of one class, and decodes those of another build |
-| `_build_reader` | reads the state and the arguments that another build has written |
+| `_cross_build_decoding` | reads the state and the arguments that another build has written |
 | `_member_types` | records which member runs which types, and so which builds may have written an entry |
 | `_argument_losses` | checks whether another build can hold the arguments of a call |
 | `_methods` | lists the commands of this build, in each version and after each number of migrations |

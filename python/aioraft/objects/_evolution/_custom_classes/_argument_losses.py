@@ -10,7 +10,7 @@ from ...._binding._errors import name_nodes
 from ..._classes._bound_command import Method
 from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, split_version
 from .._describe._losses import Loss, losses
-from ._build_reader import reader_for
+from ._cross_build_decoding import reader_for
 from ._types import EncodedTypes, local_types_of, parse_types
 
 

@@ -9,7 +9,7 @@ from ...._binding._codec._values import checked_decoder, decoder, encoder, untyp
 from ...._binding._errors import describe_type
 from ..._classes._replicated import Replicated
 from .._describe._migrations import TypeChanged
-from ._build_reader import BuildReader, reader_for
+from ._cross_build_decoding import BuildReader, reader_for
 from ._types import EncodedTypes, local_types_of
 
 Fields: TypeAlias = dict[str, bytes]

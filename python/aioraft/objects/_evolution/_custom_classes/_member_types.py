@@ -19,8 +19,8 @@ from ..._classes._replicated import Replicated
 from ..._wire._type_ids import NO_MIGRATIONS
 from .._describe._migrations import TypeChanged
 from ._argument_losses import describe_loss, losses_of_call
-from ._build_reader import BuildReader, missed_deployment_error, reader_for
-from ._classification import keeps_unknown_fields
+from ._cross_build_decoding import BuildReader, missed_deployment_error, reader_for
+from ._registry_eligibility import keeps_unknown_fields
 from ._types import EncodedTypes, can_follow, local_types_of, parse_types
 
 Builds: TypeAlias = dict[EncodedTypes, list[int]]

@@ -12,7 +12,7 @@ from ..._classes._replicated import ClassSchema
 from ..._ready_made_bases import READY_MADE_CLASSES, key_hint, ready_made_base, value_hint
 from ..._wire._registry import Declaration
 from ..._wire._type_ids import fingerprint_from
-from .._custom_classes._classification import is_registrable, subclass_queries
+from .._custom_classes._registry_eligibility import is_registrable, subclass_queries
 from .._custom_classes._types import local_types_of
 from .._describe._encoding import describe, dump, load, parse_description, schema_digest
 from .._describe._key_types import builtin_hint

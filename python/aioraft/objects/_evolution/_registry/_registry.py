@@ -15,15 +15,15 @@ from ...._binding._errors import ConfigError
 from ..._classes._replicated import Replicated, class_schema_of
 from ..._wire._announcements import Announcement
 from ..._wire._registry import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Registration, TypeGate
-from .._custom_classes._classification import decoded_for_other_objects, is_registrable, overridden_helpers
 from .._custom_classes._initial_fields import InitialFields, read_fields
+from .._custom_classes._registry_eligibility import decoded_for_other_objects, is_registrable, overridden_helpers
 from .._describe._migrations import TypeChanged
 from ._accepted_defaults import AcceptedDefaults
 from ._declarations import declaration_of, replica_class
+from ._deregistration_guard import UsedFeatures
 from ._object_states import ObjectStates, has_rows
 from ._registered_object import RegisteredObject, revision_of
 from ._skipped_migrations import SkippedMigrations
-from ._used_features import UsedFeatures
 
 
 class Registry:

@@ -9,7 +9,7 @@ from typing import Any
 
 from ...._binding._errors import AppliedWithoutResultError, FatalError, NodeClosedError, ProposalTooLargeError
 from ...._binding._runtime import runtime
-from ...._binding._runtime._background_proposals import BackgroundProposals
+from ...._binding._runtime._background_proposal_limit import BackgroundProposals
 from ...._binding._runtime._futures import failure_of, has_succeeded
 from ...._binding._wire._entries import NOTE
 from ..._replica_context import ObjectContext

@@ -21,7 +21,7 @@ from ..._wire._feature_levels import OPEN_COMMAND_GATE
 from ..._wire._registry import OPEN_TYPE_GATE, REGISTER, RELEASE, Declaration, Registration, TypeGate
 from ..._wire._type_ids import ByFingerprint
 from .._announcements import Announcements
-from .._command_gate import CommandGate
+from .._command_feature_gate import CommandGate
 from .._handover._to_custom_class import why_unreadable
 from .._registry._lookup import Lookup
 from .._registry._object_states import ObjectState

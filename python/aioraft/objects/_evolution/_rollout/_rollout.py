@@ -7,12 +7,12 @@ import functools
 from typing import Final
 
 from ...._binding._replica._missing_machine_guard import MissingMachineGuard
-from ...._binding._runtime._background_proposals import BackgroundProposals
+from ...._binding._runtime._background_proposal_limit import BackgroundProposals
 from ..._replica_context import ObjectContext
 from ..._wire._announcements import Announcement
 from ..._wire._registry import Registration
 from .._announcements import Announcements
-from .._command_gate import CommandGate
+from .._command_feature_gate import CommandGate
 from .._describe._migrations import TypeChanged
 from .._handover._switch import OperatorChanges
 from .._registry._lookup import Lookup

@@ -26,7 +26,7 @@ from ..._ready_made_bases import value_hint
 from ..._wire._queries import OTHER_TYPES, Introduce
 from ..._wire._registry import NAME_BYTES_MAX
 from ..._wire._type_ids import UNKNOWN_FINGERPRINT, ByFingerprint, ByMigrations, TypeId, parse_type_number
-from .._custom_classes._classification import is_registrable
+from .._custom_classes._registry_eligibility import is_registrable
 from .._custom_classes._types import local_types_of
 from .._describe._encoding import parse_description
 from .._registry._declarations import declaration_of

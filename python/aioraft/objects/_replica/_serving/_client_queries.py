@@ -35,8 +35,8 @@ from ..._wire._type_ids import parse_type_number
 from .._drafts._undo_log import UndoLog
 from .._eviction import Eviction
 from .._running_replica import RunningReplica
-from .._transactions._ledger import Ledger
 from .._transactions._reader import Reader
+from .._transactions._transaction_applier import Ledger
 from ._entry_validation import Admission, known_versions
 from ._row_browsing import browse
 

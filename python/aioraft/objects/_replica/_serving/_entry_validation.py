@@ -44,7 +44,7 @@ from .._dispatcher import Step
 from .._drafts._draft import NoSuchStateError
 from .._memory_gate import NO_CAPACITY_YET
 from .._running_replica import RunningReplica
-from .._transactions._ledger import Ledger
+from .._transactions._transaction_applier import Ledger
 from ._lossy_overwrites import check_overwrites
 
 _RESULT_BYTES: Final = 1024

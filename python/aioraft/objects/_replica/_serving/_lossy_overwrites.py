@@ -18,7 +18,7 @@ from ..._classes._bound_command import Method
 from ..._evolution._convert._schema_prefix import NIL, split_prefix
 from ..._evolution._convert._stored_values import StoredValues, key_for_errors
 from ..._evolution._convert._unmigrated_fields import remedy_for_unmigrated, unmigrated_fields
-from .._transactions._ledger import Ledger
+from .._transactions._transaction_applier import Ledger
 
 
 class _LosesField(Exception):

@@ -3,7 +3,7 @@
 | module | job |
 |---|---|
 | `_reader` | answers the reads of an attempt at a transaction |
-| `_ledger` | applies the commit of a transaction, or rejects it |
+| `_transaction_applier` | applies the commit of a transaction, or rejects it |
 | `_priorities` | gives priority to transactions that keep conflicting |
 | `_idempotency_records` | remembers idempotency keys, with their results |
 """

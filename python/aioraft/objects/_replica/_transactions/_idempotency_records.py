@@ -21,7 +21,7 @@ from ...._binding._errors import NotCommittedError
 from ...._binding._memory import Size
 from ...._core import Rows
 from ..._evolution._convert._stored_results import SCHEMA_ID_BYTES, PackedSchema, parcel_of_declared
-from ..._transactions._fingerprints import ANY_CALL, reused_key_receipt
+from ..._transactions._idempotency_fingerprints import ANY_CALL, reused_key_receipt
 from ..._wire._transactions import RECEIPTS, Receipt, RequestKey
 
 RESULT_SCHEMAS: Final = "\0shapes"

@@ -41,7 +41,7 @@ from .._dispatcher import Step
 from .._drafts._draft import Draft, NoSuchStateError
 from .._drafts._undo_log import PastState, UndoLog
 from .._eviction import Eviction
-from ._ledger import Ledger
+from ._transaction_applier import Ledger
 
 _COPIES: Final = 4
 """Results are copied into one answer, and that again on its way to a client."""

@@ -63,7 +63,7 @@ use crate::engine::log::epoch;
 /// With `objects` the state machine also gets the entries of replicated objects (`Entry.kind`). With `snapshots` the
 /// node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
 /// name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
-/// calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay_check.ReplayCheck`.
+/// calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._restart_replay_check.ReplayCheck`.
 /// `metadata_snapshots` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
 #[pyclass(frozen, weakref, module = "aioraft._core")]
 pub struct DriverHandle {

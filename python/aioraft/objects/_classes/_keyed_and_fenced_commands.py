@@ -1,7 +1,7 @@
 """Sends the commands that need more than `Log.send`: an idempotency key, a fence, or steps on the caller.
 
 A `Receipt` is an idempotency record: the index and the outcome that the first call with a key stores for its retries.
-*Steps* are the calls that a caller makes around a command: see `_collections._caller_steps`.
+*Steps* are the calls that a caller makes around a command: see `_collections._caller_side_evaluation`.
 """
 
 from __future__ import annotations

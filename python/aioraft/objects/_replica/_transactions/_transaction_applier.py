@@ -25,7 +25,7 @@ from ..._evolution._registry._registry import Registry
 from ..._queues._queue import Queue
 from ..._ready_made_bases import ready_made_base, ready_made_methods
 from ..._tables._key_change_history import Recent, shortened
-from ..._transactions._fingerprints import ANY_CALL, call_digest_in, digest_of_command, result_schema_in
+from ..._transactions._idempotency_fingerprints import ANY_CALL, call_digest_in, digest_of_command, result_schema_in
 from ..._transactions._read_scopes import is_about_one_job, keyed_table
 from ..._wire._key_ranges import Ranges
 from ..._wire._transactions import (
