@@ -34,7 +34,7 @@ from ._binding._cluster._calls import Calls
 from ._binding._cluster._node import Node
 from ._binding._config import Duration, as_seconds, warn_if_milliseconds
 from ._binding._errors import RaftError, safe_repr
-from ._binding._runtime._sync_adapter import SyncCalls, on_loop_of, unwrapped
+from ._binding._runtime._accept_sync_nodes import SyncCalls, on_loop_of, unwrapped
 from ._binding._system import signals
 from ._binding._wire._status import Status
 from ._web._admin import Admin

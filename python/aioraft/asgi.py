@@ -22,7 +22,7 @@ from typing import Any, Final, Literal, TypeAlias, TypeVar, cast
 
 from ._binding._cluster._calls import Calls
 from ._binding._config import Duration, as_seconds, warn_if_milliseconds
-from ._binding._runtime._sync_adapter import SyncCalls, post_to
+from ._binding._runtime._accept_sync_nodes import SyncCalls, post_to
 from ._web._admin import Admin
 from ._web._dashboard_port import DashboardPort
 from ._web._error_responses import refusal_for

@@ -21,7 +21,7 @@ from ._binding._cluster._client import Client
 from ._binding._cluster._node import Node
 from ._binding._cluster._workers import Worker
 from ._binding._errors import RaftError
-from ._binding._runtime._sync_adapter import SyncCalls, unwrapped
+from ._binding._runtime._accept_sync_nodes import SyncCalls, unwrapped
 from ._binding._wire._metrics import Histogram, Metrics
 from ._binding._wire._status import GroupHealth, MachineStatus, MemoryStatus, Status, history_share, impairments_of
 from ._prometheus_object_metrics import SERIES, samples_of

@@ -2,8 +2,8 @@
 
 from unittest import mock
 
-from aioraft.objects._evolution._rollout._node_registries import NodeRegistries, Permission
 from aioraft.objects._evolution._rollout._registrar import Registrar
+from aioraft.objects._evolution._rollout._shared_registry_state import NodeRegistries, Permission
 from aioraft.objects._replica_context import ObjectContext
 
 

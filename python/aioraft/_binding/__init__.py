@@ -1,7 +1,8 @@
 """The binding layer: Raft for asyncio. Nodes, clients, workers, groups, proposals, commits, state machines and locks.
 
 It does not know what a replicated object, a transaction or a stored type is. Those are in `aioraft.objects`, which is
-built on two interfaces of this package: `_replica._applier` and `_log._backend`. Only `_objects_layer` imports it.
+built on two interfaces of this package: `_replica._applier` and `_log._object_request_hooks`.
+Only `_objects_layer` imports it.
 
 Start reading at `_cluster/_node` and `_log/_log`. `Node` passes most of its work to the *driver*: the class
 `DriverHandle` of the Rust extension module `aioraft._core`, which runs Raft for one log. A folder imports only those

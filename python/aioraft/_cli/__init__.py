@@ -16,7 +16,7 @@ Each module lists its commands in `COMMANDS`, and is imported when one of them i
 | `_command` | defines `Subcommand`, `CommandError` and the exit statuses |
 | `_parser` | parses arguments |
 | `_output` | writes tables, JSON and warnings |
-| `_files` | temporary files, pipes and progress lines |
+| `_temp_files_and_progress` | temporary files, pipes and progress lines |
 | `_logged_sql` | extracts the redacted SQL of a log entry |
 | `_connect` | the connection options, and admin requests to a node |
 | `_client` | connects to a cluster as a client |

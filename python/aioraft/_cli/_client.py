@@ -12,7 +12,7 @@ from aioraft._binding._cluster._calls import Calls
 from aioraft._binding._cluster._client import Client, _check_addresses, connect
 from aioraft._binding._config import Config
 from aioraft._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError
-from aioraft._binding._wire._queries import HasGroup
+from aioraft._binding._wire._host_info_queries import HasGroup
 from aioraft.objects import Counter
 
 from ._command import CommandError, ExitStatus

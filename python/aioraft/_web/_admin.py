@@ -19,8 +19,8 @@ from .._binding._cluster._calls import Calls
 from .._binding._cluster._workers import Worker
 from .._binding._config import is_loopback
 from .._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError, safe_repr
+from .._binding._runtime._accept_sync_nodes import SyncCalls, post_to, unwrapped
 from .._binding._runtime._cross_loop_calls import on_loop
-from .._binding._runtime._sync_adapter import SyncCalls, post_to, unwrapped
 from ._admin_action_endpoints import COMMANDS, answer_command, check_token, has_token
 from ._cors import is_allowed_origin, member_origins, origin
 from ._dashboard_port import DashboardPort

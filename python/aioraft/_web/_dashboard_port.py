@@ -26,7 +26,7 @@ from .._binding._cluster._workers._lock_file import try_lock
 from .._binding._config import is_whole
 from .._binding._errors import ConfigError, safe_repr
 from .._binding._runtime import runtime
-from .._binding._runtime._sync_adapter import SyncCalls, unwrapped
+from .._binding._runtime._accept_sync_nodes import SyncCalls, unwrapped
 from ._messages import Answer, Request
 from ._minimal_server import answer_connection
 

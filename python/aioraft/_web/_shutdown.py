@@ -23,7 +23,7 @@ from .._binding._cluster._client import Client
 from .._binding._cluster._node import Node
 from .._binding._config import Duration, as_seconds
 from .._binding._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError
-from .._binding._runtime._sync_adapter import SyncCalls, on_loop_of, post_to, unwrapped
+from .._binding._runtime._accept_sync_nodes import SyncCalls, on_loop_of, post_to, unwrapped
 from .._binding._system import signals
 from ._status_history import Recorder
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 from .._binding._cluster._calls import Calls
 from .._binding._errors import RaftError
 from .._binding._log._leadership import Leadership, LeadershipChanges
-from .._binding._runtime._sync_adapter import SyncCalls, post_to, unwrapped
+from .._binding._runtime._accept_sync_nodes import SyncCalls, post_to, unwrapped
 from .._binding._wire._metrics import Histogram, Metrics
 from ._report import lock_holders, report
 

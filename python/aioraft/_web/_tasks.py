@@ -12,8 +12,8 @@ from .._binding._cluster._calls import Calls
 from .._binding._errors import ConfigError, describe_type
 from .._binding._hook_detection import takes_arguments
 from .._binding._runtime import runtime
+from .._binding._runtime._accept_sync_nodes import SyncCalls, unwrapped
 from .._binding._runtime._os_abstraction import call_on_thread
-from .._binding._runtime._sync_adapter import SyncCalls, unwrapped
 
 Task: TypeAlias = Callable[[], object]
 """Returns an awaitable. Beside a node of `aioraft.sync`, it may block instead."""

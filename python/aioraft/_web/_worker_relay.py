@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
 from .._binding._runtime import runtime
-from .._binding._system.serving import RELAY_SUFFIX
+from .._binding._system.server_detection import RELAY_SUFFIX
 from ._messages import SLOW_READER_S, Answer, Request, text_answer
 
 _LINE_BYTES_MAX: Final = 1 << 20

@@ -25,7 +25,7 @@ from ._replica._object_factory import ObjectFactory
 from ._replica._objects import Objects
 from ._replica._snapshot_mismatch import SnapshotMismatch
 from ._session._remote_backend import RemoteBackend
-from ._transactions._option_warnings import check_options
+from ._transactions._misplaced_option_warnings import check_options
 from ._transactions._run import Keyed, new_run, transact
 from ._transactions._transaction import Transaction
 

@@ -11,15 +11,16 @@ logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 # | `_compat` | keeps the digest of its `upgrade` equal to that of release 0.3.0 |
 # | `_store` | its open database, which combines the following parts |
 # | `_transactions` | runs commands and migrations, and separates their results from local failures |
-# | `_slow_writes` | moves a slow write of `Database` from the event loop to a thread |
+# | `_slow_write_offload` | moves a slow write of `Database` from the event loop to a thread |
 # | `_configuration` | adapts the statements of `configure` |
 # | `_wal` | checkpoints and syncs |
 # | `_readers`, `_query_watchdog` | the read-only connections of all threads; interrupts a query on the event loop |
-# | `_callback_exceptions`, `_blobs` | record the exceptions that `sqlite3` discards, or that `apply` catches |
+# | `_callback_exceptions` | records the exceptions of callbacks, which `sqlite3` discards |
+# | `_blob_error_recording` | records the errors of blobs, which `apply` may catch |
 # | `_connections` | `self.db`, which rejects what would let a command escape from its transaction |
 # | `_refused_sql`, `_date_rules`, `_rowid_limit` | the statements, date functions and rowids that are rejected |
 # | `_deterministic_functions` | replaces SQL's clock, and rejects the functions whose values differ between nodes |
-# | `_iso_dates` | a fast path for date functions |
+# | `_date_function_fast_path` | a fast path for date functions |
 # | `_simulated_clock` | the clock of reads in a simulation |
 # | `_sql_tokenizer`, `_sql_normalization` | splits SQL into tokens; reduces it to the form of which digests are made |
 # | `_virtual_tables` | recognizes virtual tables and their shadow tables |

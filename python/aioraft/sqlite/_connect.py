@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, cast, overload
 
 from .._binding._cluster._calls import Calls
 from .._binding._errors import ConfigError, safe_repr
-from .._binding._runtime._sync_adapter import SyncCalls
+from .._binding._runtime._accept_sync_nodes import SyncCalls
 from ._database._connection import Connection
 from ._database._migrations import MigrationSource, load_migrations
 from ._database._migrator import Migrator

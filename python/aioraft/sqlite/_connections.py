@@ -23,7 +23,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeVar, cast
 
 from .._binding._runtime._sqlite_fork_gate import fork_gate
-from ._blobs import RecordingBlob
+from ._blob_error_recording import RecordingBlob
 from ._callback_exceptions import RecordingConnection
 from ._deterministic_functions import DeterministicFunctions
 from ._refused_sql import TEMPORARY, is_plain, why_refused

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NoReturn
 
 from ._callback_exceptions import RecordingConnection
+from ._date_function_fast_path import ISO_FUNCTIONS
 from ._date_rules import DATE_FUNCTIONS, DATE_KEYWORDS
-from ._iso_dates import ISO_FUNCTIONS
 
 _WHOLE_SECOND_FUNCTIONS: Final = frozenset({"date", "time", "datetime", "unixepoch"})
 """Their results for 'now' change only once a second, so they are cached."""

@@ -29,7 +29,7 @@ from ._query_watchdog import Watchdog
 from ._readers import PinnedRead, Readers, decode_text
 from ._row_scans import RowScanner
 from ._simulated_clock import SimulatedClock
-from ._slow_writes import LoopWrites, SlowWrite
+from ._slow_write_offload import LoopWrites, SlowWrite
 from ._sql_normalization import normalised
 from ._transactions import Isolation, Transactions
 from ._wal import Wal

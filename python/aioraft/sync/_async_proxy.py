@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 
-from .._binding._runtime._sync_adapter import SyncCalls
+from .._binding._runtime._accept_sync_nodes import SyncCalls
 from ._wrapping import Proxy
 
 T = TypeVar("T")
 
 
 class AsyncAccessProxy(Proxy, SyncCalls):
-    """The proxy of a node, client or group. `aioraft._binding._runtime._sync_adapter` describes these methods."""
+    """The proxy of a node, client or group. `aioraft._binding._runtime._accept_sync_nodes` describes these methods."""
 
     async def _await(self, action: Callable[[Any], Awaitable[T]], *, connects: bool) -> T:
         runner = self._per_process.runner()

@@ -14,7 +14,7 @@ from .._binding._cluster._failure_log import LastFailure
 from .._binding._cluster._workers import Worker
 from .._binding._errors import FatalError, NodeClosedError, RaftError
 from .._binding._runtime import runtime
-from .._binding._system.serving import SOCKET_SCANS_S
+from .._binding._system.server_detection import SOCKET_SCANS_S
 from .._core import recorded
 
 _DELAY_S: Final = 1.0

@@ -30,7 +30,7 @@ from .._binding._errors import ConfigError, NodeClosedError, RaftError, safe_rep
 from .._binding._log import _commits, _leadership
 from .._binding._log._claims import DEFAULT_TTL, Claim
 from .._binding._log._fences import Holding, TermClaim
-from .._binding._runtime._sync_adapter import SyncObject
+from .._binding._runtime._accept_sync_nodes import SyncObject
 from .._binding._state_machine import MachineOrFactory, StateMachine
 from .._binding._wire._entries import Data
 from .._core import Entry
@@ -39,7 +39,7 @@ from ..objects._classes._blocking import Blocking
 from ..objects._classes._replicated import Replicated, find_on, is_declared, members_of
 from ..objects._classes._typed_decorators import Reads
 from ..objects._tables._scan import Scan
-from ..objects._transactions._option_warnings import check_options
+from ..objects._transactions._misplaced_option_warnings import check_options
 from ..objects._transactions._run import Keyed, new_run
 from ._async_proxy import AsyncAccessProxy
 from ._background_start import explain_first_timeout, start_soon

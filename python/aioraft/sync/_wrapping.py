@@ -39,7 +39,7 @@ from .._binding._runtime._tracing import tracing
 from .._binding._usage_warnings import WAITING_THREAD
 from .._core import CallQueue
 from ..coordination import Grant
-from ..objects._classes._introspection import as_plain_method
+from ..objects._classes._help_and_mock_support import as_plain_method
 from ..objects._log._transaction_context import DIRECT_CALLS
 from ..objects._tables._scan import Scan
 from ._process import (

@@ -11,7 +11,7 @@ import shutil
 import tempfile
 from collections.abc import Callable
 
-from .._binding._system.page_cache import is_unsynced, shows_unsynced
+from .._binding._system.unsynced_file_check import is_unsynced, shows_unsynced
 
 
 class SimulatedFolder:

@@ -25,8 +25,8 @@ from .._binding._errors import ConfigError, NotCommittedError, ReentrantCallErro
 from .._binding._log._claims import check_seconds
 from .._binding._replica._replica import Replica
 from .._binding._runtime import runtime
+from .._binding._runtime._accept_sync_nodes import unwrapped
 from .._binding._runtime._cross_loop_calls import on_loop
-from .._binding._runtime._sync_adapter import unwrapped
 from ..objects._replica._objects import Objects
 from ._time_listeners import POLL_S, TimeListeners
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import aioraft
-from aioraft._binding._cluster._workers._environment import read_environment
+from aioraft._binding._cluster._workers._settings_from_env import read_environment
 from tests.support.documents import blocks
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests import ROOT
 
-ERRORS = "python/aioraft/_binding/_compat/errors.py"
+ERRORS = "python/aioraft/_binding/_compat/wire_errors.py"
 OUTCOMES = "python/aioraft/_binding/_wire/_outcomes.py"
 STATUS = "python/aioraft/_binding/_wire/_status.py"
 GROUP_CLIENTS = "src/core/node/clients/group_routing.rs"
@@ -32,7 +32,7 @@ PHRASES = {
     "read less at once, as scan() does, or raise the limit": (ERRORS,),
     '"these nodes have no replicated objects"': (OUTCOMES,),
     '"the migrated state{where} may differ on node {node}, which has not answered yet"': (STATUS,),
-    '"the queue is full, with"': ("python/aioraft/objects/_compat/queue_errors.py",),
+    '"the queue is full, with"': ("python/aioraft/objects/_compat/queue_full_message.py",),
     '"the call was not applied: the lock given as `holding` had ended before it"': ("src/core/engine/locks/mod.rs",),
     '"the call was not applied, and never will be: this node no longer leads in the term that it was holding"': (
         "src/core/engine/proposals/term_fence.rs",

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from aioraft._binding._system.page_cache import shows_unsynced
+from aioraft._binding._system.unsynced_file_check import shows_unsynced
 from tests.python.simulation import run_scenarios
 from tests.python.simulation.scenarios import scenarios
 

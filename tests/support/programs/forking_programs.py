@@ -13,7 +13,7 @@ import aioraft
 from aioraft._binding._runtime._sqlite_fork_gate import fork_gate
 from aioraft.sqlite import Database, connect
 from aioraft.sqlite._readers import PinnedRead
-from aioraft.sqlite._slow_writes import SlowWrite
+from aioraft.sqlite._slow_write_offload import SlowWrite
 from tests.support.waiting import until
 
 WORDS = {

@@ -23,7 +23,7 @@ from .._runtime._coalesced_timeouts import Timeouts
 from .._runtime._tasks import start_task
 from .._wire._metrics import TaskMetrics, TransactionCounts
 from .._wire._moved import CopyMovedError
-from ._rejoining import Rejoining
+from ._removed_node_rejoin import Rejoining
 from ._supervisor import Handler, HandlerCall, HandlerCounts
 
 _DELAY_FIRST_S: Final = 0.1

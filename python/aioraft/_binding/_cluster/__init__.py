@@ -13,11 +13,11 @@
 | `_startup` | binds a node's address, and gets its ID from the seed nodes |
 | `_split_brain_guard` | asks other nodes whether they have a cluster, so that no second one forms |
 | `_restored_directory` | checks the first start of a directory that was restored from a backup |
-| `_moved_directory` | detects a data directory that was copied or moved |
+| `_copied_directory_guard` | detects a data directory that was copied or moved |
 | `_missing_state_machine_check` | refuses to start a node that lacks its directory's state machine |
 | `_state_machine_folder` | creates and locks the folder for a state machine's database |
 | `_voter_policy` | checks `voters=` and related settings, and hands a closing node's votes over |
-| `_removed_node` | moves a removed node's files away, so that it can rejoin |
+| `_removed_node_archive` | moves a removed node's files away, so that it can rejoin |
 | `_failure_log` | logs a repeated failure of a worker's node only once |
 | `_object_inventory` | lists a node's objects, timers and builds for operators |
 | `_backup_replay` | restores a backup into a state machine, without a node |

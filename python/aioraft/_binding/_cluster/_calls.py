@@ -39,6 +39,7 @@ from .._log._route import Route, before_sending
 from .._log._typed_results import read_or_error, result_reader
 from .._replica._replica import Replica
 from .._runtime import runtime
+from .._runtime._accept_sync_nodes import HasReadinessChecks
 from .._runtime._cross_loop_calls import on_loop
 from .._runtime._failure_backoff import (
     back_off_after_failures,
@@ -46,7 +47,6 @@ from .._runtime._failure_backoff import (
     iterator_with_failure_backoff,
     methods_with_failure_backoff,
 )
-from .._runtime._sync_adapter import HasReadinessChecks
 from .._runtime._tracing import tracing
 from .._state_machine import StateMachine, check_version
 from .._wire._entries import Data

@@ -57,8 +57,7 @@ from .._state_machine import (
     read_durable_applied,
 )
 from .._wire._entries import plain_index
-from .._wire._metrics import Metrics
-from .._wire._queries import (
+from .._wire._host_info_queries import (
     HasCode,
     HasGroup,
     HasReplicas,
@@ -69,13 +68,14 @@ from .._wire._queries import (
     ProbeReadiness,
     WhyStopped,
 )
+from .._wire._metrics import Metrics
 from .._wire._status import GroupInfo, GroupOrder
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
+from ._copied_directory_guard import check_if_copied, record_location
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_replicas
 from ._missing_state_machine_check import StateMachineCheck
-from ._moved_directory import check_if_copied, record_location
 from ._object_inventory import Inventory
 from ._restored_directory import clear_restore_marker, has_yet_to_serve, refuse_other_cluster
 from ._split_brain_guard import SplitBrainGuard

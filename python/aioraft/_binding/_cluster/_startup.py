@@ -29,7 +29,7 @@ from .._runtime import runtime
 from .._runtime._tasks import start_task
 from .._wire._admin import AdminError, Kind
 from .._wire._status import Status
-from ._removed_node import archive_files, finish_archiving, is_retired
+from ._removed_node_archive import archive_files, finish_archiving, is_retired
 from ._split_brain_guard import SplitBrainGuard, lone_directory_error
 
 _log = logging.getLogger("aioraft.node")

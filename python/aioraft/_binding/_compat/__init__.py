@@ -2,6 +2,6 @@
 
 | module | what it does |
 |---|---|
-| `errors` | translates errors as released nodes send them, and as released clients read them |
-| `checks` | keeps the stored check of a replay readable after a rollback to an earlier release |
+| `wire_errors` | translates errors as released nodes send them, and as released clients read them |
+| `replay_record_format` | keeps the stored check of a replay readable after a rollback to an earlier release |
 """

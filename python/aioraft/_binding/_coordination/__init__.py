@@ -8,7 +8,7 @@ then holding it under a lease.
 | `_calls` | has the methods of nodes, groups and clients that return these objects |
 | `_lock` | implements locks, semaphores and elections |
 | `_drop_in` | wraps them for frameworks that take locks and elections as plug-ins |
-| `_cross_loop_lock` | holds a blocking node's lock for a task in another event loop |
+| `_async_lock_on_sync_node` | holds a blocking node's lock for a task in another event loop |
 | `_timer` | implements `Node.every` and `Node.cron` |
 | `_schedules` | computes when a timer ticks |
 | `_tick_retention` | decides how long the cluster keeps a timer's last tick |

@@ -11,10 +11,10 @@ from typing import Final, Protocol
 from .._config import Duration, as_seconds
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._log._claims import DEFAULT_TTL
-from .._runtime._sync_adapter import SyncCalls, on_loop_of, unwrapped
+from .._runtime._accept_sync_nodes import SyncCalls, on_loop_of, unwrapped
 from .._runtime._tasks import start_task
+from ._async_lock_on_sync_node import CrossLoopLock
 from ._calls import CoordinationCalls
-from ._cross_loop_lock import CrossLoopLock
 from ._lock import Grant, Lock
 
 _log: Final = logging.getLogger("aioraft.locks")

@@ -4,7 +4,7 @@
 |---|---|
 | `_log` | `Log`: proposes, reads, waits and acquires locks, and retries when a replica moves |
 | `_proposal` | a write before and after it is encoded: `Request` and `Proposal` |
-| `_backend` | the steps of a write that the objects layer provides |
+| `_object_request_hooks` | the steps of a write that the objects layer provides |
 | `_slow_path` | everything that a write may have to wait for before it is submitted |
 | `_backpressure` | waits while too many proposals are pending |
 | `_route` | what a log needs of a local replica, or of a session on another node |

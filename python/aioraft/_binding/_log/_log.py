@@ -36,10 +36,10 @@ from .._state_machine import check_version
 from .._wire._entries import Data, digest_in
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
-from ._backend import Backend
 from ._backpressure import propose_slices
 from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_driver
 from ._fences import Holding, fence_of, is_term
+from ._object_request_hooks import Backend
 from ._proposal import PlainCommand, Proposal, Request, plain_options
 from ._route import Route
 from ._slow_path import SlowPath

@@ -9,9 +9,9 @@ from typing import Any, TypeVar
 from .._errors import NodeClosedError, UnreadableValueError
 from .._runtime._failure_backoff import methods_with_failure_backoff
 from .._state_machine import check_version
+from .._wire._in_process_result_copy import restore_result
 from .._wire._outcomes import CopiedResult, decode, is_result, unwrap_result
-from .._wire._query_result import Answer
-from .._wire._result_pickles import restore_result
+from .._wire._watched_result import Answer
 from ._commits import read_index
 from ._log import Log
 from ._route import Route

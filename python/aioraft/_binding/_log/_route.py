@@ -22,11 +22,11 @@ from .._memory import Budget
 from .._runtime._deadline import Deadline
 from .._wire._idempotency_cache import FirstCall
 from .._wire._moved import CopyMovedError
-from .._wire._query_result import Answer
 from .._wire._version_reports import VersionReport
-from ._backend import Backend
+from .._wire._watched_result import Answer
 from ._claims import Claims, Leftovers, LockCounts
 from ._fences import LogId
+from ._object_request_hooks import Backend
 from ._version_gate import VersionGate
 
 

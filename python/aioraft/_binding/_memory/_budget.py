@@ -22,7 +22,7 @@ import weakref
 from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from .._compat.errors import NEVER_FITS
+from .._compat.wire_errors import NEVER_FITS
 from .._errors import MemoryLimitError, RaftError, format_bytes
 from .._wire._entries import UNREACHABLE_INDEX
 from .._wire._status import MemoryStatus

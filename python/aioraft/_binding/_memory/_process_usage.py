@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 from typing import Final, NamedTuple
 
-from .._compat.errors import IN_PAGES
+from .._compat.wire_errors import IN_PAGES
 from .._config import DEFAULT_SNAPSHOT_TRAIL, Config
 from .._errors import MemoryLimitError, format_bytes
 from .._runtime import runtime

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from ..._core import DriverHandle, QueryCaller
-from .._compat.errors import to_client
+from .._compat.wire_errors import to_client
 from .._errors import FatalError, MemoryLimitError, NodeClosedError
 from .._runtime._tasks import start_task
 from .._wire._outcomes import Encoded, of_error, of_result

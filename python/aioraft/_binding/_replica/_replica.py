@@ -35,12 +35,19 @@ from .._state_machine import (
     is_refusal,
 )
 from .._wire._entries import plain_index
+from .._wire._host_info_queries import (
+    ABOUT_NODE,
+    FindFirstCall,
+    NodeQuery,
+    ReportVersion,
+    decode_node_query,
+    decode_wait,
+)
 from .._wire._idempotency_cache import FirstCall, keep
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error
-from .._wire._queries import ABOUT_NODE, FindFirstCall, NodeQuery, ReportVersion, decode_node_query, decode_wait
-from .._wire._query_result import Answer
 from .._wire._version_reports import VersionReport
+from .._wire._watched_result import Answer
 from ._applier import Applier
 from ._checks._apply_failures import ApplyFailures
 from ._checks._divergence_readiness import Readiness

@@ -17,9 +17,9 @@ from .._embedded_database import UNFINISHED
 from .._errors import RaftError
 from .._runtime._futures import ignore_failure
 from .._runtime._tasks import shielded, start_task
+from .._wire._in_process_result_copy import pickle_result
 from .._wire._outcomes import digest_of, outcome_of
-from .._wire._query_result import Answer
-from .._wire._result_pickles import pickle_result
+from .._wire._watched_result import Answer
 from ._database_queries import DatabaseQueries
 from ._watch_refresh import Progress, RefreshRounds
 from ._watch_result_cache import AnswerCache

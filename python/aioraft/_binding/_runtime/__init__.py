@@ -14,7 +14,7 @@ The layers above use no other clock, randomness or thread, so a random seed deci
 | `_coalesced_timeouts` | provides cheap timers, and timers that do not keep a node alive |
 | `_freezegun` | finds the real clocks and classes while a test uses freezegun |
 | `_cross_loop_calls` | runs coroutines on the event loops of other threads |
-| `_sync_adapter` | reaches the asynchronous node behind a blocking one |
+| `_accept_sync_nodes` | reaches the asynchronous node behind a blocking one |
 | `_code_digest` | hashes the application's replicated code, to compare it between processes or runs |
 | `_tracing` | defines the hooks at which tracing spans begin |
 | `_shared_calls` | lets all tasks that wait for the same thing share one call |

@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 from .._shortages import RETRY_S, ShortageWarning, ThreadShortage
-from .._system import files, serving, signals
+from .._system import files, server_detection, signals
 from . import _lease_clock
 from ._fork_imports import abandon_imports, finish_imports
 from ._freezegun import running_loop, unfrozen
@@ -72,13 +72,13 @@ class Runtime(threading.local):
         """Return the IDs of the processes that may have started this one: its parent, and on Windows two more
         ancestors.
         """
-        return serving.parents()
+        return server_detection.parents()
 
     def serves(self) -> bool:
         """Whether this process is a server: it accepts connections, and is no interactive shell, such as a notebook's
         kernel.
         """
-        return not hasattr(sys, "ps1") and serving.listens()
+        return not hasattr(sys, "ps1") and server_detection.listens()
 
     def is_under_test(self) -> bool:
         """Whether pytest runs a test in this process, or Django's test runner, which gives its mail an outbox."""

@@ -10,8 +10,8 @@ from .._codec._type_hints import msgspec
 from .._log._route import before_sending
 from .._runtime._deadline import Deadline
 from .._wire._entries import OBJECT
+from .._wire._host_info_queries import LifetimeOfKeys, encode_query
 from .._wire._outcomes import await_query
-from .._wire._queries import LifetimeOfKeys, encode_query
 
 _VALID_S: Final = 10.0
 """For how long an answer counts. The nodes may restart with another setting."""

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 
 from ..._core import DriverHandle, Entry
 from .._codec._values import decoder_of
-from .._compat.errors import from_node, says_result_unsendable
+from .._compat.wire_errors import from_node, says_result_unsendable
 from .._config import Config
 from .._errors import ApplyError, NotCommittedError, RaftError, UnreadableResultError, name_nodes
 from .._log._log import Log, ServingBackend
@@ -25,10 +25,10 @@ from .._runtime._shared_calls import SharedCalls
 from .._wire import _outcomes
 from .._wire._declared_errors import is_declared
 from .._wire._entries import APPLICATION, OBJECT
+from .._wire._host_info_queries import FindFirstCall, NextAnswer, NodeQuery, ReportVersion, encode_query, encode_wait
 from .._wire._idempotency_cache import FirstCall
-from .._wire._queries import FindFirstCall, NextAnswer, NodeQuery, ReportVersion, encode_query, encode_wait
-from .._wire._query_result import Answer
 from .._wire._version_reports import EncodedReport, VersionReport
+from .._wire._watched_result import Answer
 from ._key_lifetime import KeyLifetime
 
 _OLD_HOST_POLL_S: Final = 0.25

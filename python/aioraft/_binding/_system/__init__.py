@@ -4,8 +4,8 @@
 |---|---|
 | `files` | locks, syncs and atomically replaces files |
 | `machine` | reads the MAC addresses that tell a machine from its clone |
-| `page_cache` | checks whether a file has unsynced changes |
-| `serving` | finds out whether this process is a server, and which processes started it |
+| `unsynced_file_check` | checks whether a file has unsynced changes |
+| `server_detection` | finds out whether this process is a server, and which processes started it |
 | `signals` | handles and sends signals |
 | `text` | decodes text files in the encodings that editors use |
 | `thread_clock` | measures another thread's CPU time |

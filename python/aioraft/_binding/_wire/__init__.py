@@ -6,12 +6,12 @@ clients.
 | `_entries` | defines the kinds of log entries, and encodes idempotency keys |
 | `_digest_reports` | encodes the entry in which a node reports the digests of its state |
 | `_row_checks` | defines the messages with which replicas compare the rows of their databases |
-| `_queries` | encodes the queries that a client sends its host about that node |
+| `_host_info_queries` | encodes the queries that a client sends its host about that node |
 | `_outcomes` | encodes results and errors for clients, and decodes them there |
 | `_declared_errors` | lets the exceptions that `raises=` declares reach a client with their own class |
 | `_idempotency_cache` | encodes the outcome of the first command with an idempotency key, for its retries |
-| `_query_result` | defines the answer to a watched query |
-| `_result_pickles` | copies a result within a process, with its original classes |
+| `_watched_result` | defines the answer to a watched query |
+| `_in_process_result_copy` | copies a result within a process, with its original classes |
 | `_version_reports` | defines a replica's report on the next version upgrade |
 | `_status` | defines `Status` and `GroupInfo`, and builds them from the driver's data |
 | `_members` | defines `MemberInfo`, and builds it from a status |

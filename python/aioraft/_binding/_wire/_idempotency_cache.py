@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 
 from .._codec._type_hints import msgspec
 from .._errors import ApplyError, UnreadableResultError, safe_repr
+from ._in_process_result_copy import pickle_result, restore_result
 from ._outcomes import is_result, of_error, of_result
-from ._result_pickles import pickle_result, restore_result
 
 KEPT_BYTES_MAX: Final = 64 << 10
 """A longer result or exception is not kept. Transactions have the same limit."""

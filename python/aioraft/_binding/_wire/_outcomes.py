@@ -23,7 +23,7 @@ from .. import _errors
 from .._codec._lowering import lower_untyped
 from .._codec._type_hints import msgspec
 from .._codec._values import raw
-from .._compat.errors import module_on_wire
+from .._compat.wire_errors import module_on_wire
 from .._embedded_database import UNFINISHED
 from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
 from ._declared_errors import describe, is_declared, revive_refusal

@@ -7,7 +7,7 @@
 | `_drain` | `aioraft drain` |
 | `_groups` | `aioraft groups` |
 | `_locks` | `aioraft locks` |
-| `_revive` | `aioraft revive` |
+| `_revive_group` | `aioraft revive` |
 | `_top` | `aioraft top` |
 | `_keyboard` | reads single keys for `aioraft top` |
 | `_peer_status` | sends a request to all peers of a node |

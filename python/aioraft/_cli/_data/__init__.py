@@ -7,7 +7,7 @@
 | `_rows` | `aioraft show` and `failed` |
 | `_retry_all` | `aioraft failed --retry-all` |
 | `_clear` | `aioraft clear` |
-| `_registry` | `aioraft switch` and `drop` |
+| `_switch_and_drop` | `aioraft switch` and `drop` |
 | `_log` | `aioraft log` |
 | `_logged_commands` | finds the commands and keys in a log entry |
 | `_export` | `aioraft export` |

@@ -13,7 +13,7 @@ from aioraft._binding._codec._values import builtin
 from aioraft._binding._errors import BuildRefusal
 from aioraft.objects import Replicated
 from aioraft.objects._codec._json import to_json
-from aioraft.objects._compat.announcements import lists_class
+from aioraft.objects._compat.old_announcement_format import lists_class
 from aioraft.objects._evolution._custom_classes._methods import Methods
 
 from .._command import CommandError, ExitStatus

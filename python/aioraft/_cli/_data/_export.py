@@ -15,9 +15,9 @@ from aioraft._binding._wire._entries import plain_index
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._disk._backup import describe_download
-from .._files import as_regular_file, display_name, progress, temporary_path
 from .._output import write_notice
 from .._parser import Parser
+from .._temp_files_and_progress import as_regular_file, display_name, progress, temporary_path
 from ._backup_objects import BackupObjects
 from ._object_kinds import KINDS
 

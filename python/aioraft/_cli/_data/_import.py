@@ -39,8 +39,8 @@ from aioraft.objects._evolution._registry._declarations import replica_class
 from .._client import client_addresses, client_config, exit_status_of, has_group
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_cluster_arguments, add_group_argument, add_timeout_argument
-from .._files import PIPE, display_name, progress
 from .._output import plural, printable, write_notice
+from .._temp_files_and_progress import PIPE, display_name, progress
 from ._import_types import Choices, TypedLine, check_types, complete_types, convert_lines
 from ._json_lines import Record, records
 from ._object_kinds import KINDS, Call

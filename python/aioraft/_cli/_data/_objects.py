@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypedDict, TypeVar
 
 from aioraft._binding._errors import RaftError, format_bytes
+from aioraft._binding._wire._host_info_queries import ListContents
 from aioraft._binding._wire._inventory_rows import (
     Contents,
     ListedBuild,
@@ -17,7 +18,6 @@ from aioraft._binding._wire._inventory_rows import (
     ListedTimer,
     WaitingCommand,
 )
-from aioraft._binding._wire._queries import ListContents
 
 from .._client import add_client_arguments, client_config, connect_client, exit_status_of
 from .._command import CommandError, ExitStatus, Subcommand

@@ -21,12 +21,16 @@ from aioraft._binding._wire._status import is_only_missing_report
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_cluster
-from .._files import PIPE, as_regular_file, display_name, is_pipe, progress, size_of, temporary_path
 from .._output import exact_time, plural, printable, write_notice
 from .._parser import node_id
+from .._temp_files_and_progress import PIPE, as_regular_file, display_name, is_pipe, progress, size_of, temporary_path
 from ._data_dir import _format_groups
 from ._file_ownership import keeping_owner
-from ._point_in_time import add_point_in_time_arguments, check_point_in_time_arguments, write_point_in_time_backup
+from ._point_in_time_backup import (
+    add_point_in_time_arguments,
+    check_point_in_time_arguments,
+    write_point_in_time_backup,
+)
 
 _USE_THAT_BUILD: Final = (
     "a restored node replays the entries since the base backup, and the results of your own code are not verified: "

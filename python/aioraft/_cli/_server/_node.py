@@ -20,7 +20,7 @@ from aiohttp import web
 import aioraft
 from aioraft._binding._cluster._env_settings import LONG_NAMES
 from aioraft._binding._cluster._startup import bind
-from aioraft._binding._cluster._workers._environment import CONNECT, own_variables
+from aioraft._binding._cluster._workers._settings_from_env import CONNECT, own_variables
 from aioraft._binding._cluster._workers._socket import NOWHERE
 from aioraft._binding._system import signals
 from aioraft._binding._system.text import decode_text

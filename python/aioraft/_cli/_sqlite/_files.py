@@ -19,8 +19,16 @@ from aioraft.sqlite._database._import import prepare_state
 from .._command import CommandError, ExitStatus, Subcommand
 from .._disk._backup import NEXT_STEPS, add_first_node_arguments
 from .._disk._file_ownership import keeping_owner
-from .._files import as_regular_file, display_name, is_pipe, progress, signals_as_exceptions, size_of, temporary_path
 from .._output import plural, printable, write_notice, write_result
+from .._temp_files_and_progress import (
+    as_regular_file,
+    display_name,
+    is_pipe,
+    progress,
+    signals_as_exceptions,
+    size_of,
+    temporary_path,
+)
 
 
 class CopiedDatabase(TypedDict):

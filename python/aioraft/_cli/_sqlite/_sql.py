@@ -19,8 +19,8 @@ from aioraft.sqlite._database._values import Row
 
 from .._client import add_client_arguments, client_config, connect_client, exit_status_of
 from .._command import CommandError, ExitStatus, Subcommand
-from .._files import PIPE, display_name
 from .._output import columns, plural, write_lines, write_result
+from .._temp_files_and_progress import PIPE, display_name
 
 _CELL_CHARS_MAX: Final = 1000
 

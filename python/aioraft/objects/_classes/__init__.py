@@ -11,7 +11,7 @@
 | `_keyed_and_fenced_commands` | sends commands with an idempotency key, a fence or caller-side steps |
 | `_traced_commands` | sends commands inside a tracing span |
 | `_blocking` | the types of blocking commands and queries |
-| `_introspection` | what `inspect`, `help` and mocks see of a method |
+| `_help_and_mock_support` | what `inspect`, `help` and mocks see of a method |
 | `_round_trip_warnings` | warns of values that will be read back changed |
 | `_key_type_warnings` | warns of key types that cannot be stored |
 | `_stale_read_guard` | makes fields raise in a process that has no replica |

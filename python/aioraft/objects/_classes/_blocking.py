@@ -15,7 +15,7 @@ from typing import (
 from ..._binding._config import Timeout
 from ..._binding._errors import ConfigError
 from ..._binding._log._fences import Holding
-from ._introspection import as_plain_method
+from ._help_and_mock_support import as_plain_method
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)

@@ -12,7 +12,7 @@ from ..._binding._errors import ConfigError, safe_repr
 from ..._binding._log._fences import Holding
 from ..._binding._state_machine import Raises
 from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
-from ._introspection import HOLDING, STALE, TIMEOUT, as_coroutine_method
+from ._help_and_mock_support import HOLDING, STALE, TIMEOUT, as_coroutine_method
 from ._replicated import Declared, Replicated, command_caller, query_caller
 
 P = ParamSpec("P")

@@ -34,8 +34,8 @@ from ..._binding._config import DEFAULT_TIMEOUT, Timeout
 from ..._binding._coordination._calls import CoordinationCalls
 from ..._binding._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
 from ..._binding._log._route import Route
+from ..._binding._runtime._accept_sync_nodes import SyncCalls
 from ..._binding._runtime._failure_backoff import raise_after_backoff
-from ..._binding._runtime._sync_adapter import SyncCalls
 from ..._binding._runtime._tracing import traced_call, tracing
 from ..._binding._state_machine import Raises, check_raises
 from ..._core import Entry

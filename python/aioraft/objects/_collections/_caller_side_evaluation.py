@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 from ..._binding._codec._schemas import Schema
 from ..._binding._errors import ConfigError, UnreadableValueError
 from .._classes._signature import Caller, Exactly, Steps
-from .._evolution._convert._stored_values import TOKEN
+from .._evolution._convert._opaque_values import TOKEN
 from ._value_signature import ValueSignature
 
 F = TypeVar("F", bound=Callable[..., Any])

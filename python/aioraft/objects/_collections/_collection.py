@@ -13,7 +13,7 @@ from .._classes._memory_estimate import grows
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._classes._typed_decorators import command, query
-from .._evolution._convert._stored_values import token_of, value_in, with_value
+from .._evolution._convert._opaque_values import token_of, value_in, with_value
 from .._tables._table import Table
 from .._wire._queries import OTHER_TYPES
 from .._wire._type_ids import ByFingerprint, ByMigrations

@@ -15,7 +15,7 @@ from ..._binding._runtime import runtime
 from .._classes._memory_estimate import grows, is_no_longer
 from .._classes._replicated import Local
 from .._classes._typed_decorators import Reads, Writes, command, query
-from .._compat.classes import first_had
+from .._compat.old_type_formats import first_had
 from .._tables._large_results import Selection
 from .._tables._scan import PAGE_ROWS, Scan, page_of
 from .._tables._table import Table

@@ -9,8 +9,8 @@ from ..._binding._codec._type_hints import fill_in, hints_of
 from ..._binding._codec._values import builtin, decoder, encoder
 from ..._binding._errors import Outcome, UnreadableValueError
 from .._classes._signature import Signature
+from .._evolution._convert._opaque_values import unreadable_error
 from .._evolution._convert._schema_prefix import split_prefix
-from .._evolution._convert._stored_values import unreadable_error
 from .._evolution._convert._translation import Misfit
 
 

@@ -23,10 +23,10 @@ from ..._binding._state_machine import check_raises
 from ..._binding._wire._outcomes import ENVELOPE, Envelope
 from .._classes._memory_estimate import check_decodable
 from .._classes._signature import Signature
-from .._compat.classes import with_short_calls
+from .._compat.old_type_formats import with_short_calls
+from .._evolution._convert._opaque_values import unreadable_error
 from .._evolution._convert._schema_history import unpack_history
 from .._evolution._convert._schema_prefix import has_prefix, split_prefix
-from .._evolution._convert._stored_values import unreadable_error
 from .._evolution._convert._translation import Misfit
 from .._evolution._describe._error_hints import WHOLE_VALUE
 from .._evolution._describe._key_types import has_members

@@ -5,8 +5,8 @@ Release c65567d6 has format 5, and a25c7c7c format 6.
 | module | job |
 |---|---|
 | `snapshots` | completes the snapshots of earlier releases, and keeps their tools from misreading ours |
-| `announcements` | completes the announcements of earlier releases |
-| `classes` | completes the types that earlier releases describe, and sends query arguments in their shorter form |
+| `old_announcement_format` | completes the announcements of earlier releases |
+| `old_type_formats` | completes the types that earlier releases describe, and shortens query arguments for them |
 | `digests` | keeps the digests of a state comparable with those of earlier releases |
-| `queue_errors` | recognises the error of a full queue by its text |
+| `queue_full_message` | recognises the error of a full queue by its text |
 """

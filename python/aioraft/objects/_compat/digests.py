@@ -15,7 +15,7 @@ from zlib import crc32
 
 from ..._binding._codec._schemas import Schema
 from ..._binding._codec._utc_offsets import HEADER, ZONED, in_utc, row_number
-from ..._binding._compat.checks import REVISED
+from ..._binding._compat.replay_record_format import REVISED
 from ..._core import Rows
 
 

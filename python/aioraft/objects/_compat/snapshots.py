@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from ..._binding._codec._values import decoder, encoder
-from .announcements import ANY_DEFAULTS, digest_of_commands
+from .old_announcement_format import ANY_DEFAULTS, digest_of_commands
 
 REGISTRY_BARRIER: Final = ("catalog",)
 """Marks a snapshot with a registry.

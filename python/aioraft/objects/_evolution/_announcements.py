@@ -16,7 +16,7 @@ from ..._binding._wire._digest_reports import decode_report
 from .._classes._bound_command import Method
 from .._wire._announcements import Announcement, Versions, decode_announcement, encode_announcement
 from ._custom_classes._initial_fields import InitialFields
-from ._custom_classes._member_types import MemberTypes
+from ._custom_classes._types_by_node import MemberTypes
 from ._registry._accepted_defaults import digest_of_defaults
 from ._registry._registry import Registry
 

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast, final
 
 from ..._binding._errors import ApplyError, ConfigError
-from ..._binding._log._backend import HostResult
 from ..._binding._log._log import Log
+from ..._binding._log._object_request_hooks import HostResult
 from ..._binding._log._proposal import Proposal
 from ..._binding._log._route import Route, not_sent_error
 from ..._binding._runtime._deadline import Deadline

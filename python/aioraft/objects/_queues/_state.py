@@ -28,7 +28,7 @@ from .._classes._replicated import Local
 from .._collections._collection import Collection
 from .._collections._deadlines import Deadlines
 from .._collections._value_signature import V
-from .._compat.queue_errors import QUEUE_FULL
+from .._compat.queue_full_message import QUEUE_FULL
 from .._tables._table import Table
 from ._jobs import Job, JobState, JobStatus, Terms
 from ._wakeups import Wakeups

@@ -25,7 +25,7 @@ from .._classes._replicated import Attributes, Replicated, attributes_of
 from .._ready_made_bases import ready_made_base
 from .._tables._key_change_history import History
 from .._tables._table import How, Record, Table
-from .._transactions._key_conversion import converter_of
+from .._transactions._cross_build_keys import converter_of
 from .._transactions._read_scopes import keyed_table
 from .._wire._transactions import KEY_CHARS_MAX
 

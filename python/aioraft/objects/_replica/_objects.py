@@ -41,10 +41,10 @@ from .._collections._dict import Dict
 from .._evolution._announcements import Announcements
 from .._evolution._command_feature_gate import CommandGate
 from .._evolution._custom_classes._initial_fields import InitialFields, read_fields, write_fields
-from .._evolution._custom_classes._member_types import MemberTypes
 from .._evolution._custom_classes._methods import Methods
+from .._evolution._custom_classes._types_by_node import MemberTypes
 from .._evolution._describe._migrations import TypeChanged
-from .._evolution._handover._switch import OperatorChanges
+from .._evolution._handover._operator_switch_and_drop import OperatorChanges
 from .._evolution._handover._to_custom_class import release
 from .._evolution._registry._lookup import Lookup
 from .._evolution._registry._object_states import has_rows

@@ -13,13 +13,13 @@ from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _is
 from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated, tables_of
 from .._compat.snapshots import complete_head, read_chunks
+from .._evolution._convert._opaque_values import StoredValues
 from .._evolution._convert._schema_prefix import prefix_of
-from .._evolution._convert._stored_values import StoredValues
 from .._evolution._custom_classes._cross_build_decoding import BuildReader, reader_for
 from .._evolution._custom_classes._initial_fields import Fields, InitialFields, encode_migrated
-from .._evolution._custom_classes._member_types import later_builds
 from .._evolution._custom_classes._registry_eligibility import keeps_unknown_fields
 from .._evolution._custom_classes._types import local_types_of
+from .._evolution._custom_classes._types_by_node import later_builds
 from .._evolution._describe._migrations import TypeChanged
 from .._evolution._registry._registered_object import RegisteredObject
 from .._evolution._registry._registry import Registry

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, Never
 
 from ..._binding._codec._type_hints import parameters
 from ..._binding._codec._values import decoder_of, encoder
-from ..._binding._compat.errors import from_node
+from ..._binding._compat.wire_errors import from_node
 from ..._binding._errors import (
     AppliedWithoutResultError,
     ApplyError,
@@ -30,8 +30,8 @@ from ..._binding._errors import (
     RemoteError,
     UnreadableValueError,
 )
-from ..._binding._log._backend import HostResult
 from ..._binding._log._log import Log
+from ..._binding._log._object_request_hooks import HostResult
 from ..._binding._log._proposal import Proposal
 from ..._binding._log._route import before_sending
 from ..._binding._runtime._deadline import Deadline

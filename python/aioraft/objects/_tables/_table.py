@@ -18,7 +18,7 @@ from ..._binding._errors import ConfigError
 from ..._core import RowParts, Rows
 from .._codec._derived_fields import Deriver, deriver_of
 from .._compat.digests import UtcDigest, UtcListDigest
-from .._evolution._convert._stored_values import StoredValues, value_in
+from .._evolution._convert._opaque_values import StoredValues, value_in
 from .._evolution._convert._unknown_fields import UnknownFields
 
 K = TypeVar("K", bound=str | int)

@@ -25,7 +25,7 @@ from .._log._object_log import ObjectLog
 from .._watching._prefix_index import Prefixes
 from .._watching._waiting import Limit
 from ._messages import END, Heads, Message, Page
-from ._subscribers import Listening
+from ._replica_listeners import Listening
 
 _INBOX_BYTES: Final = 256 << 10
 """An inbox with more than this gets no further page."""

@@ -26,7 +26,7 @@ from .._wire._feature_levels import since_level
 from .._wire._registry import NO_LIMITS, REGISTRY_LEVEL, Limits
 from ._feed import Feed, Inbox
 from ._messages import END, ORIGIN, SALT, Heads, Page, check_context, check_position, check_subject, position_after
-from ._subscribers import Listening, Subscribers
+from ._replica_listeners import Listening, Subscribers
 from ._subscription import Subscription
 
 # The state depends on these numbers, so all replicas and all later releases must use the same.

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple, cast
 from ..._binding._codec._utc_offsets import in_utc
 from ..._binding._codec._values import builtin, decoder_of, encoder, raw
 from ..._binding._errors import ConfigError, KeyReusedError, describe_type
-from ..._binding._runtime._sync_adapter import SyncObject
+from ..._binding._runtime._accept_sync_nodes import SyncObject
 from ..._binding._wire._outcomes import of_error
 from .._classes._bound_command import Method
 from .._classes._replicated import Replicated

@@ -20,7 +20,7 @@ from .._tables._key_change_history import shortened
 from .._tables._scan import page_of
 from .._wire._key_ranges import Range
 from .._wire._transactions import KEY, KEYS, PREFIX, RANGE, SIZE, WHOLE, Read
-from ._key_conversion import plain_key
+from ._cross_build_keys import plain_key
 
 
 @dataclasses.dataclass(frozen=True)

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from ..._binding._codec._type_hints import msgspec
 from ..._binding._codec._values import encoder
-from .._compat.announcements import complete_announcement
+from .._compat.old_announcement_format import complete_announcement
 
 Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
 """The number of arguments of each command, by the name of the object, the name of the command, and the version."""

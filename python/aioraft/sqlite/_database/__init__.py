@@ -9,7 +9,7 @@
 | | `_migration_backoff` | delays the retry of a slow migration that has failed |
 | | `_migration_timeout` | decides how long `migrate` waits |
 | on each node | `_machine`, `_execution` | the state machine; runs statements within the limits |
-| | `_migration_tracker` | the latest, running and failed migration, for the status |
+| | `_migration_status` | the latest, running and failed migration, for the status |
 | | `_trigger_targets` | the tables to check for the highest rowid |
 | | `_fts3_indexes` | protects FTS3 and FTS4 indexes from the length limit |
 | | `_read_memory_guard` | interrupts a read that would exhaust the memory |

@@ -30,7 +30,7 @@ from ._format import (
     isolation_of,
 )
 from ._fts3_indexes import IndexSizeMonitor
-from ._migration_tracker import MigrationTracker
+from ._migration_status import MigrationTracker
 from ._read_memory_guard import guarding_memory
 from ._slow_log import SLOW_S, SlowLog
 from ._statement_analysis import ALLOW_RECURSION

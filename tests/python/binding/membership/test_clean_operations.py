@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 import aioraft
-from aioraft._binding._cluster._workers._takeover_markers import SharedLifetime
+from aioraft._binding._cluster._workers._persisted_drain_state import SharedLifetime
 from aioraft.objects import Counter
 from aioraft.testing import World
 from tests.python.simulation.scenarios.drains import drain, voters

@@ -15,7 +15,7 @@ import pytest_asyncio
 import aioraft
 import aioraft.sync
 from aioraft._binding._cluster._env_settings import make_config, parse_environment
-from aioraft._binding._cluster._removed_node import finish_archiving, is_retired
+from aioraft._binding._cluster._removed_node_archive import finish_archiving, is_retired
 from aioraft._cli._server._settings import read_settings
 from aioraft._core import AdminClient, recorded
 from aioraft.objects import Counter

@@ -8,7 +8,7 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._binding._cluster._workers._environment import read_environment
+from aioraft._binding._cluster._workers._settings_from_env import read_environment
 from aioraft._cli._server._settings import read_settings
 from tests.support.documents import blocks
 

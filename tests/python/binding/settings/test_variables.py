@@ -5,7 +5,7 @@ import pytest
 from aioraft import _cli
 from aioraft._binding._cluster._env_settings import parse_environment
 from aioraft._binding._cluster._workers._data_directory import prepare_directory
-from aioraft._binding._cluster._workers._environment import read_environment
+from aioraft._binding._cluster._workers._settings_from_env import read_environment
 from aioraft._cli._server import _node
 from aioraft._cli._server._settings import example, read_settings
 

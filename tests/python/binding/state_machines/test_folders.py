@@ -7,7 +7,7 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._binding._system.page_cache import shows_unsynced
+from aioraft._binding._system.unsynced_file_check import shows_unsynced
 from aioraft.objects import Counter
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation, SimulationError, World
 from tests.support.databases import Ledger

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._binding._cluster import _moved_directory
+from aioraft._binding._cluster import _copied_directory_guard
 from aioraft._binding._cluster._endpoint_file import EndpointFile
 from aioraft._binding._cluster._workers._admission_record import AdmissionRecord
 from aioraft._binding._runtime import runtime
@@ -115,7 +115,7 @@ async def test_a_worker_on_the_copy_of_a_running_member_is_told_so(live, has_loc
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_script_on_a_cloned_machine_leaves_the_live_cluster_alone(live, load_for_ever, monkeypatch, caplog):
-    monkeypatch.setattr(_moved_directory, "hardware_addresses", lambda: frozenset({"02:00:00:00:00:99"}))
+    monkeypatch.setattr(_copied_directory_guard, "hardware_addresses", lambda: frozenset({"02:00:00:00:00:99"}))
     load_for_ever()
     assert await live.survives(live.worker(3))
     assert "instead of failing over" in caplog.text
@@ -170,7 +170,7 @@ async def test_a_refusal_deletes_the_record_of_a_directory_that_was_rolled_back_
 
 @pytest.fixture
 def recorded(tmp_path, monkeypatch):
-    monkeypatch.setattr(_moved_directory, "hardware_addresses", lambda: frozenset("ab"))
+    monkeypatch.setattr(_copied_directory_guard, "hardware_addresses", lambda: frozenset("ab"))
     (tmp_path / "data" / "processes").mkdir(parents=True)
     settings = {"id": 1, "members": {1: "one:1", 2: "two:1"}, "data_dir": str(tmp_path / "data")}
     AdmissionRecord(settings).record()
@@ -183,7 +183,7 @@ def test_a_record_is_void_for_another_member_or_address(recorded, changed):
 
 
 def test_a_record_outlasts_other_peers_and_one_new_network_card(recorded, monkeypatch):
-    monkeypatch.setattr(_moved_directory, "hardware_addresses", lambda: frozenset("bc"))
+    monkeypatch.setattr(_copied_directory_guard, "hardware_addresses", lambda: frozenset("bc"))
     assert AdmissionRecord(recorded | {"members": {1: "one:1", 3: "three:1"}}).is_valid()
 
 

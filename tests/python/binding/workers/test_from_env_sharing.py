@@ -17,7 +17,7 @@ import aioraft.aiohttp
 import aioraft.sync
 from aioraft._binding._cluster._workers import _node_supervisor, _worker
 from aioraft._binding._runtime import runtime
-from aioraft._binding._wire._queries import Operate
+from aioraft._binding._wire._host_info_queries import Operate
 from aioraft._cli import main
 from aioraft.objects import Counter, Dict, Topic
 from tests.support.machines import Kept
@@ -32,7 +32,7 @@ def _in_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(_worker, "_START_S", DEADLINE_S)  # a start returns only when it is connected
     monkeypatch.setattr(
-        "aioraft._binding._system.serving.listens", lambda: False
+        "aioraft._binding._system.server_detection.listens", lambda: False
     )  # no socket of pytest's moves the node
 
 

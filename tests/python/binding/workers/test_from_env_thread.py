@@ -16,8 +16,8 @@ from aiohttp import test_utils
 import aioraft
 import aioraft.aiohttp
 import aioraft.sync
-from aioraft._binding._cluster._workers import _node_supervisor, _takeover_signal, _worker
-from aioraft._binding._system import serving
+from aioraft._binding._cluster._workers import _host_exit_wakeup, _node_supervisor, _worker
+from aioraft._binding._system import server_detection
 from aioraft.objects import Counter, Dict
 from tests.support.certificates import Authority
 from tests.support.machines import Kept
@@ -64,12 +64,12 @@ async def test_a_loop_that_ends_without_aclose_closes_the_node():
 async def test_a_waiting_worker_polls_only_if_the_holder_has_no_bell(monkeypatch, has_bell):
     monkeypatch.setattr(_node_supervisor, "_REVIEW_S", 3600)
     if not has_bell:
-        monkeypatch.setattr(_takeover_signal.TakeoverSignal, "hold", lambda _: None)
+        monkeypatch.setattr(_host_exit_wakeup.TakeoverSignal, "hold", lambda _: None)
     async with from_env() as first, from_env() as second:
         assert second._node is None
         if has_bell:
             await until(lambda: second._supervisor._takeover_signal._connection, "the wait for the bell")
-            assert not serving._is_listener(first._supervisor._takeover_signal._listener), (
+            assert not server_detection._is_listener(first._supervisor._takeover_signal._listener), (
                 "a script would count as a server"
             )
         await first.aclose()

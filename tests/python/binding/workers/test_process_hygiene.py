@@ -18,8 +18,8 @@ pytestmark = [
 
 HEAD = """
 import ctypes, os, signal, socket, sys, threading, time
-import aioraft._binding._system.serving
-aioraft._binding._system.serving.SOCKET_SCANS_S = (0.05, 0.1)
+import aioraft._binding._system.server_detection
+aioraft._binding._system.server_detection.SOCKET_SCANS_S = (0.05, 0.1)
 import aioraft.sync
 from aioraft.objects import Counter
 
@@ -213,7 +213,7 @@ asyncio.run(main())
 def test_sockets_are_inspected_only_after_the_start():
     program = """
 looks = []
-aioraft._binding._system.serving.listens = lambda: bool(looks.append(1))
+aioraft._binding._system.server_detection.listens = lambda: bool(looks.append(1))
 aioraft._binding._cluster._workers._node_supervisor._REVIEW_S = 0
 with aioraft.sync.Node.from_env():
     while len(looks) < 2:

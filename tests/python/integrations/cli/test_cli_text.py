@@ -12,7 +12,7 @@ import threading
 import pytest
 
 from aioraft import _cli
-from aioraft._cli import _files
+from aioraft._cli import _temp_files_and_progress
 from aioraft._cli._command import CommandError, Subcommand
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._server._node import _PrintableFormatter, _read_file
@@ -60,7 +60,7 @@ def test_escapes_are_shown_in_errors_and_in_the_log(tmp_path: pathlib.Path, caps
 def test_progress_is_shown_only_on_a_terminal(
     is_terminal: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_files, "_PROGRESS_INTERVAL_S", 0.001)
+    monkeypatch.setattr(_temp_files_and_progress, "_PROGRESS_INTERVAL_S", 0.001)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
     asked = threading.Event()
 
@@ -68,7 +68,7 @@ def test_progress_is_shown_only_on_a_terminal(
         asked.set()
         return "half of it"
 
-    with _files.progress(describe):
+    with _temp_files_and_progress.progress(describe):
         assert asked.wait(DEADLINE_S if is_terminal else 0.05) == is_terminal
     said = capsys.readouterr().err
     assert ("half of it\r" in said and said.endswith(" \r")) if is_terminal else not said

@@ -11,7 +11,7 @@ import aioraft
 from aioraft import _cli
 from aioraft._binding._replica._checks import _row_scan_schedule
 from aioraft._cli._command import ExitStatus
-from aioraft._cli._disk import _repair
+from aioraft._cli._disk import _state_machine_repair
 from aioraft.sqlite import _store
 from aioraft.testing import Cluster
 from tests.support.databases import Statements, overwrite, sql, tamper
@@ -51,7 +51,7 @@ def fill_the_disk(*_):
 
 
 async def test_each_node_finishes_its_restore_before_the_next_one_begins(repair, monkeypatch):
-    monkeypatch.setattr(_repair, "_PROGRESS_INTERVAL_S", 0.01)
+    monkeypatch.setattr(_state_machine_repair, "_PROGRESS_INTERVAL_S", 0.01)
     async with Cluster(3, Gated) as cluster:
         _, second, third = (node.state_machine for node in cluster.nodes)
         await cluster.nodes[0].propose(b"1")

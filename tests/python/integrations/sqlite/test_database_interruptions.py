@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 from aioraft._binding._runtime import runtime
-from aioraft.sqlite import Database, Statement, _slow_writes
+from aioraft.sqlite import Database, Statement, _slow_write_offload
 from aioraft.sqlite._database._format import Request, Step, encode_request
 from aioraft.sqlite._database._requests import RequestBuilder
 from tests.support.databases import entries_of, numbers, sql
@@ -85,7 +85,7 @@ def apply_as_node(machine, entries):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", BATCHES)
 def test_an_interruption_at_any_point_changes_no_outcome(database, monkeypatch, name):
-    monkeypatch.setattr(_slow_writes, "_OPCODES_PER_CLOCK_READ", 1)
+    monkeypatch.setattr(_slow_write_offload, "_OPCODES_PER_CLOCK_READ", 1)
     interrupted, plain = database(), database()
     entries = entries_of([QUICK, command(*BATCHES[name]), QUICK])
     moved = set()

@@ -11,7 +11,7 @@ import aioraft
 from aioraft import MigrationStatus
 from aioraft._cli._cluster._members import NodeMigrations
 from aioraft.sqlite import Database, MigrationError, connect
-from aioraft.sqlite._database._migration_tracker import MigrationTracker
+from aioraft.sqlite._database._migration_status import MigrationTracker
 from aioraft.testing import TEST_CONFIG, Cluster
 from tests.support.slow_migrations import FIRST, SECOND, delay_writes
 from tests.support.typed import Typed

@@ -19,7 +19,7 @@ from aioraft._binding._shortages import ThreadShortage
 from aioraft._cli._command import ExitStatus
 from aioraft._web._report import why_not_ready
 from aioraft.sqlite import Database, connect
-from aioraft.sqlite._slow_writes import SlowWrite
+from aioraft.sqlite._slow_write_offload import SlowWrite
 from aioraft.sqlite._transactions import Transactions
 from aioraft.testing import Cluster
 from tests.support.processes import DEADLINE_S

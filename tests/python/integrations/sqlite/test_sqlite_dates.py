@@ -8,8 +8,8 @@ import pytest
 
 import aioraft
 from aioraft.sqlite import Database
+from aioraft.sqlite._date_function_fast_path import ISO_FUNCTIONS
 from aioraft.sqlite._deterministic_functions import DeterministicFunctions
-from aioraft.sqlite._iso_dates import ISO_FUNCTIONS
 from tests.support.databases import DATE, Statements, numbers, run, sql
 from tests.support.sql_requests import read, write
 

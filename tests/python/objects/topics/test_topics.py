@@ -10,7 +10,7 @@ import aioraft
 from aioraft import MissedMessagesError, UnreadableValueError
 from aioraft.objects import Counter, Topic
 from aioraft.objects._tables import _scan
-from aioraft.objects._topics import _feed, _subscribers, _topic
+from aioraft.objects._topics import _feed, _replica_listeners, _topic
 from aioraft.testing import Cluster
 from tests.support.deployments import Deployment, side_by_side
 from tests.support.previous_logs import founded_before_the_registry
@@ -155,7 +155,7 @@ async def test_a_subscriber_joins_the_feed_without_a_gap_or_repeat(late, monkeyp
 @pytest.mark.slow
 async def test_a_quiet_subject_outlasts_the_trimming_of_others_and_a_failover(monkeypatch):
     monkeypatch.setattr(_topic, "_DROPPED_SUBJECTS_MAX", 10)
-    monkeypatch.setattr(_subscribers, "_REPORTED_EVERY", 4)
+    monkeypatch.setattr(_replica_listeners, "_REPORTED_EVERY", 4)
     async with Deployment(None, 3, it=lambda: Topic[int](keep=2)) as cluster:
         host = await cluster.leader()
         async with cluster.connect(host.address) as client:
@@ -344,8 +344,8 @@ async def test_cancelled_steps_lose_nothing_and_ended_subscriptions_leave_nothin
 
 
 async def test_a_node_forgets_a_client_that_has_gone(monkeypatch):
-    monkeypatch.setattr(_subscribers, "_IDLE_MAX_S", -1)
-    monkeypatch.setattr(_subscribers, "_REPORTED_EVERY", 2)
+    monkeypatch.setattr(_replica_listeners, "_IDLE_MAX_S", -1)
+    monkeypatch.setattr(_replica_listeners, "_REPORTED_EVERY", 2)
     async with Deployment(None, it=Topic[int]) as cluster:
         async with cluster.connect() as client:
             kept = await begun(Topic[int].on(client, "it").subscribe())

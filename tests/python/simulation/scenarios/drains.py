@@ -16,7 +16,7 @@ from . import Outcomes, config_of
 
 BUGS = {
     "takeover-forgets-drain": (
-        mock.patch("aioraft._binding._cluster._workers._takeover_markers.SharedLifetime._record", lambda *_: None),
+        mock.patch("aioraft._binding._cluster._workers._persisted_drain_state.SharedLifetime._record", lambda *_: None),
         "votes again",
     ),
 }

@@ -12,7 +12,7 @@ from . import config_of, despite_faults, in_small_steps, node_or_client
 BUGS = {
     "new-node-not-caught-up": (mock.patch("aioraft.objects._topics._feed.Feed._detach", lambda *_: None), "gap|behind"),
     "snapshot-not-noticed": (
-        mock.patch("aioraft.objects._topics._subscribers.Subscribers.reset", lambda _: None),
+        mock.patch("aioraft.objects._topics._replica_listeners.Subscribers.reset", lambda _: None),
         "gap|behind",
     ),
     "drops-not-noticed": (mock.patch("aioraft.objects._topics._topic.Topic._has_dropped", lambda *_: False), "gap"),

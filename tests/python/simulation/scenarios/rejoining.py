@@ -13,7 +13,8 @@ from . import Outcomes, config_of, node_or_client
 BUGS = {
     "loops-end-at-a-removal": (
         mock.patch(
-            "aioraft._binding._background._rejoining.Rejoining._wait_for_rejoin", mock.AsyncMock(return_value=False)
+            "aioraft._binding._background._removed_node_rejoin.Rejoining._wait_for_rejoin",
+            mock.AsyncMock(return_value=False),
         ),
         "has not survived",
     ),

@@ -14,7 +14,7 @@ from ...._core import DriverHandle
 from ..._errors import ReadTimeoutError
 from ..._runtime._deadline import Deadline
 from ..._session._session import Session
-from ..._wire._queries import HasReplicas
+from ..._wire._host_info_queries import HasReplicas
 
 _POLL_S: Final = 0.05
 

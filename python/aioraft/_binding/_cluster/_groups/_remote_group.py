@@ -13,14 +13,14 @@ from weakref import WeakValueDictionary
 
 from ...._core import DriverHandle
 from ... import _objects_layer
-from ..._compat.errors import says_replica_stopped
+from ..._compat.wire_errors import says_replica_stopped
 from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, RaftError
 from ..._runtime import runtime
 from ..._runtime._failure_backoff import methods_with_failure_backoff
 from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._state_machine import StateMachine
-from ..._wire._queries import WhyStopped
+from ..._wire._host_info_queries import WhyStopped
 from .._calls import Calls
 from ._group import Group, display_name
 from ._state_factory import STATE, StateFactory

@@ -8,7 +8,7 @@ socket (`Session.log_here`).
 | module | what it does |
 |---|---|
 | `_worker` | defines `Worker`, the public class |
-| `_environment` | reads the settings from environment variables |
+| `_settings_from_env` | reads the settings from environment variables |
 | `_socket` | names the socket through which the workers reach the node |
 | `_declared_state` | collects the objects, state machine and groups of all `from_env` calls in a process |
 | `_data_directory` | creates the data directory, and checks that this process may write to it |
@@ -16,11 +16,11 @@ socket (`Session.log_here`).
 | `_host_eligibility` | keeps a process that lacks the directory's state machine from running the node |
 | `_host_selection` | ranks the workers, to decide which one should run the node |
 | `_host_lock` | holds the file lock of the worker that runs the node, and publishes each worker's profile |
-| `_takeover_signal` | wakes the waiting workers when that lock is released |
+| `_host_exit_wakeup` | wakes the waiting workers when that lock is released |
 | `_node_supervisor` | starts the node when this process is selected, and retries after failures |
 | `_hosting` | runs the node once, from its start to its close |
-| `_startup_errors` | tells temporary startup errors from permanent ones |
-| `_takeover_markers` | stores what must survive a takeover: a drain, and whether the member has just joined |
+| `_retryable_start_errors` | tells temporary startup errors from permanent ones |
+| `_persisted_drain_state` | stores what must survive a takeover: a drain, and whether the member has just joined |
 | `_roaming` | lists the members to which a worker may fail over while its node is unavailable |
 | `_admission_record` | records that the cluster has admitted this node, which failover requires |
 | `_forwarded_calls` | forwards a worker's calls of methods that only a `Node` has |
@@ -28,7 +28,7 @@ socket (`Session.log_here`).
 """
 
 from ._declared_state import Declaration
-from ._environment import Defaults
+from ._settings_from_env import Defaults
 from ._worker import Worker
 
 __all__ = ["Declaration", "Defaults", "Worker"]

@@ -5,7 +5,7 @@ A copy of a data directory names the members of the live cluster. They refuse th
 would turn to them before that: its node may still be loading. So the record says where the admitted node ran, and is
 void anywhere else (rule W4).
 
-The record does not decide which nodes the peers admit. They admit an up-to-date copy, as `_moved_directory` explains.
+The record does not decide which nodes the peers admit. They admit an up-to-date copy (`_copied_directory_guard`).
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 
 from ..._runtime import runtime
 from ..._system import files
+from .._copied_directory_guard import DirectoryLocation
 from .._endpoint_file import FOLDER
-from .._moved_directory import DirectoryLocation
-from ._environment import member_of
+from ._settings_from_env import member_of
 
 
 class _Record(NamedTuple):

@@ -16,8 +16,8 @@ from ..._runtime import runtime
 from ..._system import files
 from .._endpoint_file import DEFAULT_DIR, FOLDER, LOCK_FILE, EndpointFile
 from .._env_settings import variable_name
-from ._environment import Environment
 from ._lock_file import try_lock
+from ._settings_from_env import Environment
 
 _log: Final = logging.getLogger("aioraft.node")
 

@@ -20,8 +20,8 @@ from ..._state_machine import StateMachine
 from .._failure_log import LastFailure
 from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
-from ._environment import Defaults, Environment, read_environment
 from ._host_selection import MACHINE_KEY
+from ._settings_from_env import Defaults, Environment, read_environment
 
 _all: Final[list[weakref.ref[Declaration]]] = []
 """The declarations of this process that are still in use."""

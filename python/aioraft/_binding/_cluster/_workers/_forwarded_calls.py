@@ -23,7 +23,7 @@ from ..._runtime._deadline import Deadline
 from ..._runtime._futures import has_succeeded, ignore_failure
 from ..._runtime._tasks import start_task
 from ..._session._session import Session
-from ..._wire._queries import Operate
+from ..._wire._host_info_queries import Operate
 from .._endpoint_file import EndpointFile
 from .._node import Node
 

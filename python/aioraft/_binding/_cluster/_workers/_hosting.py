@@ -19,16 +19,16 @@ from ..._errors import NodeClosedError, RemovedError, SupersededError
 from ..._runtime import runtime
 from ..._runtime._futures import wait_uninterrupted
 from ..._runtime._tasks import start_task
+from ..._wire._host_info_queries import HasCode, Operate
 from ..._wire._members import MemberInfo, members_from_status
-from ..._wire._queries import HasCode, Operate
 from .._endpoint_file import EndpointFile
 from ._admission_record import AdmissionRecord
 from ._declared_state import Build
-from ._environment import member_of
 from ._forwarded_calls import ForwardedCalls
 from ._host_lock import HostLock
 from ._orphaned_sessions import end_sessions_of_killed
-from ._takeover_markers import SharedLifetime
+from ._persisted_drain_state import SharedLifetime
+from ._settings_from_env import member_of
 
 _POLL_S: Final = 0.2
 

@@ -23,21 +23,21 @@ from ..._runtime._futures import failure_of
 from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._shortages import mentions_shortage
-from ..._system.serving import SOCKET_SCANS_S, listener_of
+from ..._system.server_detection import SOCKET_SCANS_S, listener_of
 from .._failure_log import log_stops_once
 from .._node import Node
 from .._voter_policy import MembershipIntent
 from ._data_directory import is_log_locked, prepare_directory
 from ._declared_state import Build
-from ._environment import Environment
 from ._host_eligibility import Eligibility, WaitForHost, eligibility_of
+from ._host_exit_wakeup import TakeoverSignal
 from ._host_lock import HostLock
 from ._host_selection import MACHINE_KEY, WorkerProfile, select_hosts
 from ._hosting import HostedNode
+from ._persisted_drain_state import SharedLifetime
+from ._retryable_start_errors import StartupErrors
+from ._settings_from_env import Environment
 from ._socket import prepare_socket
-from ._startup_errors import StartupErrors
-from ._takeover_markers import SharedLifetime
-from ._takeover_signal import TakeoverSignal
 
 _POLL_S: Final = 0.05
 """The time between two checks of the host lock, while no `TakeoverSignal` can be awaited."""

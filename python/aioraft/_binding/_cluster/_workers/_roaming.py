@@ -18,7 +18,7 @@ from ..._errors import ReadTimeoutError
 from ..._runtime._cross_loop_calls import post_soon
 from ..._runtime._deadline import Deadline
 from ..._session._session import Session
-from ..._wire._queries import HasCode, encode_query
+from ..._wire._host_info_queries import HasCode, encode_query
 from .._endpoint_file import EndpointFile
 from ._admission_record import AdmissionRecord
 from ._declared_state import Build

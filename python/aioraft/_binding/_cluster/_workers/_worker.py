@@ -19,8 +19,8 @@ from ..._errors import (
 )
 from ..._runtime._deadline import Deadline
 from ..._runtime._failure_backoff import methods_with_failure_backoff
+from ..._wire._host_info_queries import ProbeReadiness
 from ..._wire._members import MemberInfo
-from ..._wire._queries import ProbeReadiness
 from ..._wire._status import GroupInfo, GroupOrder
 from .._calls import Calls
 from .._changes import ChangesMembers, EncodedChange
@@ -31,11 +31,11 @@ from .._groups._arrival import host_has_replicas, wait_for_replicas
 from .._node import Node
 from ._data_directory import why_must_not_host
 from ._declared_state import Build, Declaration
-from ._environment import member_of
 from ._forwarded_calls import operate
 from ._node_supervisor import NodeSupervisor
 from ._orphaned_sessions import OrphanedSessions
 from ._roaming import FailoverTargets, wait_for_own_node
+from ._settings_from_env import member_of
 
 S = TypeVar("S")
 

@@ -23,7 +23,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
 from ...._core import DriverHandle
-from ..._compat.checks import parts_for_check, parts_in_check
+from ..._compat.replay_record_format import parts_for_check, parts_in_check
 from ..._errors import WrongLoopError
 from ..._runtime import runtime
 from ..._runtime._time_sliced_jobs import JobQueue

@@ -11,13 +11,13 @@ A value of a ready-made object stays as its writer has encoded it, and each read
 | `_migration_on_read` | converts a value for a reader, and runs the application's migrations |
 | `_merging` | keeps the fields that a writer lacks when it overwrites a value |
 | `_unmigrated_fields` | finds the overwrites that cannot keep such a field, because the value predates a migration |
-| `_stored_values` | merges and compares the encoded values in a registered object's `Table` |
+| `_opaque_values` | merges and compares the encoded values in a registered object's `Table` |
 | `_stored_results` | stores the results of jobs and of idempotency keys together with their schemas |
 | `_conversion` | converts the state and arguments of a custom class, when a replica restores or applies them |
 | `_unknown_fields` | keeps the fields that a build lacks beside the rows of a custom class |
-| `_migration_runner` | runs a migration, and reports its errors without showing a value |
+| `_migration_function_runner` | runs a migration, and reports its errors without showing a value |
 | `_migration_call` | builds the argument of a migration, and passes its result on to the next |
-| `_removed_fields` | lets a migration find the fields that inner records have lost |
+| `_old_fields_in_migrations` | lets a migration find the fields that inner records have lost |
 | `_removed_field_errors` | decides whether a migration has failed at a removed field's value, or only at its presence |
 | `_value_traversal` | walks over a decoded value along its schema |
 

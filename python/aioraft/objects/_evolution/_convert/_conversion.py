@@ -31,8 +31,8 @@ from .._describe._migrations import TypeChanged, base_with_migration
 from .._describe._schema_pairing import counterpart, may_fit, moved_members, paired_parts, present_form
 from .._describe._type_traits import declared_fields, traits_in
 from ._migration_call import MigrationCall
-from ._migration_runner import MigrationRunner
-from ._removed_fields import unlist_old_fields, with_fields_of_subclass, with_old_fields
+from ._migration_function_runner import MigrationRunner
+from ._old_fields_in_migrations import unlist_old_fields, with_fields_of_subclass, with_old_fields
 from ._value_traversal import Converter, by_member, first_position, is_map, over_parts, over_records, without
 
 

@@ -17,7 +17,7 @@ from ...._binding._codec._lowering import encoder
 from ...._binding._codec._schemas import Schema
 from ...._binding._codec._values import builtin
 from .._describe._migrations import TypeChanged
-from ._removed_fields import deep_copy, old_fields_of, successors_of, with_old_fields
+from ._old_fields_in_migrations import deep_copy, old_fields_of, successors_of, with_old_fields
 from ._translation import KEPT_SUFFIX
 from ._value_traversal import is_map, over_records
 

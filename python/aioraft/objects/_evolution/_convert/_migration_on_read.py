@@ -19,8 +19,8 @@ from .._describe._field_identity import matching_keys, previous_names
 from .._describe._migrations import TypeChanged, base_with_migration, retired
 from .._describe._schema_pairing import counterpart, moved_members, paired_parts, present_form
 from ._migration_call import MigrationCall
-from ._migration_runner import MigrationRunner
-from ._removed_fields import unlist_old_fields, with_fields_of_subclass, with_old_fields, with_present_keys
+from ._migration_function_runner import MigrationRunner
+from ._old_fields_in_migrations import unlist_old_fields, with_fields_of_subclass, with_old_fields, with_present_keys
 from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation, values_of
 from ._value_traversal import Converter, fields_in, is_map, over_records, without
 
@@ -29,7 +29,7 @@ class Migrating(Translation):
     """A `Translation` that also runs migrations.
 
     A migration gets a value as the last build before it has declared it, with its inner types as they are in this
-    build. Those inner records still find the stored fields that they have lost since: see `_removed_fields`.
+    build. Those inner records still find the stored fields that they have lost since: see `_old_fields_in_migrations`.
     """
 
     is_dry_run = False

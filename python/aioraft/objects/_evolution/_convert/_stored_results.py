@@ -25,7 +25,7 @@ from ...._binding._codec._values import PLAIN, builtin, decoder, encoder, raw, u
 from .._describe._encoding import describe, parse_description, schema_digest, with_gate
 from .._describe._error_hints import WHOLE_VALUE, Place
 from ._migration_on_read import Migrating
-from ._removed_fields import with_present_keys
+from ._old_fields_in_migrations import with_present_keys
 from ._schema_history import Revision, SchemaHistory, history_of
 from ._translation import Mode
 from ._value_traversal import Converter, is_map, member_of, parts_in

@@ -8,7 +8,7 @@ command therefore waits until every member can hold its arguments (rule E5), and
 | `_registry_eligibility` | decides which classes are custom ones, and which can enter the registry |
 | `_types` | encodes the types of one class, and decodes those of another build |
 | `_cross_build_decoding` | reads the state and the arguments that another build has written |
-| `_member_types` | records which member runs which types, and so which builds may have written an entry |
+| `_types_by_node` | records which member runs which types, and so which builds may have written an entry |
 | `_argument_losses` | checks whether another build can hold the arguments of a call |
 | `_methods` | lists the commands of this build, in each version and after each number of migrations |
 | `_initial_fields` | keeps the initial values of objects, which the first build to announce them decides |

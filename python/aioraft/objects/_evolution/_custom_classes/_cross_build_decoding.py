@@ -9,10 +9,10 @@ from typing import Any, cast
 from ...._binding._codec._schemas import Schema, schema_of
 from ...._binding._codec._values import builtin, decoder, encoder
 from ..._classes._replicated import ClassSchema
-from ..._compat.classes import infer_arguments
+from ..._compat.old_type_formats import infer_arguments
 from .._convert._conversion import Conversion
 from .._convert._migration_call import MigrationCall
-from .._convert._migration_runner import MigrationRunner
+from .._convert._migration_function_runner import MigrationRunner
 from .._convert._unknown_fields import drops_fields
 from .._describe._encoding import dump, first_version_of
 from .._describe._error_hints import newer_version_message

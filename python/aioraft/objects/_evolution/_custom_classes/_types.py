@@ -12,7 +12,7 @@ from ...._binding._codec._schemas import Schema, Traits, schema_of
 from ...._binding._codec._values import encoder
 from ..._classes._replicated import ClassSchema
 from ..._codec._determinism import vouched_in
-from ..._compat.classes import decode_types
+from ..._compat.old_type_formats import decode_types
 from ..._wire._type_ids import ByMigrations
 from .._convert._conversion import Conversion
 from .._describe._encoding import dump, load

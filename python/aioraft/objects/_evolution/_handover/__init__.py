@@ -3,5 +3,5 @@
 | module | job |
 |---|---|
 | `_to_custom_class` | decodes a registered object's rows for the class that all members now have for it |
-| `_switch` | brings an object with rows into the registry after comparing its replicas, and drops objects |
+| `_operator_switch_and_drop` | registers an object with rows after comparing its replicas, and drops objects |
 """

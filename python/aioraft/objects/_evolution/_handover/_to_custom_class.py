@@ -17,8 +17,8 @@ from ..._classes._replicated import Replicated, tables_of
 from ..._ready_made_bases import key_hint
 from ..._tables._table import Table
 from .._convert._conversion import Conversion
+from .._convert._opaque_values import value_in, with_value
 from .._convert._schema_prefix import Writers, prefix_of, split_prefix
-from .._convert._stored_values import value_in, with_value
 from .._convert._translation import Misfit
 from .._custom_classes._types import local_types_of
 from .._describe._encoding import load

@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Container
 from typing import Any, Final
 
-from ..._compat.announcements import ANY_DEFAULTS
+from ..._compat.old_announcement_format import ANY_DEFAULTS
 from ..._wire._announcements import Announcement
 from ..._wire._registry import Declaration
 from .._describe._encoding import describe_loaded, parse_description

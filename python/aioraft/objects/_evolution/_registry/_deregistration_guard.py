@@ -12,7 +12,7 @@ from collections.abc import Container, Mapping
 from typing import Any, Final
 
 from ..._classes._replicated import Replicated
-from ..._compat.announcements import digest_of_commands
+from ..._compat.old_announcement_format import digest_of_commands
 from ..._wire._announcements import Announcement
 from ._registered_object import RegisteredObject
 

@@ -16,8 +16,8 @@ from ..._tables._table import Table
 from ..._topics._topic import Topic
 from ..._wire._registry import NO_LIMITS, Declaration, Limits
 from ..._wire._type_ids import ByFingerprint, TypeId
+from .._convert._opaque_values import StoredValues
 from .._convert._schema_history import REVISIONS_MAX, Revision, SchemaHistory, history_of
-from .._convert._stored_values import StoredValues
 from .._describe._encoding import describe, parse_description, with_gate
 from .._describe._key_types import key_form, key_problems
 from ._declarations import declaration_of, replica_class

@@ -23,9 +23,9 @@ from ..._collections._ready_made import Set
 from ..._collections._unknown_keys import MembersSignature
 from ..._collections._value_signature import ValueSignature, each_value
 from ..._tables._large_results import Listing
+from .._convert._opaque_values import TOKEN, unreadable_error
 from .._convert._schema_history import SchemaHistory
 from .._convert._schema_prefix import NIL, has_prefix, prefix_of, split_prefix, with_prefix
-from .._convert._stored_values import TOKEN, unreadable_error
 from .._convert._translation import Misfit, Mode, NeedsReadersCode
 from .._describe._error_hints import WHOLE_VALUE
 from .._describe._losses import SCALARS, losses

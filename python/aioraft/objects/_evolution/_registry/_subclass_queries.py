@@ -14,9 +14,9 @@ from ...._binding._errors import ConfigError, UnreadableValueError
 from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
 from ..._ready_made_bases import key_hint, value_hint
+from .._convert._opaque_values import value_in, with_value
 from .._convert._schema_history import SchemaHistory
 from .._convert._schema_prefix import split_prefix
-from .._convert._stored_values import value_in, with_value
 from .._describe._error_hints import WHOLE_VALUE
 from ._declarations import declaration_of
 from ._registered_object import RegisteredObject

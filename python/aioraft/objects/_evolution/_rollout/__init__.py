@@ -14,7 +14,7 @@ Nothing here is replicated, and no entry's effect depends on it. It decides only
 | `_planner` | decides what to propose next, as a pure function |
 | `_registrar` | proposes what the planner has decided, and holds commands back until it is applied |
 | `_negotiator` | chooses the version of a command, and shows operators the calls that wait |
-| `_node_registries` | holds the state that the logs of one node share |
+| `_shared_registry_state` | holds the state that the logs of one node share |
 | `_session_type_ids` | negotiates a client's types with its host |
-| `_command_order` | holds a client's commands back, in their order, during that negotiation |
+| `_held_command_queue` | holds a client's commands back, in their order, during that negotiation |
 """

@@ -24,7 +24,7 @@ from .._registry._registry import Registry
 from ._ambiguous_defaults import added_with_other_defaults, lost_declarations
 from ._dry_run import DryRun
 from ._member_builds import Members
-from ._node_registries import NodeRegistries
+from ._shared_registry_state import NodeRegistries
 
 _log: Final = logging.getLogger("aioraft.objects")
 

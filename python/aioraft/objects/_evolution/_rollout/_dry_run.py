@@ -16,9 +16,9 @@ from ...._binding._codec._values import decoder
 from ...._binding._runtime._time_sliced_jobs import JobQueue
 from ..._ready_made_bases import value_hint
 from .._convert._migration_on_read import DryRunMigrating, Migrating
+from .._convert._opaque_values import value_in
 from .._convert._schema_history import SchemaHistory
 from .._convert._schema_prefix import Writers, split_prefix
-from .._convert._stored_values import value_in
 from .._convert._translation import Misfit, NeedsReadersCode
 from .._registry._registered_object import RegisteredObject
 

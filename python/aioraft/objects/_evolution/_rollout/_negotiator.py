@@ -22,7 +22,7 @@ from ..._replica_context import ObjectContext
 from ..._wire._feature_levels import level_of
 from .._announcements import Announcements
 from .._custom_classes._argument_losses import describe_unknown_version
-from .._custom_classes._member_types import Builds
+from .._custom_classes._types_by_node import Builds
 from .._registry._lookup import Lookup
 from .._registry._object_states import ObjectState
 from ._announcer import Announcer

@@ -29,7 +29,6 @@ from .._registry._registered_object import RegisteredObject
 from .._registry._schema_adapters import AdaptedSignature
 from ._compatibility import CompatibilityCheck
 from ._member_builds import Members
-from ._node_registries import NodeRegistries, Permission
 from ._planner import (
     GetMembers,
     Situation,
@@ -39,6 +38,7 @@ from ._planner import (
     unable_to_take_over,
     unannounced,
 )
+from ._shared_registry_state import NodeRegistries, Permission
 
 _RECHECK_S: Final = 10.0
 """How long an unreadable value keeps an object from its custom class, before all values are read again."""

@@ -14,15 +14,15 @@ from ..._wire._registry import Registration
 from .._announcements import Announcements
 from .._command_feature_gate import CommandGate
 from .._describe._migrations import TypeChanged
-from .._handover._switch import OperatorChanges
+from .._handover._operator_switch_and_drop import OperatorChanges
 from .._registry._lookup import Lookup
 from .._registry._object_states import ObjectState, has_rows
 from ._announcer import Announcer
 from ._compatibility import CompatibilityCheck
 from ._member_builds import Members
 from ._negotiator import Negotiator
-from ._node_registries import NodeRegistries, Permission
 from ._registrar import Registrar
+from ._shared_registry_state import NodeRegistries, Permission
 from ._startup_warnings import StartupWarnings
 
 _ELECTIONS_UNTIL_LEADER: Final = 5

@@ -30,7 +30,7 @@ from .._custom_classes._registry_eligibility import is_registrable
 from .._custom_classes._types import local_types_of
 from .._describe._encoding import parse_description
 from .._registry._declarations import declaration_of
-from ._command_order import CommandOrder
+from ._held_command_queue import CommandOrder
 
 _RETRY_S: Final = 10.0
 """How often a busy session asks whether it may use a fingerprint by now, and how long such a request may take."""

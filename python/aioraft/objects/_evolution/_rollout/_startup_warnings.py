@@ -13,7 +13,7 @@ from typing import Any, Final
 from ..._replica_context import ObjectContext
 from ..._tables._table import Table
 from ..._wire._registry import Declaration
-from .._convert._stored_values import value_in
+from .._convert._opaque_values import value_in
 from .._convert._unmigrated_fields import remedy_for_unmigrated, unmigrated_fields
 from .._registry._lookup import Lookup
 from .._registry._object_states import ObjectState, has_rows
@@ -21,7 +21,7 @@ from .._registry._registered_object import RegisteredObject
 from .._registry._registry import Registry
 from ._compatibility import CompatibilityCheck
 from ._member_builds import Members
-from ._node_registries import NodeRegistries
+from ._shared_registry_state import NodeRegistries
 
 _log: Final = logging.getLogger("aioraft.objects")
 

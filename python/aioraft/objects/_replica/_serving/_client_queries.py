@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ...._binding._compat.errors import to_client
+from ...._binding._compat.wire_errors import to_client
 from ...._binding._errors import MemoryLimitError, NodeClosedError
 from ...._binding._wire._outcomes import of_error
 from ..._classes._memory_estimate import check_decodable

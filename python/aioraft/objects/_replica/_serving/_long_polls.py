@@ -14,9 +14,9 @@ from ...._binding._memory import check_read
 from ...._binding._wire._outcomes import SHORT_ANSWER_BYTES
 from ..._apply_progress import Progress
 from ..._collections._dict import Dict
-from ..._evolution._handover._switch import OperatorChanges
+from ..._evolution._handover._operator_switch_and_drop import OperatorChanges
 from ..._queues._queue import Queue
-from ..._topics._subscribers import Listening
+from ..._topics._replica_listeners import Listening
 from ..._topics._topic import Topic
 from ..._watching._waiting import Cursor
 from ..._wire._queries import RunQuery, Wait, decode_object_query

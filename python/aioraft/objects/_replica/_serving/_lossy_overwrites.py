@@ -15,8 +15,8 @@ from typing import Any
 
 from ...._binding._errors import UnknownFieldError, safe_repr
 from ..._classes._bound_command import Method
+from ..._evolution._convert._opaque_values import StoredValues, key_for_errors
 from ..._evolution._convert._schema_prefix import NIL, split_prefix
-from ..._evolution._convert._stored_values import StoredValues, key_for_errors
 from ..._evolution._convert._unmigrated_fields import remedy_for_unmigrated, unmigrated_fields
 from .._transactions._transaction_applier import Ledger
 

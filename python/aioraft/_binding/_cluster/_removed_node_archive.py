@@ -6,7 +6,7 @@ import logging
 import pathlib
 
 from ..._core import AdminClient
-from .._compat.errors import says_id_retired
+from .._compat.wire_errors import says_id_retired
 from .._errors import ConfigError
 from .._system import files
 from .._wire._admin import AdminError

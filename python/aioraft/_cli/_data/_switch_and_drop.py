@@ -16,8 +16,8 @@ from aioraft.objects._log._backend import backend_of
 from .._client import add_client_arguments, call_log, client_config, connect_client, exit_status_of, open_log
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
-from .._files import progress
 from .._output import plural, printable, write_result
+from .._temp_files_and_progress import progress
 
 _GROUPS_AT_ONCE: Final = 16
 """How many groups are switched concurrently. Each replica writes a snapshot after its switch."""

@@ -11,9 +11,9 @@ from aioraft._binding._wire._admin import AdminError
 
 from .._command import CommandError, ExitStatus
 from .._connect import call_cluster, parse_group
-from .._files import PIPE
 from .._output import exact_time
 from .._parser import count, wall_time_ns
+from .._temp_files_and_progress import PIPE
 
 Written: TypeAlias = tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]
 """What `AdminClient.backup_point_in_time` returns."""

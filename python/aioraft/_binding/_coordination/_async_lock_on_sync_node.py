@@ -10,9 +10,9 @@ import asyncio
 import contextlib
 from typing import Any
 
+from .._runtime._accept_sync_nodes import SyncCalls, post_to
 from .._runtime._cancel_scope import CancelScope
 from .._runtime._futures import ignore_failure
-from .._runtime._sync_adapter import SyncCalls, post_to
 from .._runtime._tasks import start_task
 from ._lock import Grant, Lock
 

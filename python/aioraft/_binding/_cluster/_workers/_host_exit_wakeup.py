@@ -14,7 +14,7 @@ import sys
 from typing import Final
 
 from ..._runtime import runtime
-from ..._system.serving import TAKEOVER_SIGNAL_SUFFIX
+from ..._system.server_detection import TAKEOVER_SIGNAL_SUFFIX
 from ._lock_file import remove
 
 _RELEASE_S: Final = 0.01
