@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 import aioraft
 from aioraft.objects import Topic
 from benches.harness import contenders, report
-from benches.harness.child import Child
+from benches.harness.child import Child, reserved_addresses
 
 VALUE = bytes(64)
 KEPT = 10_000
@@ -137,7 +137,7 @@ async def run_node(number: str, folder: str, *addresses: str) -> None:
 async def run_rounds(folder: pathlib.Path, rounds: int, seconds: float) -> dict[str, dict[str, float]]:
     """Return the median rate of each system in each case."""
     async with contextlib.AsyncExitStack() as stack:
-        addresses = [*stack.enter_context(contenders.reserved_addresses(3)).values()]
+        addresses = [*stack.enter_context(reserved_addresses(3)).values()]
         commands = {
             it: (sys.executable, "-m", __spec__.name, "--node", str(it), str(folder), *addresses) for it in (1, 2, 3)
         }

@@ -25,7 +25,7 @@ from typing import TypeAlias
 import aioraft
 from aioraft.objects import Dict
 from benches.harness import contenders, report
-from benches.harness.child import Child
+from benches.harness.child import Child, reserved_addresses
 
 Call: TypeAlias = Callable[[], Awaitable[object]]
 
@@ -128,7 +128,7 @@ async def workers(system: str, folder: pathlib.Path) -> AsyncIterator[tuple[Chil
         if system == REDIS:
             addresses = [(await stack.enter_async_context(contenders.redis_server(folder)))[1]]
         else:
-            addresses = [*stack.enter_context(contenders.reserved_addresses(3)).values()]
+            addresses = [*stack.enter_context(reserved_addresses(3)).values()]
         host, writer, _ = await asyncio.gather(*map(start, (1, 2, 3)))
         yield host, await start(1), writer
 
