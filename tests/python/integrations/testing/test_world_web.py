@@ -184,7 +184,7 @@ def test_the_tutorials_service_runs_with_its_dashboard_and_a_stand_in(service):
         mails.add(text)
 
     def app():
-        from benches.comparisons import service
+        import service
 
         service.send_mail = send_mail
         return service.application()
