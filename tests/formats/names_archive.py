@@ -118,6 +118,16 @@ def public_paths():
     return {name: path_of(value) for name, value in found.items() if isinstance(value, type | types.FunctionType)}
 
 
+def pickled_fields():
+    """The fields of each public dataclass. With slots, a pickle has their values in this order, without their names."""
+    found = {name: value for suffix in PUBLIC_MODULES for name, value in exports(suffix).items()}
+    return {
+        name: " ".join(field.name for field in dataclasses.fields(kind))
+        for name, kind in found.items()
+        if isinstance(kind, type) and dataclasses.is_dataclass(kind)
+    }
+
+
 def exceptions():
     """For each exception class, what a pickle names, and what a node sends to a client. Private ones can escape too."""
     public_paths()  # the public modules give their classes the paths of earlier releases
@@ -256,6 +266,7 @@ def main():
         "code digests": code_digests(),
         "class names": class_names(values),
         "pickles": {name: base64.b64encode(pickle.dumps(values[name], 4)).decode() for name in PICKLED},
+        "pickled fields": pickled_fields(),
         "private members": {name: " ".join(members) for name, members in private_members().items()},
     }
     ARCHIVE.write_text(json.dumps(archive, indent=1) + "\n")

@@ -51,8 +51,15 @@ def test_a_released_pickle_is_read_and_its_classes_keep_their_paths(values, name
     released = base64.b64decode(RELEASED["pickles"][name])
     loaded = pickle.loads(released)
     assert type(loaded) is type(values[name])
-    assert repr(loaded)  # fails for a field that has another name now
+    assert repr(loaded)  # fails for a renamed field, and for a new one that `__setstate__` does not fill in
     assert names_archive.names_in_pickle(pickle.dumps(loaded)) == names_archive.names_in_pickle(released)
+
+
+def test_new_fields_come_last_in_classes_that_are_pickled_by_position():
+    found = names_archive.pickled_fields()
+    for kind, fields in RELEASED["pickled fields"].items():
+        released = fields.split()
+        assert found[kind].split()[: len(released)] == released, kind
 
 
 def test_a_new_private_name_of_a_base_class_cannot_capture_an_attribute_of_a_subclass():
