@@ -73,7 +73,7 @@ async def test_a_forgotten_node_joins_anew_and_keeps_its_files(site: Site, caplo
     await replacement.aclose(leave=True)  # with its setting, a node that starts slowly would be forgotten again
     await until(lambda: len(first.members()) == 2, "it has left")
     seed = AdminClient(site.addresses[0], cluster="default", tls=None)
-    assert not await is_retired(seed, "2", 3, founder=7), "another cluster of this name has no say"
+    assert not await is_retired(seed, "2", 3, initial_member=7), "another cluster of this name has no say"
     (again,) = await site.start(2, voters=3)
     assert (again.id, await again.propose(b"1")) == (5, 6)
     await until(lambda: voters(first) == "012", "it votes again")
