@@ -121,8 +121,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     test, marked = inspect.unwrap(pyfuncitem.obj), pyfuncitem.get_closest_marker
-    if NIGHTLY or not marked("virtual") or marked("real_time") or not inspect.iscoroutinefunction(test):
+    virtual = marked("virtual")
+    if not virtual or marked("real_time") or not inspect.iscoroutinefunction(test):
         return None
+    if NIGHTLY and not virtual.kwargs.get("always"):
+        return None
+    is_runnable_at_night = marked("asyncio") or not inspect.iscoroutinefunction(pyfuncitem.obj)
+    assert is_runnable_at_night, "mark it `asyncio` too: `make nightly` runs it in real time"
     run_in_virtual_time(test, {name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters})
     return True
 

@@ -8,12 +8,13 @@ import pytest
 import aioraft
 from aioraft.testing import Cluster
 
-pytestmark = [pytest.mark.virtual, pytest.mark.slow]
+pytestmark = [pytest.mark.virtual(always=True), pytest.mark.slow]
 
 ROUND_TRIP_S = 0.1
 
 
 @pytest.mark.parametrize("on_leader", [True, False])
+@pytest.mark.asyncio
 async def test_c6_a_read_under_load_takes_one_round_trip(on_leader):
     async with Cluster(3, config=aioraft.Config()) as cluster:
         leader = await cluster.leader()

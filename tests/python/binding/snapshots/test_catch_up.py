@@ -22,6 +22,7 @@ MISSED = TRAIL + 2500
     ("kilobytes", "trail", "lacks_memory", "snapshots"),
     [(2000, TRAIL, False, 0), (1, TRAIL, False, 1), (2000, 100, False, 1), (2000, TRAIL, True, 1)],
 )
+@pytest.mark.asyncio
 async def test_p6_missed_entries_are_weighed_against_the_database(
     tmp_path, monkeypatch, kilobytes, trail, lacks_memory, snapshots
 ):
@@ -41,6 +42,7 @@ async def test_p6_missed_entries_are_weighed_against_the_database(
         await until(lambda: all(node.status().first_index > 1000 for node in cluster.nodes), "the logs are compacted")
 
 
+@pytest.mark.asyncio
 async def test_a5_a_rolling_restart_keeps_the_history_of_every_node(tmp_path):
     async with Cluster(3, Kept, config=RETAINING, data_dir=tmp_path) as cluster:
         await cluster.nodes[0].propose(b"7")
@@ -57,6 +59,7 @@ async def test_a5_a_rolling_restart_keeps_the_history_of_every_node(tmp_path):
             assert (await anext(node.commits(after=0))).data == b"7"
 
 
+@pytest.mark.asyncio
 async def test_a5_a_group_that_was_created_in_this_run_keeps_its_history(tmp_path):
     async with Cluster(3, groups={"sums": Kept}, config=RETAINING, data_dir=tmp_path) as cluster:
         *survivors, absent = [await cluster.groups(id, "sums").open("a") for id in (1, 2, 3)]
