@@ -18,7 +18,7 @@ from tests.support.processes import DEADLINE_S
 if TYPE_CHECKING:
     from tests.browser.dashboards import Cluster, OpenPage
 
-pytest_plugins = ["dashboards"]
+pytest_plugins = ["tests.browser.dashboards"]
 
 UPDATE_DEADLINE_MS = 2_000
 """The page must show a change within this time."""

@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 from tests.browser.shown_node import TOKEN
 from tests.support.processes import DEADLINE_S
 
-pytest_plugins = ["dashboards"]
+pytest_plugins = ["tests.browser.dashboards"]
 
 MARKUP = "<img src=x onerror=alert(1)>" + "w" * 80
 SOON = {"timeout": DEADLINE_S * 1000}

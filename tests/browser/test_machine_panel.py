@@ -16,7 +16,7 @@ from tests.support.processes import DEADLINE_S
 if TYPE_CHECKING:
     from tests.browser.dashboards import Cluster, OpenPage
 
-pytest_plugins = ["dashboards"]
+pytest_plugins = ["tests.browser.dashboards"]
 
 DEADLINE_MS = DEADLINE_S * 1000
 HEALTHY = "Healthy: 3 of 3 voters"

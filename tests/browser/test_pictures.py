@@ -16,7 +16,7 @@ from tests.support.processes import DEADLINE_S
 if TYPE_CHECKING:
     from tests.browser.dashboards import Cluster, OpenPage
 
-pytest_plugins = ["dashboards"]
+pytest_plugins = ["tests.browser.dashboards"]
 
 DOCS = pathlib.Path(__file__).parents[2] / "docs"
 PICTURES = {"dashboard": (1120, "light"), "dashboard-dark": (1120, "dark"), "dashboard-narrow": (390, "light")}
