@@ -383,6 +383,7 @@ async def test_wait_room_wakes_its_callers_in_order() -> None:
     waits[4].cancel()
     await asyncio.gather(*pending)
     await asyncio.gather(*waits, return_exceptions=True)
+    await asyncio.sleep(0)  # since Python 3.12, `gather` returns before the callbacks of finished futures have run
     assert order == [2, 3, 5, 6]
     assert not core.full
     await core.close(0)
