@@ -152,7 +152,11 @@ class Runtime(threading.local):
             finally:
                 on_end()
 
-        self.start_thread(name, run)
+        try:
+            self.start_thread(name, run)
+        except RuntimeError:  # the thread has not started
+            loop.close()
+            raise
         return loop
 
     def green_threads(self) -> str | None:

@@ -9,6 +9,7 @@ import sys
 import tempfile
 import threading
 import time
+from unittest import mock
 
 import pytest
 from aiohttp import test_utils
@@ -17,6 +18,8 @@ import aioraft
 import aioraft.aiohttp
 import aioraft.sync
 from aioraft._binding._cluster._workers import _host_exit_wakeup, _node_supervisor, _worker
+from aioraft._binding._runtime._os_abstraction import Runtime
+from aioraft._binding._shortages import ThreadShortage
 from aioraft._binding._system import server_detection
 from aioraft.objects import Counter, Dict
 from tests.support.certificates import Authority
@@ -57,6 +60,15 @@ async def test_a_loop_that_ends_without_aclose_closes_the_node():
     await until(lambda: not node_threads(), "the end of the thread")
     async with from_env(objects={"hits": (hits := Counter())}):
         assert await hits.add() == 1
+
+
+async def test_the_nodes_loop_is_closed_if_its_thread_cannot_start(monkeypatch):
+    loop = asyncio.SelectorEventLoop()
+    monkeypatch.setattr(asyncio, "SelectorEventLoop" if sys.platform == "win32" else "new_event_loop", lambda: loop)
+    monkeypatch.setattr(Runtime, "start_thread", mock.Mock(side_effect=ThreadShortage))
+    with pytest.raises(ThreadShortage):
+        await from_env().start()
+    assert loop.is_closed()
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="its workers poll")
