@@ -1,7 +1,8 @@
 """The archive `names-0.4.0`: the Python names that f8daff24 puts into pickles, errors, snapshots and code digests.
 
-`python -m tests.formats.names_archive` writes it, with that release on PYTHONPATH. `test_stored_names.py` calls the same functions on
-this build. The classes and functions below are part of the sample: their digests change if they are edited.
+`python -m tests.formats.names_archive` writes it, with that release on PYTHONPATH. `test_stored_names.py` calls the
+same functions on this build. The classes and functions below are part of the sample: their digests change if they are
+edited.
 """
 
 import asyncio
@@ -112,18 +113,22 @@ def exports(suffix):
     return {f"aioraft{suffix}.{name}": getattr(module, name) for name in module.__all__}
 
 
+def all_exports():
+    return {name: value for suffix in PUBLIC_MODULES for name, value in exports(suffix).items()}
+
+
 def public_paths():
     """What a pickle names for each public class and function."""
-    found = {name: value for suffix in PUBLIC_MODULES for name, value in exports(suffix).items()}
-    return {name: path_of(value) for name, value in found.items() if isinstance(value, type | types.FunctionType)}
+    return {
+        name: path_of(value) for name, value in all_exports().items() if isinstance(value, type | types.FunctionType)
+    }
 
 
 def pickled_fields():
     """The fields of each public dataclass. With slots, a pickle has their values in this order, without their names."""
-    found = {name: value for suffix in PUBLIC_MODULES for name, value in exports(suffix).items()}
     return {
         name: " ".join(field.name for field in dataclasses.fields(kind))
-        for name, kind in found.items()
+        for name, kind in all_exports().items()
         if isinstance(kind, type) and dataclasses.is_dataclass(kind)
     }
 
