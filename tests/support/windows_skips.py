@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 
 REASONS = {
-    "no wheel has the echo driver": ("bridge/test_driver_handle",),
+    "no wheel has the echo driver": ("bridge/test_driver_",),
     "it looks into /proc": ("test_a_cluster_that_is_left_open",),
     "it needs a Unix socket": (
         "test_a_unix_socket_is_private",
         "test_a_socket_is_not_put_where_others_can_write",
         "test_the_admin_application_of_each_worker",
         "test_an_unexpanded_tilde_causes_a_warning",
+        "test_the_socket_of_another_node_draws_the_warning",
         "test_invalid_arguments_and_early_calls_fail_without_connecting",
     ),
     "it sends a signal of Unix; tests/windows presses Ctrl-C instead": (

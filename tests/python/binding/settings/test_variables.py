@@ -52,10 +52,13 @@ def test_what_no_shell_has_processed_draws_a_warning_and_stays_in_the_value(vari
         assert rest in str(parse_environment({variable: TEXTS[variable] + rest}))
 
 
-def test_an_existing_directory_and_the_addresses_of_other_nodes_draw_the_warning_too(monkeypatch, tmp_path):
+def test_an_existing_directory_draws_the_warning_too(tmp_path):
     (folder := tmp_path / "raft # fast disk").mkdir()
     with pytest.warns(UserWarning, match="comment"):
         assert parse_environment({"AIORAFT_DATA_DIR": str(folder)}) == {"node": {"data_dir": str(folder)}}
+
+
+def test_the_socket_of_another_node_draws_the_warning_too(monkeypatch):
     monkeypatch.setenv("AIORAFT_CONNECT", "unix:/run/${APP}.sock")
     with pytest.warns(UserWarning, match="AIORAFT_CONNECT"):
         read_environment({})
