@@ -26,6 +26,7 @@ IS_NATIVE: Final = os.name == "nt"
 WINE: Final = [] if IS_NATIVE else ["wine"]
 BASE_PYTHON: Final = pathlib.Path(sys.executable) if IS_NATIVE else FOLDER / "python" / "python.exe"
 PYTHON: Final = [*WINE, str(FOLDER / "venv" / "Scripts" / "python.exe")]
+PYTEST: Final = [*PYTHON, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
 WINE_PYTHON_VERSION: Final = "3.11"
 """Later ones ask WMI for the system's name, which aborts wine 8."""
 
@@ -147,10 +148,13 @@ def main() -> None:
         return
     wheel = check_wheel.newest_wheel(folder, "abi3").resolve()
     run(*PYTHON, "-m", "pip", "install", "--quiet", "--no-index", "--no-deps", "--force-reinstall", wheel)
-    if not IS_NATIVE and not arguments:
+    if arguments:
+        run(*PYTEST, *arguments)
+        return
+    if not IS_NATIVE:
         exchange_data_directories()
-    for selection in [arguments] if arguments else [["-n", "2", "--dist", "worksteal", *TESTS], list(PROCESS_TESTS)]:
-        run(*PYTHON, "-m", "pytest", "-q", "-p", "no:cacheprovider", *selection)
+    run(*PYTEST, "-n", "2", "--dist", "worksteal", *TESTS)
+    run(*PYTEST, *PROCESS_TESTS)
 
 
 if __name__ == "__main__":
