@@ -121,7 +121,7 @@ async def test_no_reader_sees_an_attempt(tmp_path, caplog):
     async with with_builds(tmp_path, Lenient, Stock2, Stock2) as cluster:
         node = cluster.nodes[0]
         await (await cluster.leader()).transfer_leader(1)
-        async with aioraft.connect([node.address]) as client:
+        async with cluster.connect(node.address) as client:
             await client.read_barrier()
             with cluster.pause_loop(2), cluster.pause_loop(3):
                 await begin_upgrade(node)
@@ -142,6 +142,7 @@ async def read(node):
     return list(node.state_machine.upgrades)
 
 
+@pytest.mark.virtual(always=True)
 async def test_a_read_barrier_that_an_attempt_has_overtaken_waits_for_the_outcome(tmp_path):
     async with with_builds(tmp_path, Lenient, Stock2, Stock2) as cluster:
         node = cluster.nodes[0]
@@ -158,6 +159,7 @@ async def test_a_read_barrier_that_an_attempt_has_overtaken_waits_for_the_outcom
             await reader
 
 
+@pytest.mark.virtual(always=True)
 async def test_a_reader_whose_barrier_has_ended_runs_before_the_attempt(tmp_path):
     async with with_builds(tmp_path, Lenient, Stock2, Stock2) as cluster:
         node = cluster.nodes[0]

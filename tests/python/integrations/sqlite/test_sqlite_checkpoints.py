@@ -41,6 +41,7 @@ def hanging_checkpoints(node):
             ended.set_result(None)
 
 
+@pytest.mark.virtual(always=True)
 @pytest.mark.parametrize(("command_s", "per_turn"), [(0.002, 4), (0.05, 1)])
 async def test_a_burst_is_applied_in_short_turns(command_s, per_turn):
     class Slow(Statements):

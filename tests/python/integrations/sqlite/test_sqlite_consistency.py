@@ -112,6 +112,7 @@ async def test_a_difference_survives_restarts_and_ends_when_the_row_is_corrected
         await until(lambda: not any(differences(cluster)), "equal rows")
 
 
+@pytest.mark.virtual(always=True)
 async def test_a_repair_ends_the_difference_before_the_next_pass_and_a_replay_does_not_revive_it(
     make, tmp_path, caplog
 ):
@@ -181,6 +182,7 @@ async def test_the_others_compare_their_rows_if_the_leader_has_the_checks_turned
         assert (cluster.nodes[0].status().role, differences(cluster)[0], scans) == ("leader", None, [])
 
 
+@pytest.mark.virtual(always=True)
 async def test_the_slowest_node_sets_the_pace_and_compares_reports_that_precede_its_own(make, tmp_path):
     async with make() as cluster:
         await write(cluster, fill(100))

@@ -36,7 +36,7 @@ async def count(t, rows):
 
 
 @pytest.mark.slow
-@pytest.mark.virtual
+@pytest.mark.virtual(always=True)
 @pytest.mark.parametrize(
     ("function", "processes", "most"),
     [(append, 1, 1.5), (take_first, 1, 1.5), (append, 4, 2), (take_first, 4, 2.5), (count, 4, 2)],
