@@ -178,6 +178,9 @@ async def test_of_two_voters_that_cannot_talk_only_one_counts_and_a_drain_fails(
             await until(lambda: nodes[1].status().failures_tolerated == 1, "all voters to count")
             for number in 2, 3:  # nobody can dial them now, but both dial node 1
                 await start(number, "127.0.0.1:0")
+            # The restarts may cause an election. Node 1 must lead, because only it reaches both of the others.
+            await nodes[1].read_barrier()
+            await nodes[nodes[1].status().leader].transfer_leader(1)
             await until(lambda: [impairment_of(it, nodes[1]) for it in (2, 3)] == [None, "cut off"], "the reports")
             assert nodes[1].status().failures_tolerated == 0
             asked, why = (
