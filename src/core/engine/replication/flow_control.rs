@@ -29,6 +29,7 @@ pub fn step(raw: &mut RawNode<LogView>, route_changes: &RouteChanges, message: M
             step_heartbeat_response(raw, route_changes, message)
         }
         Some(MessageType::MsgAppendResponse) if message.reject => step_rejection(raw, message),
+        Some(MessageType::MsgAppendResponse) if precedes_first_probe(raw, &message) => Ok(()),
         Some(MessageType::MsgAppendResponse) => step_acknowledgement(raw, message),
         _ => raw.step(message),
     }
@@ -73,6 +74,16 @@ fn step_heartbeat_response(
         raw.raft.msgs.push(append);
     }
     result
+}
+
+/// Whether an acknowledgement is older than the unanswered probe of a follower whose progress is new. This happens if a
+/// replica is removed and added again within a round trip. raft-rs would start to stream entries, and the probe's
+/// rejection would then make it send them again.
+fn precedes_first_probe(raw: &RawNode<LogView>, acknowledgement: &Message) -> bool {
+    raw.raft.prs().get(acknowledgement.from).is_some_and(|progress| {
+        let awaits_first_response = progress.matched == 0 && progress.state == ProgressState::Probe && progress.paused;
+        awaits_first_response && acknowledgement.index < progress.next_idx.saturating_sub(1)
+    })
 }
 
 /// Ends the probing of a follower even if it acknowledges no new entry, as in its response to an empty append.

@@ -182,6 +182,31 @@ fn p7_a_late_rejection_does_not_resend_entries_that_are_in_flight() {
     assert_eq!(appends.collect::<Vec<_>>(), [1, 0]);
 }
 
+#[test]
+fn p7_a_late_acknowledgement_does_not_end_the_probing_of_a_replica_that_was_added_again() {
+    let mut world = with_returning_follower();
+    let follower = world.machine(3).engine.status();
+    let engine = &mut world.machine(1).engine;
+    // This is what raft-rs does when a node is added: it probes with the last entry.
+    let progress = raft::Progress::new(engine.status().last_index, engine.raw.raft.max_inflight);
+    *engine.raw.raft.mut_prs().get_mut(3).unwrap() = raft::Progress { recent_active: true, ..progress };
+    engine.raw.raft.send_append(3);
+    let acknowledgement = Message {
+        msg_type: MessageType::MsgAppendResponse as i32,
+        from: 3,
+        to: 1,
+        term: follower.term,
+        index: follower.last_index,
+        ..Default::default()
+    };
+    engine.handle_message(3, acknowledgement).unwrap();
+    let traffic = catch_up_during_reads(&mut world, None);
+    assert_eq!(world.agreed_payloads().len(), MISSED);
+    world.poll(1);
+    let resent = world.network.iter().map(|(.., packet)| entries_in(packet)).sum::<usize>();
+    assert_eq!((traffic.entries, resent), (MISSED + 1, 0));
+}
+
 /// Node 1 changes its route to node 3, and proposes a third command. Returns the appends on the old connection.
 fn change_route(world: &mut TestCluster) -> VecDeque<(NodeId, NodeId, Packet)> {
     for token in 0..2 {
