@@ -5,18 +5,41 @@ use std::collections::BTreeMap;
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
 use crate::checkers::{Checker, EventContext, Verdict};
-use crate::plan::Plan;
+use crate::plan::{Plan, LAST_CALLS};
+use crate::world::clock::{Time, SECOND};
 use crate::world::network::MachineId;
+
+/// A machine that applies entries this much later than the first one is still catching up. Its leases may expire before
+/// it learns that it has them. With a small window of appends, that can last long after the last fault.
+const LAG_MAX: Time = SECOND;
+
+/// The machines report their shards at `LAST_CALLS`, and must have caught up this long before.
+const SETTLING_TIME: Time = 2 * SECOND;
 
 pub struct Shards {
     count: usize,
     /// How many shards each machine ran in the end, and how many members it saw.
     last: BTreeMap<MachineId, (usize, usize)>,
+    /// When the first machine had applied all entries through each index.
+    first_applied: BTreeMap<u64, Time>,
+    has_lagging_machine: bool,
 }
 
 impl Shards {
     pub fn new(plan: &Plan) -> Self {
-        Self { count: plan.shards, last: BTreeMap::new() }
+        Self { count: plan.shards, last: BTreeMap::new(), first_applied: BTreeMap::new(), has_lagging_machine: false }
+    }
+
+    fn note_applied(&mut self, through: u64, now: Time) {
+        match self.first_applied.range(through..).next() {
+            None => {
+                self.first_applied.insert(through, now);
+            }
+            Some((_, first)) => {
+                let is_settling = (LAST_CALLS - SETTLING_TIME..LAST_CALLS).contains(&now);
+                self.has_lagging_machine |= is_settling && now > first + LAG_MAX;
+            }
+        }
     }
 }
 
@@ -29,15 +52,17 @@ impl Checker for Shards {
             MachineEvent::EndsSharing { running, members } => {
                 self.last.insert(context.machine, (running, members));
             }
+            MachineEvent::AppliedThrough { through } => self.note_applied(through, context.now),
             _ => {}
         }
         Ok(())
     }
 
     /// Checks that each machine saw all others, and that together they ran all shards, evenly spread. It checks nothing
-    /// if one of them is no longer healthy.
+    /// if one of them is no longer healthy, or was still catching up.
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         if !ending.has_healthy_quorum
+            || self.has_lagging_machine
             || !self.last.keys().all(|machine| ending.healthy.iter().any(|it| it.0 == *machine))
         {
             return Ok(());
