@@ -17,7 +17,9 @@ impl Idle {
     /// Allows the packets of the main log's heartbeats during `SETTLED`, the part of an idle run in which work is
     /// reported.
     pub fn new(plan: &Plan) -> Self {
-        let heartbeats = (SETTLED.end - SETTLED.start) / plan.tuning.heartbeat_interval.as_nanos() as Time + 1;
+        let intervals = (SETTLED.end - SETTLED.start) / plan.tuning.heartbeat_interval.as_nanos() as Time;
+        // The leader's clock may run fast, and an earlier heartbeat may be sent or answered late.
+        let heartbeats = intervals + intervals / 100 + 2;
         // A heartbeat to each follower, and its answer.
         let followers = plan.nodes as u64 - 1;
         Self { packets: 0, packets_max: 2 * followers * heartbeats }
