@@ -47,6 +47,7 @@ async fn run(Arguments { id, members, data_dir }: Arguments) {
         known_version: 1,
         sql: Vec::new(),
         machine_presence: Default::default(),
+        is_machine_unused: false,
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),

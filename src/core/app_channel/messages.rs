@@ -152,6 +152,8 @@ pub enum Request {
     },
     /// Report that the application has passed all checks of its start. Only then does this node count (rule H3).
     ReportAccepted,
+    /// Report that the state machine has received a state, which only the application can see in a snapshot (rule D8).
+    ReportMachineUsed,
     /// Report whether the application's build is refused in any group. While it is, this node does not count (rule H3).
     ReportRefusal {
         /// Whether it is.

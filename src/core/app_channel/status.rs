@@ -101,6 +101,10 @@ pub struct Status {
     /// What each node has stated in its last handshake with this run (rule D7). This includes a leader that is not yet
     /// among the `peers` of a new member.
     pub stated_machines: Vec<(NodeId, MachinePresence)>,
+    /// Nodes only: whether the cluster is known to use the state machine, which then cannot be rolled back (rule D8).
+    pub is_machine_in_use: bool,
+    /// Why a command for such a state machine would wait now: one sentence. A client has that of its host.
+    pub first_command_obstacle: Option<String>,
     /// The identity of the data directory.
     pub identity: Identity,
     /// The boot number: how many times the node was started with this data directory.

@@ -11,7 +11,7 @@ use super::failover::{judge_trial, CATCH_UP};
 use super::in_flight::InFlight;
 use super::leaderless::NUDGE;
 use super::link::{Connection, Host, Link};
-use super::session::{Client, HEARTBEAT};
+use super::session::Client;
 use super::sessionless::SESSIONLESS;
 use crate::app_channel::{
     AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token,
@@ -23,7 +23,7 @@ use crate::engine::upgrades::versions;
 use crate::engine::NodeId;
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
-use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailure, Reply, DEFERRED_BIT};
+use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailure, Reply, DEFERRED_BIT, HEARTBEAT};
 use crate::messages::wire::printable;
 use crate::messages::Address;
 use crate::mutants::{self, Mutant};
@@ -385,6 +385,7 @@ impl<C: Connection> Client<C> {
         self.check_application(host, &status);
         self.check_leader(host, &status);
         host.unsettled_at = (status.leader == 0 || host.health.stuck_at.is_some()).then_some(self.now);
+        self.set_first_command_obstacle(status.first_command_obstacle.as_deref());
         self.refresh_status(host.id, status);
     }
 

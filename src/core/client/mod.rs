@@ -14,6 +14,7 @@
 //! | `failover` | a worker uses other members while its own node cannot serve it |
 //! | `running_queries` | stays at the host that is running one of this client's queries |
 //! | `leaderless` | defers proposals while the host knows no leader |
+//! | `first_command` | keeps the commands for a newly added state machine while the host would hold them |
 //! | `sessionless` | stale queries while there is no session |
 //! | `deliveries` | the results and other completions for the application |
 //! | `link` | connections to hosts |
@@ -25,6 +26,7 @@ mod answers;
 mod calls;
 mod deliveries;
 mod failover;
+mod first_command;
 mod hibernation;
 mod hosts;
 mod in_flight;

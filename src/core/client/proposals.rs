@@ -58,6 +58,8 @@ pub struct Proposals {
     first_unsent: u64,
     /// The numbers of the pending proposals that are sent before the others, and whatever is in flight.
     urgent: Vec<u64>,
+    /// Proposals that may not be sent for now. They have no number, so that they hold up no later one.
+    held: Vec<PendingProposal>,
     pub in_flight: InFlight,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,
@@ -71,6 +73,7 @@ impl Default for Proposals {
             count: 0,
             first_unsent: 1,
             urgent: Vec::new(),
+            held: Vec::new(),
             in_flight: InFlight::default(),
             next_deadline_ns: u64::MAX,
         }
@@ -103,6 +106,21 @@ impl Proposals {
         self.count += 1;
     }
 
+    /// Keeps the proposals that were never sent, and for whose command `must_wait` is true, until
+    /// [`Self::release_held`]. They still time out.
+    pub fn hold_unsent(&mut self, must_wait: impl Fn(&Command) -> bool) {
+        let taken = self.take_numbered_where(|proposal| proposal.attempts == 0 && must_wait(&proposal.command));
+        self.held.extend(taken.into_iter().map(|(_, proposal)| proposal));
+    }
+
+    /// Adds the held proposals again, in order. None is unchecked: only the commands of objects can be.
+    pub fn release_held(&mut self, now_ns: u64) {
+        for PendingProposal { token, command, deadline_ns, .. } in std::mem::take(&mut self.held) {
+            self.push(token, command, deadline_ns, now_ns);
+        }
+    }
+
+    /// The number of pending proposals that are not held.
     pub fn len(&self) -> usize {
         self.count
     }
@@ -192,8 +210,16 @@ impl Proposals {
     }
 
     /// Removes and returns the proposals for which `predicate` is true, with their numbers. The host may still be
-    /// working on them, so they keep their part of the send budget for now.
+    /// working on them, so they keep their part of the send budget for now. A held proposal has the number 0.
     pub fn take_where(&mut self, predicate: impl Fn(&PendingProposal) -> bool) -> Vec<(u64, PendingProposal)> {
+        let mut taken = self.take_numbered_where(&predicate);
+        let (held, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.held).into_iter().partition(predicate);
+        self.held = others;
+        taken.extend(held.into_iter().map(|proposal| (0, proposal)));
+        taken
+    }
+
+    fn take_numbered_where(&mut self, predicate: impl Fn(&PendingProposal) -> bool) -> Vec<(u64, PendingProposal)> {
         let slots = (self.first..).zip(&mut self.pending);
         let taken: Vec<_> =
             slots.filter_map(|(number, slot)| Some((number, slot.take_if(|it| predicate(it))?))).collect();
@@ -209,7 +235,7 @@ impl Proposals {
             return Vec::new();
         }
         let timed_out = self.take_where(|proposal| proposal.deadline_ns <= now_ns);
-        let deadlines = self.pending.iter().flatten().map(|proposal| proposal.deadline_ns);
+        let deadlines = self.pending.iter().flatten().chain(&self.held).map(|proposal| proposal.deadline_ns);
         self.next_deadline_ns = deadlines.min().unwrap_or(u64::MAX);
         timed_out
     }

@@ -23,13 +23,10 @@ use crate::app_channel::{
 use crate::engine::NodeId;
 use crate::log_limiter::LogLimiter;
 use crate::messages::admin::RunningQuery;
-use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
+use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest, HEARTBEAT};
 use crate::messages::Address;
 use crate::mutants::{self, Mutant};
 use crate::node::ClockReading;
-
-/// The call number of heartbeats, which ask for the host's status. The application's calls have other numbers.
-pub const HEARTBEAT: u64 = 0;
 
 /// Heartbeats per `silence_timeout`.
 pub const HEARTBEATS_PER_TIMEOUT: u32 = 3;
@@ -272,6 +269,7 @@ impl<C: Connection> Client<C> {
             | Request::ReportDifference { .. }
             | Request::ReportUnswitched { .. }
             | Request::ReportAccepted
+            | Request::ReportMachineUsed
             | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }
@@ -323,15 +321,18 @@ impl<C: Connection> Client<C> {
     /// of any other is unknown. The host is informed, so that it can drop the call too.
     fn fail_timed_out_calls(&mut self) {
         let now_ns = self.now_ns;
-        for (number, PendingProposal { token, attempts, is_sent, .. }) in self.proposals.take_timed_out(now_ns) {
+        for (number, PendingProposal { token, command, attempts, is_sent, .. }) in self.proposals.take_timed_out(now_ns)
+        {
             if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && is_sent) {
                 link.put(&ClientRequest::GiveUp { number });
             }
             let is_forgotten = self.links.host.is_none() && mutants::on(Mutant::ClientForgetsLostHost);
-            let failure = if attempts == 0 || is_forgotten {
-                Failure::TimedOutUnsent { reason: self.obstacle() }
-            } else {
-                Failure::TimedOut
+            let is_unsent = attempts == 0 || is_forgotten;
+            let failure = match self.why_held(&command) {
+                Some(reason) if is_unsent => Failure::TimedOutUnsent { reason },
+                Some(reason) => Failure::Unknown { reason },
+                None if is_unsent => Failure::TimedOutUnsent { reason: self.obstacle() },
+                None => Failure::TimedOut,
             };
             self.fail(token, failure);
         }
@@ -714,6 +715,7 @@ impl<C: Connection> Client<C> {
     fn send(&mut self) {
         self.has_more = false;
         self.send_without_session();
+        self.hold_first_commands();
         let is_moving = self.is_move_postponed();
         let Some(link) = self.links.host.as_mut() else { return };
         let is_free = |link: &Link<C>| link.connection.unsent_bytes() < UNSENT_BYTES_MAX;

@@ -33,6 +33,11 @@ impl ClientStatus {
         &self.status.peers
     }
 
+    /// Why the last host holds the commands for its state machine, if it does.
+    pub fn first_command_obstacle(&self) -> Option<&str> {
+        self.status.first_command_obstacle.as_deref()
+    }
+
     /// Updates the application's copy, which `lock` returns. `progress` is the number of pending proposals, and the
     /// index up to which the results are complete. It changes in almost every round, so it is copied by itself.
     pub fn publish<S: DerefMut<Target = Status>>(&mut self, progress: Option<(u64, u64)>, lock: impl FnOnce() -> S) {

@@ -77,6 +77,8 @@ pub use self::main_loop::startup::{preferred_leader, EngineSettings, InitialStat
 pub use self::main_loop::status::{EngineStatus, PeerProgress, ReplicaUsage};
 pub use self::membership::working_majority::{ImpairedMember, Recovery};
 use self::proposals::deferred::EarlierRuns;
+use self::proposals::first_command::FirstCommand;
+pub use self::proposals::first_command::{FirstCommandObstacle, MachineStage};
 pub use self::proposals::{backpressure, FORWARDED_BYTES_MAX, TERM_ENDED_REASON};
 use self::replication::batches::Outbox;
 pub use self::replication::message_validation::DropReason;
@@ -135,8 +137,6 @@ struct Peers {
     pub hung: Vec<NodeId>,
     /// Those of the `hung` nodes that are stalled: their application has long made no progress (rule H4).
     pub stalled: Vec<NodeId>,
-    /// The nodes that lack the state machine which this one has (rule D7).
-    pub without_state_machine: BTreeSet<NodeId>,
     /// The members that run, but do not work (rule H3).
     pub impaired: BTreeMap<NodeId, ImpairedMember>,
     /// The nodes whose disk hangs, which may include this one (rule H1).
@@ -187,6 +187,7 @@ pub struct Engine {
     hibernation: Hibernation,
     /// Set until it is certain that no earlier run of this node holds a lock whose work may go on (rule L4).
     earlier_runs: Option<EarlierRuns>,
+    first_command: FirstCommand,
     cluster_clock: ClusterClock,
     retained_since: RetainedSince,
     upgrades: Upgrades,

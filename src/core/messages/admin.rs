@@ -520,6 +520,9 @@ crate::counter_table!(message_with_counters {
         /// See [`app_channel::Status::writes`](crate::app_channel::Status::writes).
         #[prost(uint64, optional, tag = "57")]
         pub writes: Option<u64>,
+        /// See [`app_channel::Status::first_command_obstacle`](crate::app_channel::Status::first_command_obstacle).
+        #[prost(string, optional, tag = "58")]
+        pub first_command_obstacle: Option<String>,
         /// Which voters do not count although they are connected, and why.
         #[prost(string, optional, tag = "45")]
         pub voters_trouble: Option<String>,

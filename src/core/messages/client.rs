@@ -50,6 +50,9 @@ impl fmt::Display for Address {
 /// The largest body of a ClientAnswer frame.
 pub const ANSWERS_BYTES_MAX: usize = 128 << 20;
 
+/// The call number of heartbeats, which ask for the host's status. The application's calls have other numbers.
+pub const HEARTBEAT: u64 = 0;
+
 /// An answer with this bit in its call number says that a thread is running that query, and that the real answer follows.
 /// An older client has no such call, and ignores it.
 pub const DEFERRED_BIT: u64 = 1 << 59;

@@ -14,7 +14,7 @@ use super::wire::{
 use crate::compat;
 use crate::engine::upgrades::feature_level::{self, KnownLevels, Level};
 use crate::engine::upgrades::versions::{SqlDigest, Version};
-use crate::engine::NodeId;
+use crate::engine::{MachineStage, NodeId};
 use crate::storage::snapshot::SnapshotName;
 
 /// The purpose of a connection.
@@ -77,6 +77,20 @@ pub struct UpgradeFacts {
     pub has_entries: bool,
     /// Whether it has a state machine at all.
     pub presence: MachinePresence,
+    /// Whether that state machine is in use (rule D8). Release 0.5.0 states only `presence`.
+    pub stage: MachineStage,
+}
+
+impl UpgradeFacts {
+    /// The stated stage. A release that states only its `presence` holds no command back, so its state machine counts
+    /// as in use.
+    pub fn machine_stage(&self) -> MachineStage {
+        match (self.stage, self.presence) {
+            (MachineStage::Unstated, MachinePresence::Absent) => MachineStage::Absent,
+            (MachineStage::Unstated, MachinePresence::Alone | MachinePresence::WithObjects) => MachineStage::InUse,
+            (stage, _) => stage,
+        }
+    }
 }
 
 /// A node's description of itself.
@@ -393,6 +407,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         buffer.extend_from_slice(&hello.upgrades.first_sql.to_le_bytes());
         buffer.push(hello.upgrades.has_entries.into());
         buffer.push(hello.upgrades.presence as u8);
+        buffer.push(hello.upgrades.stage as u8);
     })
 }
 
@@ -448,6 +463,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
                 first_sql: compat::added(&mut fields, Fields::u64)?,
                 has_entries: compat::added(&mut fields, Fields::u8)? != 0,
                 presence: MachinePresence::from_i32(compat::added(&mut fields, Fields::u8)?.into()).unwrap_or_default(),
+                stage: MachineStage::from_i32(compat::added(&mut fields, Fields::u8)?.into()).unwrap_or_default(),
             },
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
@@ -622,6 +638,7 @@ mod tests {
                     first_sql: vote,
                     has_entries: true,
                     presence: MachinePresence::Alone,
+                    stage: MachineStage::Added,
                 },
             },
         )
@@ -637,7 +654,7 @@ mod tests {
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older builds lack the last fields.
-            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2 - 8 - 11].to_vec();
+            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2 - 8 - 12].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
@@ -679,7 +696,7 @@ mod tests {
     fn a_hello_has_the_flags_that_clients_of_earlier_releases_look_for() {
         let frame = encode_offer(FrameKind::Welcome, &HandshakeOffer::new(peer_hello(1, 0))).unwrap();
         // Groups; no batches, no process and no levels; channels, and checks. The version and `UpgradeFacts` follow.
-        assert!(frame[..frame.len() - 8 - 11].ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
+        assert!(frame[..frame.len() - 8 - 12].ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
     }
 
     #[test]

@@ -287,6 +287,7 @@ impl Replica {
             | Request::ReportDifference { .. }
             | Request::ReportUnswitched { .. }
             | Request::ReportAccepted
+            | Request::ReportMachineUsed
             | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }

@@ -50,6 +50,8 @@ pub struct NodeOptions {
     pub sql: Vec<SqlDigest>,
     /// What this node reports to its peers about its application (rule D7).
     pub machine_presence: MachinePresence,
+    /// Whether the data directory shows no use of that state machine so far (rule D8).
+    pub is_machine_unused: bool,
     /// See [`NodeSettings::checks_replays`].
     pub checks_replays: bool,
     /// The logger of raft-rs.

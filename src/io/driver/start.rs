@@ -12,8 +12,10 @@ use crate::engine::membership::bootstrap::BootstrapStage;
 use crate::engine::snapshot::{Meta, MetaError};
 use crate::engine::upgrades::versions::OlderBuild;
 use crate::engine::{
-    Engine, EngineSettings, Fault, InitialState, NodeId, PersistRequest, SnapshotPolicy, BOOTSTRAP, MAIN_LOG,
+    Engine, EngineSettings, Fault, InitialState, MachineStage, NodeId, PersistRequest, SnapshotPolicy, BOOTSTRAP,
+    MAIN_LOG,
 };
+use crate::messages::handshake::MachinePresence;
 use crate::messages::DurableState;
 use crate::node::groups::{GroupReplicas, GroupStore, StoredGroup};
 use crate::node::identity::node_record::{self, NodeRecord, RecordError, StartNonces};
@@ -247,6 +249,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     let mut engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
     OlderBuild::check(options.known_version, engine.versions().newest()).map_err(Fault::from)?;
     engine.admit_application(options.takes_metadata_snapshots)?;
+    engine.set_machine_stage(machine_stage(options, is_new_cluster));
     engine.set_own_sql(options.sql.clone())?;
     // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
     // of thousands of groups.
@@ -258,12 +261,24 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     members.known_version = options.known_version;
     members.upgrades.first_sql = options.sql.first().copied().unwrap_or(0);
     members.upgrades.presence = options.machine_presence;
+    members.upgrades.stage = engine.machine_stage();
     members.keepalive_interval = options.tuning.keepalive_interval();
     members.groups.insert(engine.group());
     if members.bootstrap.is_formed() {
         members.bootstrap.set_membership(engine.membership().clone(), engine.is_voter());
     }
     Ok(Resumed { engine, groups, writer, snapshots, members: Rc::new(RefCell::new(members)) })
+}
+
+/// The stage of the state machine, as far as the options show it. `is_forming`: the node belongs to no cluster yet.
+fn machine_stage(options: &NodeOptions, is_forming: bool) -> MachineStage {
+    match options.machine_presence {
+        MachinePresence::Unstated => MachineStage::Unstated,
+        MachinePresence::Absent => MachineStage::Absent,
+        _ if !options.is_machine_unused => MachineStage::InUse,
+        _ if is_forming => MachineStage::Undecided,
+        _ => MachineStage::Added,
+    }
 }
 
 /// Checks the configured members. They only matter until the cluster is bootstrapped; then the log contains the

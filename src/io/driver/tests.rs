@@ -228,6 +228,7 @@ pub(super) fn options(
         known_version: 1,
         sql: Vec::new(),
         machine_presence: Default::default(),
+        is_machine_unused: false,
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),

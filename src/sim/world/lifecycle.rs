@@ -178,6 +178,7 @@ impl World {
             known_version: crate::engine::upgrades::versions::FIRST,
             sql: Vec::new(),
             machine_presence: Default::default(),
+            is_machine_unused: false,
             checks_replays: self.plan.checks_replays,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             dispatch: tracing::Dispatch::none(),

@@ -354,7 +354,7 @@ class DriverHandle:
     calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._restart_replay_check.ReplayCheck`.
     `metadata_snapshots` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
     """
-    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, metadata_snapshots: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0) -> DriverHandle: ...
+    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, metadata_snapshots: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0, is_machine_unused: "bool" = False) -> DriverHandle: ...
     def _dispatch(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
@@ -447,6 +447,11 @@ class DriverHandle:
         `aioraft._binding._wire._idempotency_cache.keep` has made of its outcome, or None if that is not known.
         """
     @property
+    def first_command_obstacle(self, /) -> str | None:
+        """
+        Why a command for a newly added state machine would wait now, as a sentence; otherwise None. Never waits.
+        """
+    @property
     def full(self, /) -> bool:
         """
         Whether the pending proposals have reached `Config.max_pending_proposals` or `max_pending_bytes`. `propose` does
@@ -491,6 +496,12 @@ class DriverHandle:
     def is_applying(self, /) -> bool:
         """
         Whether the node still applies entries: it has not failed, and the `drain` timeout of `close` has not passed.
+        """
+    @property
+    def is_machine_in_use(self, /) -> bool:
+        """
+        For nodes with a state machine: whether the cluster is known to have begun with it, or to have had a command for
+        it. Never waits.
         """
     @property
     def is_refused(self, /) -> bool:
@@ -674,6 +685,10 @@ class DriverHandle:
     def set_machine_status(self, /, machine: Any) -> None:
         """
         Report this node's state machines, an `aioraft.MachineStatus`, in its status.
+        """
+    def set_machine_used(self, /) -> None:
+        """
+        Report that the state machine has received a command or a state, so that no command for it waits any more.
         """
     def set_memory(self, /, memory: Any, trouble: "str | None") -> None:
         """

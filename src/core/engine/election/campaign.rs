@@ -97,6 +97,7 @@ impl Engine {
         self.peers.route_changes.tick();
         self.snapshots.tick();
         self.tick_exports();
+        self.tick_first_command();
         // A new member normally waits for a snapshot. It gets the log instead if the snapshot is long overdue, or if an
         // export (a snapshot that is taken only for a peer) has failed.
         let has_export_failed = self.exports.as_ref().is_some_and(|exports| exports.has_failed());

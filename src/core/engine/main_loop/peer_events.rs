@@ -79,7 +79,9 @@ impl Engine {
     /// The connection to this peer has ended. Messages may be lost. So the engine forgets what the peer has reported,
     /// and repeats the proposals, reads and transfer that were waiting for its answer.
     pub fn handle_disconnected(&mut self, peer: NodeId) {
-        self.peers.connected.remove(&peer);
+        if self.peers.connected.remove(&peer) {
+            self.await_reconnect(peer);
+        }
         self.repairs.handle_disconnected(peer);
         self.upgrades.handle_disconnected(peer);
         self.failures.handle_disconnected(peer, self.raw.raft.leader_id == peer);

@@ -9,6 +9,7 @@ use crate::engine::apply::applier::Origin;
 use crate::engine::locks::watches::Watches;
 use crate::engine::log::command::Command;
 use crate::engine::proposals::backpressure::SendBudget;
+use crate::engine::proposals::first_command::HeldCommand;
 use crate::engine::proposals::Proposals;
 use crate::engine::reads::rounds::Reads;
 use crate::engine::{Failure, GroupId, NodeId, Token};
@@ -47,7 +48,7 @@ impl<T> WaitingCalls<T> {
     }
 
     /// Removes all calls, and returns their tokens for the caller to fail.
-    fn close(&mut self) -> Vec<Token> {
+    pub(super) fn close(&mut self) -> Vec<Token> {
         self.take_all().into_iter().map(|(waiter, _)| waiter.token).collect()
     }
 
@@ -133,6 +134,8 @@ pub struct Calls {
     pub proposals: Proposals,
     /// Commands that may not be proposed yet (`proposals/deferred.rs`).
     pub deferred: WaitingCalls<Command>,
+    /// Commands for a newly added state machine, until the members have it (`proposals/first_command.rs`).
+    pub first_commands: WaitingCalls<HeldCommand>,
     /// Calls about a group that is being removed, until it is gone.
     pub removals: WaitingCalls<GroupId>,
     /// Reads, until a ReadIndex round answers them.
@@ -168,7 +171,7 @@ impl Calls {
             self.snapshots.next_deadline_ns.min(self.transfers.next_deadline_ns).min(self.changes.next_deadline_ns);
         proposals_and_reads
             .min(others)
-            .min(self.exports.next_deadline_ns)
+            .min(self.exports.next_deadline_ns.min(self.first_commands.next_deadline_ns))
             .min(self.application.next_deadline_ns)
             .min(self.deferred.next_deadline_ns.min(self.removals.next_deadline_ns))
     }
@@ -184,6 +187,7 @@ impl Calls {
         self.proposals.len() > proposals
             || !self.reads.is_empty()
             || !self.exports.is_empty()
+            || !self.first_commands.is_empty()
             || others.contains(&false)
     }
 
@@ -207,7 +211,8 @@ impl Calls {
     pub fn close(&mut self, failed: &mut impl FnMut(Token, Failure)) {
         self.proposals.close(failed);
         self.reads.close(failed);
-        self.deferred.close().into_iter().for_each(|token| failed(token, Failure::ClosedUnsent));
+        let unsent = self.deferred.close().into_iter().chain(self.first_commands.close());
+        unsent.for_each(|token| failed(token, Failure::ClosedUnsent));
         let tokens = [self.snapshots.close(), self.transfers.close(), self.changes.close(), self.application.close()];
         let tokens = tokens.into_iter().flatten().chain(self.watches.take_all()).chain(self.removals.close());
         tokens.chain(self.exports.close()).for_each(|token| failed(token, Failure::Closed));

@@ -71,7 +71,8 @@ impl Engine {
     /// Passes the waiting leadership transfers, proposals and reads to raft-rs.
     fn submit_calls(&mut self, now: Now) -> Result<(), Fault> {
         self.continue_transfer();
-        // Some commands about locks and groups are deferred until they are safe to propose.
+        // Some commands are held back until they are safe to propose.
+        self.release_first_commands();
         self.release_deferred();
         self.send_proposals(now)?;
         for (token, failure) in self.calls.proposals.take_ended() {

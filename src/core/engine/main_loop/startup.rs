@@ -196,6 +196,7 @@ impl Engine {
             failures: crate::engine::Failures::default(),
             hibernation: Hibernation::default(),
             earlier_runs: None,
+            first_command: Default::default(),
             cluster_clock: ClusterClock::default(),
             retained_since: crate::engine::RetainedSince::default(),
             applied_bytes_per_poll: APPLIED_BYTES_PER_POLL,

@@ -87,6 +87,7 @@ impl Engine {
         }
         self.applier.state.membership =
             Membership::from_initial_members(&initial_members.keys().copied().collect::<Vec<_>>(), initial_members);
+        self.decide_machine_stages(initial_members);
         self.effects.push(Effect::Membership);
     }
 
@@ -330,7 +331,7 @@ impl Engine {
             if self.is_stalled(*learner) {
                 return Err(format!("node {learner} has not caught up: its application is stalled"));
             }
-            if self.peers.without_state_machine.contains(learner) {
+            if self.lacks_used_machine(*learner) {
                 return Err(format!("node {learner} has not caught up: it runs without the state machine"));
             }
             if !mutants::on(Mutant::PromoteStaleLearner) {

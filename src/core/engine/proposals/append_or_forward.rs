@@ -20,19 +20,34 @@ use crate::engine::{Effect, Engine, Fault, LogCapacity, NodeId, Rejection, Retry
 use crate::mutants::{self, Mutant};
 
 impl Engine {
-    /// Queues a command that this node's application proposes. One about locks or groups may first have to wait, until
-    /// it is safe to propose.
+    /// Queues a command that this node's application proposes. One about locks or groups, or for a newly added state
+    /// machine, may first have to wait until it is safe to propose.
     pub fn handle_proposal(&mut self, token: Token, command: Command, deadline_ns: u64) {
-        if command.is_about_locks_or_groups() {
-            self.propose_or_defer(Waiter { token, deadline_ns }, command)
-        } else {
-            self.calls.proposals.add(token, command, deadline_ns)
-        }
+        self.propose_or_hold(Waiter { token, deadline_ns }, command, None);
     }
 
     /// Queues a command that takes effect while this node leads in `term`, or never (rule L9).
     pub fn handle_proposal_in_term(&mut self, token: Token, command: Command, deadline_ns: u64, term: u64) {
-        self.calls.proposals.add_in_term(Waiter { token, deadline_ns }, command, term);
+        self.propose_or_hold(Waiter { token, deadline_ns }, command, Some(term));
+    }
+
+    #[inline(always)]
+    fn propose_or_hold(&mut self, caller: Waiter, command: Command, term: Option<u64>) {
+        if self.is_first_command(&command) {
+            self.hold_first_command(caller, command, term);
+        } else {
+            self.propose_now(caller, command, term);
+        }
+    }
+
+    /// Queues a command that need not wait for the members' state machines.
+    #[inline(always)]
+    pub(super) fn propose_now(&mut self, caller: Waiter, command: Command, term: Option<u64>) {
+        match term {
+            Some(term) => self.calls.proposals.add_in_term(caller, command, term),
+            None if command.is_about_locks_or_groups() => self.propose_or_defer(caller, command),
+            None => self.calls.proposals.add(caller.token, command, caller.deadline_ns),
+        }
     }
 
     /// This many groups of the node are active. They write to the same disks, and share the minimum of the budget for
@@ -52,6 +67,7 @@ impl Engine {
     /// Drops the proposals that no caller waits for any more. They may still be applied.
     pub fn handle_abandoned(&mut self, is_abandoned: impl Fn(Token) -> bool) {
         self.calls.deferred.drop_abandoned(&is_abandoned);
+        self.calls.first_commands.drop_abandoned(&is_abandoned);
         self.calls.removals.drop_abandoned(&is_abandoned);
         self.calls.proposals.abandon(is_abandoned);
     }

@@ -14,6 +14,7 @@
 //! | `backpressure` | how many bytes of commands may be in flight |
 //! | `forward_dedup` | a leader appends a forwarded command once |
 //! | `deferred`, `term_fence` | commands that may not be proposed yet; commands that take effect only in one term |
+//! | `first_command` | commands for a newly added state machine, which some members may lack |
 
 use std::collections::VecDeque;
 
@@ -29,6 +30,7 @@ mod abandoned;
 mod append_or_forward;
 pub mod backpressure;
 pub(super) mod deferred;
+pub(super) mod first_command;
 pub(super) mod forward_dedup;
 mod retransmit;
 mod term_fence;

@@ -119,6 +119,7 @@ impl Node {
                 self.begin_hand_over(token, departure, deadline_ns.unwrap_or(u64::MAX), goes_on);
             }
             Request::ReportAccepted if is_main_log => self.handle_application_accepted(),
+            Request::ReportMachineUsed if is_main_log => self.replica.engine.handle_machine_used(),
             Request::ReportRefusal { is_refused } if is_main_log => self.handle_refusal_in_groups(is_refused),
             Request::ReportFailedJobs { in_common_logs, in_led_groups } if is_main_log => {
                 self.groups.status_reports.set_failed_jobs(in_common_logs, in_led_groups);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::engine::groups::group_table::Group;
 use crate::engine::upgrades::versions::{self, Build, Version};
 use crate::engine::{Fault, GroupId, NodeId, BOOTSTRAP, MAIN_LOG};
-use crate::messages::handshake::{MachinePresence, UpgradeFacts};
+use crate::messages::handshake::UpgradeFacts;
 use crate::node::{Node, Routes};
 
 impl Node {
@@ -64,23 +64,6 @@ impl Node {
                 peer,
                 "node {peer} has created its database with another schema[1] than this node, so their rows may differ: \
                  replace the member whose SQL was edited"
-            );
-        }
-    }
-
-    /// Warns of a peer that would stop at this node's commands, and keeps it from being promoted (rule D7). Such a peer
-    /// has no state machine for the main log, while this node has one, alone or beside replicated objects.
-    pub(in crate::node) fn check_peer_state_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
-        let own = self.members.borrow().upgrades.presence;
-        let has_state_machine = matches!(own, MachinePresence::Alone | MachinePresence::WithObjects);
-        let lacks_state_machine = has_state_machine && stated.presence == MachinePresence::Absent;
-        self.replica.engine.set_peer_lacks_state_machine(peer, lacks_state_machine);
-        if lacks_state_machine && self.may_log(("no machine", peer)) {
-            tracing::warn!(
-                node = self.id,
-                peer,
-                "node {peer} runs without a state machine, and will stop at the first command for one: start it with \
-                 the same state_machine= as this node"
             );
         }
     }

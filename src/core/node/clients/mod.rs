@@ -32,7 +32,7 @@ use crate::engine::sessions::client_sessions::{SessionAction, CLIENTS_MAX};
 use crate::engine::{locks, CallEnd, Failure, NodeId, Reader, Token, MAIN_LOG};
 use crate::ids::CLIENT_TOKEN;
 use crate::messages::client::answers::{encode_claims, encode_range, WANTS_VERSIONS};
-use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Requests, DEFERRED_BIT};
+use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Requests, DEFERRED_BIT, HEARTBEAT};
 use crate::mutants::{self, Mutant};
 
 /// The longest time to live of a client's session.
@@ -469,6 +469,9 @@ impl HostedClients {
         context.send(connection, ToClient::Open { session, applied, payload_bytes_max });
         let (leader, term) = context.replica.engine.leader();
         self.send_leader(context, connection, term, leader);
+        if context.replica.engine.first_command_obstacle().is_some() {
+            send_status(context, connection);
+        }
     }
 
     /// The client's session has expired: its commands take no effect any more, except those that were applied before.
@@ -954,9 +957,19 @@ impl HostedClients {
         }
     }
 
+    /// Sends the status to all clients, without waiting for their heartbeats.
+    pub(super) fn send_status_to_all(&self, context: &mut ClientContext<'_>) {
+        self.connected.keys().for_each(|connection| send_status(context, *connection));
+    }
+
     fn send_leader(&self, context: &mut ClientContext<'_>, connection: u64, term: u64, leader: Option<NodeId>) {
         context.send(connection, ToClient::Leadership { term, leader: leader.unwrap_or(0) });
     }
+}
+
+/// Sends the status as the answer to a heartbeat, which a client of any release accepts at any time.
+fn send_status(context: &mut ClientContext<'_>, connection: u64) {
+    context.put(Output::AnswerStatus { group: context.replica.group, connection, call: HEARTBEAT });
 }
 
 /// Checks a client's request to create or remove a group. This node's application, not the client, decides how many

@@ -89,7 +89,8 @@ as_dict!(MemoryReport {
 // the version 0, which becomes 1, the first version. A `retention_ns` of 0 becomes None.
 macro_rules! status_as_dict {
     ({ $($fields:tt)* } $($source:ident { $($(#[$meta:meta])* $counter:ident = $tag:tt,)* })*) => {
-        as_dict!(Status { $($fields)* $($($counter,)*)* } without running_query without writes);
+        as_dict!(Status { $($fields)* $($($counter,)*)* }
+            without running_query without writes without first_command_obstacle);
     };
 }
 

@@ -277,6 +277,7 @@ impl Echo {
                 | Request::ReportDifference { .. }
                 | Request::ReportUnswitched { .. }
                 | Request::ReportAccepted
+                | Request::ReportMachineUsed
                 | Request::ReportRefusal { .. }
                 | Request::ReportFailedJobs { .. }
                 | Request::ReportMemory { .. }

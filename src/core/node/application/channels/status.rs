@@ -108,6 +108,8 @@ impl AppChannelService<'_> {
             lineage: members.lineage(),
             boot: members.record.boot,
             stated_machines: members.stated_machines(),
+            is_machine_in_use: !members.upgrades.stage.is_unused(),
+            first_command_obstacle: self.node.reporting.first_command_obstacle.as_ref().map(ToString::to_string),
             address: members.advertise.clone(),
             // A member refuses this node as a clone or as removed. Its workers must then not fail over (rule W4).
             is_refused: engine.peers.iter().any(|(id, _)| self.node.reporting.refusing_peers.contains(id)),

@@ -40,7 +40,7 @@ impl DriverHandle {
         joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None,
         metadata: "dict[str, str] | None" = None, own_socket: "bool" = false, durable: "bool" = false,
         checks_replays: "bool" = false, metadata_snapshots: "bool" = false, retention_memory_bytes: "int | None" = None,
-        catch_up_entries: "int" = 0, machine_presence: "int" = 0
+        catch_up_entries: "int" = 0, machine_presence: "int" = 0, is_machine_unused: "bool" = false
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn new(
@@ -68,6 +68,7 @@ impl DriverHandle {
         retention_memory_bytes: Option<u64>,
         catch_up_entries: u64,
         machine_presence: i32,
+        is_machine_unused: bool,
     ) -> PyResult<Self> {
         let waker = Arc::new(new_waker()?);
         let mut settings = Settings::read(config)?;
@@ -99,6 +100,7 @@ impl DriverHandle {
             known_version: handle.state_machine.versions.known,
             sql: handle.state_machine.versions.sql.clone(),
             machine_presence: MachinePresence::from_i32(machine_presence).unwrap_or_default(),
+            is_machine_unused,
             checks_replays,
             logger: slog::Logger::root(RaftDrain(Arc::clone(&handle.logs.queue)), slog::o!()),
             dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&handle.logs.queue))),

@@ -40,6 +40,15 @@ impl DriverHandle {
         Ok(())
     }
 
+    /// Report that the state machine has received a command or a state, so that no command for it waits any more.
+    fn set_machine_used(&self, py: Python<'_>) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportMachineUsed);
+        }
+        Ok(())
+    }
+
     /// Report whether this node's build is refused in any group. While it is, the members do not count the node.
     #[pyo3(signature = (is_refused: "bool"))]
     fn set_refused(&self, py: Python<'_>, is_refused: bool) -> PyResult<()> {

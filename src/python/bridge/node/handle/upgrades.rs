@@ -37,6 +37,21 @@ impl DriverHandle {
         Ok(status.stated_machines.iter().map(|(peer, presence)| (*peer, *presence as u64)).collect())
     }
 
+    /// For nodes with a state machine: whether the cluster is known to have begun with it, or to have had a command for
+    /// it. Never waits.
+    #[getter]
+    fn is_machine_in_use(&self) -> PyResult<bool> {
+        self.check_process()?;
+        Ok(self.last_status().is_machine_in_use)
+    }
+
+    /// Why a command for a newly added state machine would wait now, as a sentence; otherwise None. Never waits.
+    #[getter]
+    fn first_command_obstacle(&self) -> PyResult<Option<String>> {
+        self.check_process()?;
+        Ok(self.last_status().first_command_obstacle)
+    }
+
     /// For each connected peer: its id, and the digests of its `upgrade` and of each version's SQL, as for
     /// `peers_versions`. The first digest is None until the peer has stated its build.
     #[pyo3(signature = (kind: "str | None"))]

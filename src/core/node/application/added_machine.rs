@@ -1,0 +1,40 @@
+//! What a node does about members that lack its state machine (rules D7, D8). The engine holds the commands.
+
+use crate::engine::{MachineStage, NodeId, MAIN_LOG};
+use crate::messages::handshake::UpgradeFacts;
+use crate::node::{Node, Routes};
+
+impl Node {
+    /// Passes a peer's statement to the engine, and warns if the peer lacks this node's state machine.
+    pub(in crate::node) fn check_peer_state_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
+        let stage = stated.machine_stage();
+        self.replica.engine.set_peer_machine_stage(peer, stage);
+        let consequence = match self.replica.engine.machine_stage() {
+            MachineStage::InUse => "and will stop at the first command for one",
+            MachineStage::Added | MachineStage::Undecided => "so commands for it may have to wait",
+            MachineStage::Absent | MachineStage::Unstated => return,
+        };
+        if stage == MachineStage::Absent && self.may_log(("no machine", peer)) {
+            tracing::warn!(
+                node = self.id,
+                peer,
+                "node {peer} runs without a state machine, {consequence}: start it with the same state_machine= as \
+                 this node"
+            );
+        }
+    }
+
+    /// Passes a change of the engine's stage or obstacle on to later handshakes, the status and the clients.
+    pub(in crate::node) fn share_first_command(&mut self, routes: &dyn Routes) {
+        let stage = self.replica.engine.machine_stage();
+        if std::mem::replace(&mut self.members.borrow_mut().upgrades.stage, stage) != stage {
+            self.reporting.is_status_changed = true;
+        }
+        let obstacle = self.replica.engine.first_command_obstacle();
+        if obstacle != self.reporting.first_command_obstacle {
+            self.reporting.first_command_obstacle = obstacle;
+            self.reporting.is_status_changed = true;
+            self.with_clients_no_wake(MAIN_LOG, routes, |clients, context| clients.send_status_to_all(context));
+        }
+    }
+}
