@@ -12,6 +12,7 @@ from .._binding._errors import ConfigError, OutcomeUnknownError, safe_repr
 from .._binding._log._fences import Holding
 from .._binding._log._log import Log
 from .._binding._replica._compared_machine import remedy_for_objects
+from .._binding._replica._first_use import FirstUse
 from .._binding._state_machine import StateMachine
 from ._classes._bound_command import Method
 from ._classes._replicated import UNATTACHED, Replicated, check_object_name
@@ -134,14 +135,18 @@ def skip_to_state_machine(chunks: Iterator[bytes]) -> bool | None:
     return None
 
 
-def restore_without_objects(chunks: Iterator[bytes], machine: StateMachine[Any] | None) -> None:
-    """Restore only the state machine from a snapshot of `Objects`. Raises if an object has a state.
+def restore_without_objects(
+    chunks: Iterator[bytes], machine: StateMachine[Any] | None, first_use: FirstUse | None
+) -> Objects:
+    """Restore only the state machine from a snapshot of `Objects`, and return the rest. Raises if an object has data.
 
     `machine` is None if the node's state machine cannot run beside objects.
     """
     objects = Objects({}, machine)
+    objects._aioraft_first_use = first_use
     objects.restore(chunks)
     for name, target in objects.targets.items():
         if has_data(target):
             remedy = remedy_for_objects(can_have_objects=machine is not None)
             raise SnapshotMismatch(f"the snapshot holds the object {name!r}, which this node was not given: {remedy}")
+    return objects

@@ -149,6 +149,11 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         """Whether `start` has been called, and would refuse a second call; False again once it is closed."""
         return self._running is not None and not self._closing
 
+    @property
+    def _aioraft_data_dir(self) -> str | None:
+        """The data directory of this node, or of a worker's node. A client has none."""
+        return None
+
     def _node_or_self(self) -> Calls[Any]:
         """Return the node that a `Worker` runs in this process; otherwise this object."""
         return self
@@ -347,6 +352,9 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         It triggers the version upgrade as soon as all voters are connected, and they and the connected learners support
         the version. After the upgrade, you cannot roll back to an older build. On timeout, the error names the members
         that the call was waiting for.
+
+        If the state machine was just added to a running cluster, its first command waits in the same way while a
+        connected member runs a build without it (docs/advanced/changing-code.md).
 
         `timeout`: in seconds, by default `Config.propose_timeout`; None waits indefinitely.
 

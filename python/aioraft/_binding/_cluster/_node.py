@@ -37,6 +37,8 @@ from .._log._route import Route
 from .._memory import Budget, catch_up_entries, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
 from .._replica._checks._restart_replay_check import CheckSchedule
+from .._replica._first_use import FirstUse
+from .._replica._machine_record import FILE_NAME
 from .._replica._missing_machine_guard import MachinePresence, MissingMachineGuard
 from .._replica._replica import NodeParts, Replica
 from .._replica._state_machine_health import MachineHealth
@@ -75,7 +77,7 @@ from ._changes import ChangesMembers, check_metadata
 from ._copied_directory_guard import check_if_copied, record_location
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_replicas
-from ._missing_state_machine_check import StateMachineCheck
+from ._missing_state_machine_check import Ownership, check_directory
 from ._object_inventory import Inventory
 from ._restored_directory import clear_restore_marker, has_yet_to_serve, refuse_other_cluster
 from ._split_brain_guard import SplitBrainGuard
@@ -158,6 +160,11 @@ class _JoinSettings(_Settings, total=False):
 
 class HostingWorker(Protocol):
     """The worker that runs a node of `Node.from_env`."""
+
+    @property
+    def serves(self) -> bool:
+        """Whether its process is a server, rather than a script."""
+        ...
 
     def answer(self, query: Operate | HasCode) -> object:
         """Answer a worker's query: a poll for a forwarded call, or whether this node runs that worker's code."""
@@ -652,10 +659,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         # A directory that was restored from a backup must not serve before `_admit_restored_directory` has passed.
         is_restored = self._data_dir is not None and await has_yet_to_serve(self._data_dir)
         presence = self.__machine_presence()
-        machine_check = None
-        if self._data_dir is not None:
-            machine_check = StateMachineCheck(self._data_dir, has_machine=presence is not MachinePresence.ABSENT)
-            await machine_check.refuse_if_missing()
+        machine_guard = await self.__guard_missing_machine() if presence is MachinePresence.ABSENT else None
         if self._closing:
             raise self._closed_during_start_error()
         # A node with a name gives the driver that name, and the identity of its directory if the directory is new.
@@ -672,6 +676,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         # bits in which an index counts the cluster's forced recoveries.
         durable_applied = read_durable_applied(self._state_machine)
         durable_index = 0 if durable_applied is None else plain_index(durable_applied[0])
+        first_use = None if machine_guard else FirstUse(self._data_dir, has_durable_state=durable_applied is not None)
 
         def make_driver(machine: object, has_batch: bool, has_snapshot: bool) -> DriverHandle:
             """Create the driver. `Replica.open` calls this with the object that applies entries, and with what that
@@ -704,6 +709,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 retention_memory_bytes=retention_memory_bytes(),
                 catch_up_entries=catch_up_entries(self._config),
                 machine_presence=presence,
+                is_machine_unused=first_use is not None and first_use.is_unused(),
             )
 
         replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)
@@ -721,9 +727,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         )
         # The state machine's folder is closed and unlocked when the driver ends, for whatever reason.
         replica.on_end = None if folder is None else functools.partial(replica.close_state, folder.close)
-        if presence is MachinePresence.ABSENT:
-            # The guard stops this node if a peer has a state machine, and a command for it arrives.
-            replica.machine_guard = MissingMachineGuard(self._id, self._data_dir, may_be_script=self._host is not None)
+        replica.machine_guard = machine_guard
+        replica.applier.first_use = first_use
         driver = replica.open(parts, make_driver, durable_index)
         if not is_restored:
             self._log.replace(replica)
@@ -748,8 +753,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             # another state than before, and the second if a new type cannot read the stored values.
             await replica.wait_for_state(durable_index)
             await replica.applier.check_build()
-            if machine_check is not None:
-                machine_check.record_start()
+            self.__record_machine(machine_guard or first_use)
             _report_when_accepted(weakref.ref(self._groups), weakref.ref(driver))
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
@@ -757,6 +761,24 @@ class Node(ReplicaCalls[R], ChangesMembers):
             await wait_uninterrupted(driver.close(0))
             replica.driver = None
             raise
+
+    async def __guard_missing_machine(self) -> MissingMachineGuard:
+        """Return the guard of a node without a state machine. Raises `FatalError` if the data directory needs one."""
+        ownership = Ownership.NO_MACHINE
+        if self._data_dir is not None:
+            is_script = self._host is not None and not self._host.serves
+            ownership = await check_directory(self._data_dir, is_script=is_script)
+        return MissingMachineGuard(
+            self._data_dir, may_be_script=self._host is not None, is_uncertain=ownership is Ownership.UNCERTAIN
+        )
+
+    def __record_machine(self, recorder: MissingMachineGuard | FirstUse | None) -> None:
+        """Store whether the data directory belongs to a state machine. Raises `FatalError` if that fails."""
+        try:
+            if recorder is not None:
+                recorder.record_start()
+        except OSError as error:
+            raise FatalError(f"cannot write {FILE_NAME} in {self._data_dir}: {error}", False) from error
 
     def __machine_presence(self) -> MachinePresence:
         """Return whether the node has the application's state machine, and whether replicated objects run beside it."""
@@ -968,6 +990,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
     def __repr__(self) -> str:
         return f"<aioraft.Node {self._display_name.removeprefix('node ')} of {self._cluster!r}: {self._repr_state()}>"
+
+    @property
+    def _aioraft_data_dir(self) -> str | None:
+        return self._data_dir
 
     @property
     def _display_name(self) -> str:

@@ -23,6 +23,7 @@ from ._checks._apply_failures import ApplyFailures
 from ._checks._digests import Digests
 from ._checks._restart_replay_check import ReplayCheck
 from ._checks._state_comparison import StateComparison
+from ._first_use import FirstUse
 from ._replica_context import ReplicaContext
 
 
@@ -42,6 +43,8 @@ class Applier(abc.ABC):
     """Serves the calls of replicated objects on this replica; None if it has only a state machine."""
     restored: asyncio.Event | None = None
     """Exists while a thread restores the state, and is set when that has ended."""
+    first_use: FirstUse | None = None
+    """Set before `open`, for the main log of a node with a state machine."""
 
     # The life of a replica
 
@@ -55,6 +58,11 @@ class Applier(abc.ABC):
 
     def attach(self, context: ReplicaContext) -> None:  # noqa: B027 - a state machine needs nothing of its node
         """Receive the context of the replica, once its driver runs."""
+
+    def note_machine_change(self) -> None:
+        """Call this before the state machine receives a command, an upgrade or a state (`FirstUse.note_change`)."""
+        if self.first_use is not None:
+            self.first_use.note_change()
 
     def after_upgrade(self) -> None:  # noqa: B027
         """Called after the state machine's `upgrade` has returned, for work that must follow a write."""

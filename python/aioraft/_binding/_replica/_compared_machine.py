@@ -21,7 +21,7 @@ from .. import _objects_layer
 from .._errors import BuildRefusal, FatalError
 from .._hook_detection import is_deferred_work
 from .._log._route import Route
-from .._state_machine import StateMachine, _overrides, has_snapshot, is_durable, is_refusal
+from .._state_machine import SnapshotData, StateMachine, _overrides, has_snapshot, is_durable, is_refusal
 from .._wire._digest_reports import decode_report, encode_report
 from .._wire._entries import APPLICATION, NOTE, OBJECT, REGISTER_OBJECTS
 from ._applier import Applier
@@ -30,6 +30,7 @@ from ._checks._digests import STATE_DIGEST_PART, Digests, value_digest
 from ._checks._restart_replay_check import ReplayCheck
 from ._checks._state_comparison import StateComparison
 from ._machine_record import MANUAL_PAGE
+from ._rollback_snapshots import RollbackSnapshots
 from ._snapshots import OBJECTS_MAGIC, restore_in_thread
 
 _entry_kind = operator.attrgetter("kind")
@@ -96,10 +97,11 @@ class ComparedMachine(Applier):
         self.own = self._machine = machine
         self.has_digests = _overrides(machine, "state_digest")
         self.own_apply = machine.apply
-        """The driver calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""
+        """The driver calls this instead of `apply` for entries of `Node.propose` while no comparison is due. One is due
+        at the first such entry, so `apply` always gets that."""
+        self._rollback_snapshots = RollbackSnapshots()
         # The driver calls these methods on this wrapper, which has nothing to add to them.
         self.query = machine.query
-        self.snapshot = machine.snapshot
         self.make_durable = machine.make_durable
         self.durable_applied = machine.durable_applied
 
@@ -127,6 +129,7 @@ class ComparedMachine(Applier):
         if entry.kind != APPLICATION:
             self._handle_other_entry(entry)
             return None
+        self.note_machine_change()
         try:
             result = self.own_apply(entry)
         except Exception as error:
@@ -165,6 +168,7 @@ class ComparedMachine(Applier):
         """Pass commands to the state machine's `apply_batch`, record the exceptions among its results, and return those
         results.
         """
+        self.note_machine_change()
         results: Any = self._machine.apply_batch(_TrackedBatch(entries))
         if type(results) is not list:
             if inspect.isawaitable(results) or not isinstance(results, Iterable):
@@ -186,6 +190,14 @@ class ComparedMachine(Applier):
         """
         return is_refusal(self._machine, error)
 
+    def _is_unused(self) -> bool:
+        """Return whether the state machine was added to the cluster, and can still be rolled back (rule D8)."""
+        return self.first_use is not None and self.first_use.is_unused()
+
+    def snapshot(self) -> SnapshotData:
+        """Return the state machine's snapshot, or while it is unused, one that the previous build can restore."""
+        return self._rollback_snapshots.take() if self._is_unused() else self._machine.snapshot()
+
     def _restore_in_steps(self, data: Any) -> Iterator[asyncio.Future[object]]:
         """Restore a snapshot, given as bytes or as an iterator of chunks.
 
@@ -201,6 +213,7 @@ class ComparedMachine(Applier):
             if first and first[0].startswith(OBJECTS_MAGIC):
                 self._restore_without_objects(data)
                 return
+        self.note_machine_change()
         if is_deferred_work(slow_part := self._machine.restore(data)):
             restored = self.restored = asyncio.Event()
             try:
@@ -211,7 +224,9 @@ class ComparedMachine(Applier):
 
     def _restore_without_objects(self, chunks: Iterator[bytes]) -> None:
         """Restore the snapshot of a build that had objects, or no state machine. Only the objects layer can read it."""
-        _objects_layer.restore_without_objects(chunks, self._machine if self._can_have_objects else None)
+        machine = self._machine if self._can_have_objects else None
+        objects = _objects_layer.restore_without_objects(chunks, machine, self.first_use)
+        self._rollback_snapshots = RollbackSnapshots(objects if self._is_unused() else None)
         if self._machine.durable_applied() is not None:
             # Only releases before 0.5.0 take such a snapshot after a command. It does not show whether it omits any.
             _log.warning(
@@ -228,9 +243,9 @@ class ComparedMachine(Applier):
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         """Return the digest of `state_digest()` for the check of a replay, and whether there is one to
-        cover the state.
+        cover the state. An unused state machine has none, because a rolled-back build could not compare it.
         """
-        state = self._machine.state_digest()
+        state = None if self._is_unused() else self._machine.state_digest()
         digest = None if state is None else value_digest(state)
         name = f"{type(self._machine).__name__}.state_digest()"
         if digest is None:
@@ -253,6 +268,8 @@ class ComparedMachine(Applier):
                 f"entry {entry.index} calls a replicated object, and this node was started without any: "
                 + remedy_for_objects(can_have_objects=self._can_have_objects)
             )
+        if self._is_unused() and has_snapshot(self._machine):
+            self._rollback_snapshots.add(entry)
         # A `NOTE` is a message from one node to all others. Only those that carry digests matter here.
         report = decode_report(entry.data) if entry.kind == NOTE else None
         if report is not None:

@@ -110,6 +110,7 @@ class DatabaseApplier(ComparedMachine):
         if entries[0].kind != APPLICATION:
             self._handle_other_entry(entries[0])
             return [None]
+        self.note_machine_change()
         try:
             if self._has_slow_write:
                 outcomes = self._finish_slow_write(entries[0])

@@ -24,6 +24,10 @@ class MachineMissing(BuildRefusal):
     """The main log belongs to a state machine, and this node has none. This is the cause of the `FatalError`."""
 
 
+class MachineSuspected(MachineMissing):
+    """The main log may belong to a state machine, and this node runs in a script, which may just have omitted it."""
+
+
 class MachineRecord(enum.Enum):
     """What is known about the state machine of a data directory. The values are a stored format."""
 
@@ -32,7 +36,7 @@ class MachineRecord(enum.Enum):
     NONE = "none"
     """The cluster has no state machine: all voters lacked one when a command arrived, or an operator has removed it."""
     ADDED = "added"
-    """A state machine has started on an existing log. Its deployment can be rolled back until its first command."""
+    """A state machine has started here, but is not known to be in use. Until then, it can be rolled back."""
     REQUIRED = "required"
     """No node may start here without a state machine."""
 

@@ -49,11 +49,14 @@ class MachinePresence(enum.IntEnum):
 class MissingMachineGuard:
     """On a node without a state machine: stops that node if a peer has one and a command for it arrives."""
 
-    def __init__(self, node_id: int, data_dir: str | None, *, may_be_script: bool) -> None:
-        """`may_be_script`: the node runs under `from_env`, so another program may share its directory."""
-        self._node_id = node_id
+    def __init__(self, data_dir: str | None, *, may_be_script: bool, is_uncertain: bool) -> None:
+        """`may_be_script`: the node runs under `from_env`, so another program may share its directory.
+
+        `is_uncertain`: its log has commands that an earlier release may have applied with a state machine.
+        """
         self._data_dir = data_dir
         self._may_be_script = may_be_script
+        self._is_uncertain = is_uncertain
         self._is_confirmed = data_dir is not None and MachineRecord.read(data_dir) is MachineRecord.NONE
         """Whether the cluster is known to have no state machine."""
         self._first_rejected: int | None = None
@@ -61,12 +64,24 @@ class MissingMachineGuard:
         self._reported: dict[int, bool] = {}
         """Whether each node's last digest report came from a state machine. Needed for releases before 0.5.0."""
 
-    def connect(self, driver: DriverHandle) -> None:
-        """Receive the driver (the Rust side of the replica), which knows the peers' handshakes.
+    def connect(self, node_id: int, driver: DriverHandle) -> None:
+        """Receive the node's ID and its driver (the Rust side of the replica), which knows the peers' handshakes.
 
         Call this before it starts.
         """
+        self._node_id = node_id
         self._driver = driver
+
+    def record_start(self) -> None:
+        """Store the directory's record after a successful start. Raises OSError.
+
+        An uncertain directory gets none before the guard has decided, because any record would let a script open it.
+        """
+        if self._data_dir is None or self._is_uncertain:
+            return
+        # These two are final. Otherwise a later start may still bring a state machine.
+        if MachineRecord.read(self._data_dir) not in (MachineRecord.NONE, MachineRecord.REQUIRED):
+            MachineRecord.UNDECIDED.write(self._data_dir)
 
     def check_command(self, entry: Entry) -> None:
         """Check that this node may reject a command for a state machine.
@@ -78,17 +93,17 @@ class MissingMachineGuard:
         if self._is_confirmed or self._first_rejected is not None:
             return
         self._first_rejected = entry.index
-        uncertain_peers = self._try_to_confirm()
-        if uncertain_peers:
+        # In an uncertain log, a later report may still show a state machine. The first snapshot decides then.
+        if self._is_uncertain or self._try_to_confirm():
             asyncio.get_running_loop().call_soon(self._request_reports)
 
     def receive_note(self, node: int, report: bytes | None) -> None:
         """Learn from a node's digest report whether it has a state machine.
 
         With None, that node has restarted: forget it. Raises `MachineMissing` if it has one, and this node has already
-        rejected a command.
+        rejected a command. This node's own reports, from its earlier runs, count only in an uncertain log.
         """
-        if self._is_confirmed or node == self._node_id:
+        if self._is_confirmed or (node == self._node_id and not self._is_uncertain):
             return
         if report is None:
             self._reported.pop(node, None)
@@ -104,7 +119,7 @@ class MissingMachineGuard:
         if self._is_confirmed or self._first_rejected is None:
             return
         uncertain_peers = self._try_to_confirm()
-        if uncertain_peers and self._may_be_script:
+        if uncertain_peers and (self._may_be_script or self._is_uncertain):
             asyncio.get_running_loop().call_soon(self._request_reports)
             raise RaftError(
                 f"entry {plain_index(self._first_rejected)} is a command for a state machine, which this node lacks, "

@@ -213,7 +213,9 @@ class Replica(Route):
             node.health.add_database(database, node.id)
             self.database_queries = DatabaseQueries(self, applier, database)
         if self.machine_guard is not None:
-            self.machine_guard.connect(driver)
+            self.machine_guard.connect(node.id, driver)
+        if applier.first_use is not None:
+            applier.first_use.connect(driver)
         if self.replay is not None:
             self.replay.attach(driver)
         if self.copies.raised is not None:

@@ -91,6 +91,7 @@ class Upgrades:
         """
         self._ran_at = plain_index(entry.index)
         self.own_error = None
+        self._applier.note_machine_change()
         began_s = runtime.monotonic()
         try:
             if inspect.isawaitable(returned := call_upgrade(self._machine, entry)):

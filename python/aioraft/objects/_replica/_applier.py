@@ -47,6 +47,7 @@ class ObjectsApplier(Applier):
         objects = self._objects
         objects.route, objects._backend, objects.replay, objects._raised = route, self._backend, replay, raised
         objects._aioraft_machine_guard = self._replica.machine_guard
+        objects._aioraft_first_use = self.first_use
         return objects
 
     def attach(self, context: ReplicaContext) -> None:

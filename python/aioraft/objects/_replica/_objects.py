@@ -17,6 +17,7 @@ from ..._binding._replica._checks._apply_failures import ApplyFailures
 from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._restart_replay_check import ReplayCheck
 from ..._binding._replica._checks._state_comparison import StateComparison
+from ..._binding._replica._first_use import FirstUse
 from ..._binding._replica._missing_machine_guard import MissingMachineGuard
 from ..._binding._replica._replica_context import ReplicaContext
 from ..._binding._replica._result_copies import ResultCopies
@@ -134,6 +135,7 @@ class Objects(StateMachine[Any]):
         self.replay: ReplayCheck | None = None
         self._raised: ApplyFailures | None = None
         self._aioraft_machine_guard: MissingMachineGuard | None = None
+        self._aioraft_first_use: FirstUse | None = None
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
@@ -369,7 +371,13 @@ class Objects(StateMachine[Any]):
             self._aioraft_machine_guard.check_snapshot()
         if self._running is not None:
             self._announcements.forget_removed_members(self._running.context.members())
-        return self._snapshot_codec.take(self._progress.entry, self.copies.migrated)
+        return self._snapshot_codec.take(
+            self._progress.entry, self.copies.migrated, omits_machine=self._aioraft_is_machine_unused()
+        )
+
+    def _aioraft_is_machine_unused(self) -> bool:
+        """Return whether the state machine can still be rolled back, and so must leave no trace (rule D8)."""
+        return self._aioraft_first_use is not None and self._aioraft_first_use.is_unused()
 
     def restore(self, data: Any) -> None:
         """Replace the state of all objects, and of the application's state machine, from a snapshot."""
@@ -392,7 +400,11 @@ class Objects(StateMachine[Any]):
         self.is_frozen = False
         try:
             is_new = self._progress.entry.index == 0
-            entry, saved = self._snapshot_codec.restore(staged, is_new=is_new)
+            first_use = self._aioraft_first_use
+            if first_use is not None and staged.machine is not None:
+                first_use.note_change()
+            is_machine_new = is_new or (first_use is not None and first_use.has_initial_state)
+            entry, saved = self._snapshot_codec.restore(staged, is_machine_new=is_machine_new)
             self._progress.entry = entry or self._progress.entry
             self._ledger.restore(staged.ledger)
             self.copies.restart()
@@ -409,7 +421,8 @@ class Objects(StateMachine[Any]):
             self.is_frozen = self._running is not None
 
     def digests_for_check(self) -> tuple[Digests, bool]:
-        return self._digests.for_check(self._announcements.initial_fields.logged_values)
+        logged = self._announcements.initial_fields.logged_values
+        return self._digests.for_check(logged, omits_machine=self._aioraft_is_machine_unused())
 
     # Transactions, and commands with a key or a fence
 
@@ -503,6 +516,8 @@ class Objects(StateMachine[Any]):
             if self.replay is not None:
                 self.replay.covers_results = False
             raise ConfigError("these nodes have no state_machine that could apply it: call one of their objects")
+        if self._aioraft_first_use is not None:
+            self._aioraft_first_use.note_change()
         try:
             if not has_batch(self.own):
                 result = self.own.apply(entry)

@@ -58,7 +58,7 @@ class SnapshotCodec:
         )
         return (count, before[1] if before else 0) if count else None
 
-    def take(self, entry: Entry, migrated: tuple[int, int] | None = None) -> SnapshotData:
+    def take(self, entry: Entry, migrated: tuple[int, int] | None, *, omits_machine: bool) -> SnapshotData:
         """Return the state after `entry`, in chunks that later commands do not change."""
         position: dict[str, object] = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
         position |= {} if migrated is None else {"migrated": migrated}
@@ -100,7 +100,7 @@ class SnapshotCodec:
         if self.count_migrations(None):
             parts.append([encoder()(MIGRATION_BARRIER)])
         objects = chain.from_iterable(parts)
-        if self._state_machine is None:
+        if self._state_machine is None or omits_machine:
             return objects
         snapshot: Any = self._state_machine.snapshot()
         if callable(snapshot) and not _is(snapshot, Iterable):
@@ -111,11 +111,12 @@ class SnapshotCodec:
         first_chunks = list(islice(machine, 2))
         return chain(objects, first_chunks, machine)
 
-    def restore(self, staged: StagedSnapshot, *, is_new: bool) -> tuple[Entry | None, dict[str, Any]]:
+    def restore(self, staged: StagedSnapshot, *, is_machine_new: bool) -> tuple[Entry | None, dict[str, Any]]:
         """Replace the state of everything. Return the entry after which the snapshot was taken, and the arguments for
         `load`.
 
-        The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
+        The entry is None if the snapshot is from a node without objects. `is_machine_new` says that the state machine
+        has its initial state.
         """
         self._registry.restore(staged.head["catalog"], staged.registered)
         entry = self._restore_head(staged.head, staged.changed_fields()) if staged.has_objects else None
@@ -128,7 +129,7 @@ class SnapshotCodec:
         }
         if self._state_machine is not None and machine is not None:
             restore_at_once(self._state_machine, next(machine) if is_single_value else machine)
-        elif self._state_machine is not None and not is_new:  # a new state machine just keeps its initial state
+        elif self._state_machine is not None and not is_machine_new:  # a new one just keeps its initial state
             raise SnapshotMismatch(
                 "the snapshot is from a node without the state_machine that this node has: pass the same "
                 "state_machine= to every node before you propose commands"

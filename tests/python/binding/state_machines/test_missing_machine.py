@@ -7,7 +7,11 @@ import pytest
 
 import aioraft
 import aioraft.sync
+from aioraft._binding._cluster._missing_state_machine_check import check_directory
+from aioraft._binding._replica._machine_record import MachineMissing, MachineRecord
+from aioraft._binding._runtime import runtime
 from tests.support.counting_services import SERVICES, WITHOUT_MACHINE, Service, single_node
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("no_timed_checkpoints")]
 
@@ -34,7 +38,13 @@ async def run(service, folder, *, commands=0, snapshot=False):
 async def assert_refused(folder):
     with pytest.raises(aioraft.FatalError) as refusal:
         await run(OBJECTS, folder)
-    assert isinstance(refusal.value.__cause__, aioraft._binding._replica._machine_record.MachineMissing)
+    assert isinstance(refusal.value.__cause__, MachineMissing)
+
+
+async def assert_script_refused(folder):
+    with pytest.raises(aioraft.FatalError) as refusal:
+        await check_directory(str(folder), is_script=True)
+    assert isinstance(refusal.value.__cause__, MachineMissing)
 
 
 def as_of_earlier_release(folder):
@@ -48,10 +58,12 @@ async def test_a_node_without_the_state_machine_is_refused(kind, history, folder
     service = SERVICES[kind]
     if history == "added":
         await run(OBJECTS, folder, snapshot=True)
-    await run(service, folder, commands=2, snapshot="snapshot" in history and kind != "no snapshots")
+    has_snapshot = "snapshot" in history and kind != "no snapshots"
+    await run(service, folder, commands=2, snapshot=has_snapshot)
     if "0.4.0" in history:
         as_of_earlier_release(folder)
-    await assert_refused(folder)
+    has_only_commands = "0.4.0" in history and not has_snapshot and not (folder / "state-machine").exists()
+    await (assert_script_refused if has_only_commands else assert_refused)(folder)
     async with single_node(service, folder) as node:
         assert await service.count(node) == 2
 
@@ -73,9 +85,54 @@ async def test_a_state_machine_that_an_earlier_release_has_added_after_a_snapsho
     await run(SERVICES[kind], folder, commands=1)
     if kind == "no snapshots":
         as_of_earlier_release(folder)
+        await assert_script_refused(folder)
     else:
         (folder / "STATE_MACHINE").write_text("undecided")
+        await assert_refused(folder)
+
+
+async def killed_after_a_stray_command(folder):
+    async with single_node(OBJECTS, folder, close_timeout=0) as node:
+        await node.objects["hits"].add()
+        with pytest.raises(aioraft.ApplyError):
+            await node.propose(b"stray")
+    as_of_earlier_release(folder)
+
+
+async def test_an_earlier_release_that_was_killed_after_a_stray_command_opens_with_a_warning(folder, caplog):
+    await killed_after_a_stray_command(folder)
+    await run(OBJECTS, folder)
+    assert "has commands for a state machine, and this node has none" in caplog.text
+    await assert_script_refused(folder)
+    async with single_node(OBJECTS, folder) as node:
+        assert await node.objects["hits"].add() == 2
+    assert MachineRecord.read(str(folder)) is MachineRecord.NONE
+
+
+@pytest.mark.slow
+async def test_such_a_directory_opens_once_a_process_that_looked_like_a_script_serves(folder, monkeypatch):
+    await killed_after_a_stray_command(folder)
+    monkeypatch.setattr("aioraft._binding._cluster._workers._worker._START_S", 1.5)
+    monkeypatch.setattr(runtime, "serves", lambda: False)  # other tests may have left a listening socket
+    async with asyncio.timeout(30), aioraft.Node.from_env(data_dir=folder, **OBJECTS.arguments(folder)) as worker:
+        assert worker._node is None
+        assert "start the service" in worker._why_down()
+        monkeypatch.setattr(runtime, "serves", lambda: True)
+        await worker.ready()
+        assert (await worker.objects["hits"].add(), worker._why_down()) == (2, None)
+
+
+async def test_a_digest_report_shows_the_state_machine_of_an_earlier_release(folder):
+    service = SERVICES["no snapshots"]
+    async with single_node(service, folder) as node:
+        await service.add(node)
+        copies = node._copy("a test").copies
+        copies.request_once()
+        await until(lambda: copies._pending_report is not None and copies._pending_report.done(), "a report")
+    as_of_earlier_release(folder)
     await assert_refused(folder)
+    async with single_node(service, folder) as node:
+        assert await service.count(node) == 1
 
 
 async def test_a_log_of_an_earlier_release_without_a_state_machine_opens(folder):

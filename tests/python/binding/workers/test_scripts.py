@@ -10,72 +10,14 @@ import pytest
 import aioraft
 from aioraft._binding._replica._machine_record import MachineRecord
 from aioraft._binding._replica._missing_machine_guard import MachinePresence
-from aioraft.testing import World
 from aioraft.testing._world._faults import network_partition
-from aioraft.testing._world._machines import Process
 from tests.support.counting_services import SERVICES, WITHOUT_MACHINE
+from tests.support.neighbors import Program, hit, lock, play, start, stop
 
 BARE, OBJECTS = WITHOUT_MACHINE.values()
 DATABASE, MEMORY = SERVICES["Database"], SERVICES["memory"]
 LONG_S = 8
 """Virtual time in which a process could take the node over, and take a snapshot."""
-
-
-class Program:
-    """A process with a worker. Awaiting `program(function)` calls the function with that worker."""
-
-    def __init__(self, machine, service, *, serves=False):
-        self.started = asyncio.get_running_loop().create_future()
-
-        async def main():
-            self.worker = aioraft.Node.from_env(**service.arguments(machine.data_dir))
-            if serves:
-                self.worker._serve()
-            try:
-                await self.worker.start()
-                self.started.set_result(None)
-            except aioraft.FatalError as error:
-                self.started.set_exception(error)
-                await asyncio.Future()
-            async with contextlib.aclosing(self.worker):
-                await self.worker.wait_stopped()
-
-        machine.main = main
-        self.process = Process(machine)
-        machine.processes.append(self.process)
-
-    async def __call__(self, function):
-        await self.started
-        return await self.process.call(function, self.worker)
-
-    @property
-    def hosts(self):
-        return self.process.node is not None
-
-
-async def start(machines, service, **options):
-    programs = [Program(machine, service, **options) for machine in machines]
-    for program in programs:
-        await program(lock)
-    return programs
-
-
-async def lock(worker):
-    async with worker.lock("cron", timeout=20):
-        pass
-
-
-async def hit(worker):
-    return await worker.objects["hits"].add()
-
-
-async def stop(programs):
-    await asyncio.gather(*(program.process.stop() for program in programs))
-
-
-def play(size, script, **options):
-    world = World(1, processes=size, **options, main=lambda: asyncio.sleep(1e6))
-    world.play(lambda: script(world.machines))
 
 
 @pytest.fixture(params=["0.5.0", "0.4.0"])
@@ -211,6 +153,8 @@ def test_a_script_that_cannot_reach_the_only_service_takes_no_snapshot_of_its_co
         await leader.call(lambda node: node.transfer_leader(relay.number))
         with network_partition(first._scheduler, [first], [partitioned]):
             await asyncio.sleep(LONG_S)
+            await first.processes[-1].stop()
+            MachineRecord.REQUIRED.write(first.data_dir)  # like release 0.5.0, its node then holds no command back
             [service] = await start([first], MEMORY)
             relay.node._event_loop.blocked_until_ns = first._scheduler.after_ns(1)  # so it spreads the commit first
             await service(MEMORY.add)

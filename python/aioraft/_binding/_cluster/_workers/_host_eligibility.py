@@ -43,23 +43,26 @@ def eligibility_of(own: WorkerProfile, others: Iterable[WorkerProfile], data_dir
         record = MachineRecord.read(data_dir)
     except OSError:  # no file descriptor is free, so the node could not start here anyway
         return Eligibility.LAST_RESORT
-    # The directory has belonged to a state machine from its start.
+    if record is not MachineRecord.REQUIRED and any(other.has_machine and other.has_started for other in others):
+        # A host of a release before 0.5.0 records nothing itself, not even the first command.
+        record = MachineRecord.REQUIRED if record is None else MachineRecord.ADDED
+        record_machine(data_dir, record)
     if record is MachineRecord.REQUIRED:
         return Eligibility.CLIENT_ONLY
-    if any(other.has_machine and other.has_started for other in others):
-        # A host of a release before 0.5.0 does not record that itself.
-        record = MachineRecord.ADDED
-        with contextlib.suppress(OSError):
+    # Any process may be the rollback of a state machine that is only `ADDED`, even one that looks like a script, such
+    # as a job consumer. If it is a script after all, it gives way when the service returns.
+    return Eligibility.LAST_RESORT if record is MachineRecord.ADDED else Eligibility.HOST
+
+
+def record_machine(data_dir: str, record: MachineRecord) -> None:
+    """Record that another worker has a state machine, so that all workers without one leave the node to it."""
+    with contextlib.suppress(OSError):
+        if MachineRecord.read(data_dir) not in (record, MachineRecord.REQUIRED):
             record.write(data_dir)
-    # `ADDED` means that a state machine has started on an existing log, and may still be rolled back. Only a server can
-    # be that rollback; a script merely lacks the state machine.
-    if record is not MachineRecord.ADDED:
-        return Eligibility.HOST
-    return Eligibility.LAST_RESORT if own.serves else Eligibility.CLIENT_ONLY
 
 
 class WaitForHost:
-    """Reports why a `CLIENT_ONLY` worker is waiting while no node serves it. Create it in the session's event loop."""
+    """Reports why a worker that may not run the node waits while none serves it. Create it in the session's loop."""
 
     def __init__(self, session: Session, data_dir: str) -> None:
         self._session = session

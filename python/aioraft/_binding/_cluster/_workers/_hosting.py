@@ -16,6 +16,7 @@ from typing import Any, Final
 from ...._core import DriverHandle
 from ..._config import parse_address, parse_ip
 from ..._errors import NodeClosedError, RemovedError, SupersededError
+from ..._replica._missing_machine_guard import MachinePresence
 from ..._runtime import runtime
 from ..._runtime._futures import wait_uninterrupted
 from ..._runtime._tasks import start_task
@@ -73,6 +74,16 @@ class HostedNode:
         # A member that was drained under the previous host must start drained, or it would vote again.
         self.intent.drain = lifetime.drain
         self.offer_kinds()
+
+    @property
+    def serves(self) -> bool:
+        """Whether this process is a server, rather than a script."""
+        return self._host_lock.profile.serves
+
+    def has_peer_with_machine(self) -> bool:
+        """Return whether another member has stated that it has a state machine. Call this once the node has started."""
+        stated = (presence for _, presence in self.node._log.driver().stated_machines())
+        return any(presence in (MachinePresence.ALONE, MachinePresence.WITH_OBJECTS) for presence in stated)
 
     def answer(self, query: Operate | HasCode) -> object:
         """Answer a worker's query: whether this node runs all of that worker's replicated code, or a poll for a

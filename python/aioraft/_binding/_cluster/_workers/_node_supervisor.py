@@ -16,7 +16,7 @@ import weakref
 from typing import Any, Final
 
 from ..._errors import BuildRefusal, ConfigError, FatalError, RemovedError
-from ..._replica._machine_record import MachineMissing
+from ..._replica._machine_record import MachineMissing, MachineRecord, MachineSuspected
 from ..._runtime import runtime
 from ..._runtime._cross_loop_calls import post, run_on_thread
 from ..._runtime._futures import failure_of
@@ -29,7 +29,7 @@ from .._node import Node
 from .._voter_policy import MembershipIntent
 from ._data_directory import is_log_locked, prepare_directory
 from ._declared_state import Build
-from ._host_eligibility import Eligibility, WaitForHost, eligibility_of
+from ._host_eligibility import Eligibility, WaitForHost, eligibility_of, record_machine
 from ._host_exit_wakeup import TakeoverSignal
 from ._host_lock import HostLock
 from ._host_selection import MACHINE_KEY, WorkerProfile, select_hosts
@@ -113,8 +113,10 @@ class NodeSupervisor:
         """Whether `Worker.start` has stopped waiting for this supervisor, or is about to: see `settled`."""
         self._is_client_only = False
         """Whether this process has found that it must never run the node, because it lacks the state machine."""
+        self._must_serve = False
+        """Whether only a server may run the node, because the directory may belong to a state machine."""
         self._wait_for_host: WaitForHost | None = None
-        """Set once this process has withdrawn, because it lacks the state machine."""
+        """Set once this process has left the node to another one, because it lacks the state machine."""
         self._backoff_s = 0.0
         """For how long after a failure this worker leaves the node to the others."""
         self._socket_scans_at: list[float] = []
@@ -139,7 +141,9 @@ class NodeSupervisor:
         """Return why this worker has no node, for health checks: its last failure here, or the wait for
         another host.
         """
-        return self.trouble if self._wait_for_host is None else self._wait_for_host.reason
+        if self._wait_for_host is None or (self._host_lock.profile.serves and not self._is_client_only):
+            return self.trouble
+        return self._wait_for_host.reason
 
     def _intent(self) -> MembershipIntent | None:
         """Return the node's `MembershipIntent` if it has started in this process, otherwise None."""
@@ -221,7 +225,9 @@ class NodeSupervisor:
                 await self._run_node(self._hosting)
             except Exception as error:
                 # If the data needs a state machine that this process lacks, the node is left to another one.
-                if isinstance(error.__cause__, MachineMissing) and not self._host_lock.profile.has_machine:
+                if isinstance(error.__cause__, MachineSuspected):
+                    self._wait_until_serving()
+                elif isinstance(error.__cause__, MachineMissing) and not self._host_lock.profile.has_machine:
                     self._withdraw()
                 else:
                     self._on_failure(error, self._loop.time() - began)
@@ -254,6 +260,7 @@ class NodeSupervisor:
             """Do the periodic work of a worker that runs the node."""
             start_admin_task()
             self._publish_role()
+            self._give_way_to_machine(hosting)
 
         try:
             start_admin_task()
@@ -290,7 +297,9 @@ class NodeSupervisor:
                     return False
                 # A last resort, such as a possible rollback without the state machine, counts as failed. So it is never
                 # selected, and takes the lock only if that stays vacant.
-                self._host_lock.publish(has_failed=has_failed or eligibility is Eligibility.LAST_RESORT)
+                may_host = self._host_lock.profile.serves or not self._must_serve
+                is_last_resort = eligibility is Eligibility.LAST_RESORT
+                self._host_lock.publish(has_failed=has_failed or is_last_resort or not may_host)
                 own = self._host_lock.profile
                 if self._is_master and any(own.pid in other.parents for other in others):
                     return False  # it forks again and again, which a process with a node should not
@@ -298,7 +307,7 @@ class NodeSupervisor:
                 is_overdue = now >= taken_at + _VACANT_S and (not has_failed or now >= self._failed_at + _RETRY_MAX_S)
                 if not is_free:
                     self._check_holder(next((other for other in others if other.has_node), None), selected)
-                elif (own in selected or is_overdue) and self._host_lock.take():
+                elif may_host and (own in selected or is_overdue) and self._host_lock.take():
                     return True
             if not is_free and self._is_settled and await self._takeover_signal.wait(_REVIEW_S + _POLL_S):
                 taken_at = self._loop.time()
@@ -312,6 +321,30 @@ class NodeSupervisor:
         """
         self._is_client_only = True
         self._host_lock.publish(has_failed=True)
+
+    def _wait_until_serving(self) -> None:
+        """Continue as a client, and let `Worker.start` proceed: a server may begin to listen only after that."""
+        self._must_serve = True
+        self._settle()
+        post(self._application_loop, self._report_wait_for_host)
+
+    def _report_wait_for_host(self) -> None:
+        """Begin to log why this worker waits, whenever no node serves it. Call this on the application's event loop."""
+        if self._wait_for_host is None:
+            self._wait_for_host = WaitForHost(self._session, self._settings["data_dir"])
+
+    def _give_way_to_machine(self, hosting: HostedNode) -> None:
+        """Let a worker with the state machine take the node, if this one lacks it and another member has it.
+
+        The first command waits for this node (rule D8). The selection prefers a server, so without this it would never
+        move the node from a server to a job consumer that has the state machine.
+        """
+        own = self._host_lock.profile
+        if own.has_machine or own.has_failed or not own.has_started or not hosting.has_peer_with_machine():
+            return
+        if any(other.has_machine and not other.has_failed for other in self._host_lock.others()):
+            record_machine(self._settings["data_dir"], MachineRecord.ADDED)
+            self._host_lock.publish(has_failed=True)
 
     def _check_holder(self, holder: WorkerProfile | None, selected: list[WorkerProfile]) -> None:
         """While another process holds the host lock, request the node if it should run here, or else let `Worker.start`
@@ -473,6 +506,6 @@ class NodeSupervisor:
         self._lifetime.close()
         if self._is_client_only:
             self._forget_failure()
-            self._wait_for_host = WaitForHost(self._session, self._settings["data_dir"])
+            self._report_wait_for_host()
         error = failure_of(task)  # as when no thread can be started
         self._settle(error if isinstance(error, Exception) else None)

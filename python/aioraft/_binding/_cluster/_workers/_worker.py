@@ -336,6 +336,10 @@ class Worker(Client, ChangesMembers):
             raise ConfigError("with AIORAFT_CONNECT this machine has no node: use the command `aioraft` for this")
         return data_dir
 
+    @property
+    def _aioraft_data_dir(self) -> str | None:
+        return self._environment.data_dir
+
     def _read_endpoint(self) -> EndpointFile:
         """Return what the machine's node has last published. Raises `NodeClosedError` if it or this worker has not
         started.

@@ -44,13 +44,13 @@ class ObjectDigests:
 
     def for_comparison(self, logged: Mapping[str, Fields]) -> Digests:
         """Return the digests that this replica compares with those of other nodes."""
-        return self._compute(logged, is_check=False)[0]
+        return self._compute(logged, is_check=False, omits_machine=False)[0]
 
-    def for_check(self, logged: Mapping[str, Fields]) -> tuple[Digests, bool]:
+    def for_check(self, logged: Mapping[str, Fields], *, omits_machine: bool) -> tuple[Digests, bool]:
         """Return the digests by which a replay is checked, and whether they cover the whole state."""
-        return self._compute(logged, is_check=True)
+        return self._compute(logged, is_check=True, omits_machine=omits_machine)
 
-    def _compute(self, logged: Mapping[str, Fields], *, is_check: bool) -> tuple[Digests, bool]:
+    def _compute(self, logged: Mapping[str, Fields], *, is_check: bool, omits_machine: bool) -> tuple[Digests, bool]:
         digests: dict[str, tuple[int, ...]] = {}
         is_complete = True
         for name, target in self._targets.items():
@@ -67,7 +67,7 @@ class ObjectDigests:
                     continue
                 number = _form(class_schema, table, is_check=is_check) if rows._encoded is None else _ENCODED_FORM
                 digests[f"{name}.{table}"] = number, *rows._digest()
-        if self._state_machine is None:
+        if self._state_machine is None or omits_machine:
             return digests, is_complete
         state = self._state_machine.state_digest()
         digest = None if state is None else value_digest(state)
