@@ -7,6 +7,7 @@
 | | `_requests` | checks statements, and converts their parameters |
 | | `_migrations`, `_migrator` | reads a build's migrations; runs the pending ones |
 | | `_migration_backoff` | delays the retry of a slow migration that has failed |
+| | `_migration_dry_run` | tries them on a scratch database, while a member lacks the `Database` |
 | | `_migration_timeout` | decides how long `migrate` waits |
 | on each node | `_machine`, `_execution` | the state machine; runs statements within the limits |
 | | `_migration_status` | the latest, running and failed migration, for the status |

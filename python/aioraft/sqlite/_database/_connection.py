@@ -68,6 +68,10 @@ class Connection:
         those of other processes. It times out after `Config.propose_timeout` without a leader, or without a migration
         in progress. Raises `MigrationError` and `ReadTimeoutError`. Neither a timeout nor a cancellation stops the
         migrations.
+
+        While a `Database` is being added to a cluster, the migrations wait for the members whose build lacks it. With
+        the default timeout, the call then logs a warning and returns, provided that they succeed on an empty scratch
+        database, so that the deployment can continue. All other calls of this connection still wait for them.
         """
         Migrator.of(self._node, self._migrations).end_backoff()
         # A process that gave up here at its startup would store no backoff, and repeat a failing migration.
@@ -89,10 +93,12 @@ class Connection:
         migrator = Migrator.of(self._node, self._migrations)
         if while_progressing and deadline.timeout is not None:
             # This timeout counts only the time in which no migration makes progress.
-            await migrator.wait_while_progressing(deadline.timeout)
+            have_run = await migrator.wait_while_progressing(deadline.timeout)
         else:
             await migrator.wait(deadline.timeout)
-        self._migrated_log = log
+            have_run = True
+        if have_run:
+            self._migrated_log = log
         return deadline.seconds()
 
     # Writes

@@ -2,6 +2,9 @@
 
 Several processes may start at once. They propose each attempt with the same idempotency key, so it runs only once.
 After a failure, there are two backoffs: this process's own, and the cluster's, which `_migration_backoff` stores.
+
+The first migration of a newly added `Database` is *deferred* while a member runs a build without it (rule D8). A dry
+run then decides whether this build is ready, so that the deployment can reach that member.
 """
 
 from __future__ import annotations
@@ -35,6 +38,7 @@ from ..._binding._runtime._tasks import start_task
 from ._errors import MigrationError, SQLError, sql_error_in
 from ._format import decode_answer
 from ._migration_backoff import read_backoff, store_backoff
+from ._migration_dry_run import dry_run
 from ._migration_timeout import MigrationTimeout
 from ._migrations import Migration, Plan
 from ._requests import RequestBuilder
@@ -49,6 +53,8 @@ _BACKOFF_MAX_S: Final = 60.0
 _PROBE_S: Final = 0.5
 """How long a readiness probe waits for the migrations."""
 
+_MEMBERS_POLL_S: Final = 0.1
+
 _log: Final = logging.getLogger("aioraft.sqlite")
 
 
@@ -62,6 +68,8 @@ class Migrator:
         """The task that runs the migrations. It has no deadline: otherwise a migration that fails after the callers'
         timeouts would be retried without end."""
         self._running: Migration | None = None
+        self.is_deferred = False
+        """Whether the migrations have passed a dry run, and the task has yet to run them in the cluster."""
         self._attempts = collections.Counter[str]()
         """How often this process has proposed each migration, by name. The number is part of the idempotency key."""
         self._known_index: int | None = None
@@ -111,8 +119,12 @@ class Migrator:
             await asyncio.wait([task], timeout=seconds)
         self._raise_unless_succeeded(task, seconds)
 
-    async def wait_while_progressing(self, seconds: float) -> None:
-        """Like `wait`, but time out only after `seconds` without a leader, or without a migration in progress."""
+    async def wait_while_progressing(self, seconds: float) -> bool:
+        """Like `wait`, but time out only after `seconds` without a leader, or without a migration in progress.
+
+        Return whether the migrations have run. If they are deferred, that is no error: a program that waits for them at
+        its startup would keep the deployment from reaching the members for which they wait.
+        """
         task = self._current_task()
         timeout = MigrationTimeout(seconds)
         attempts_before = self._attempts.total()
@@ -121,7 +133,16 @@ class Migrator:
             if not task.done():
                 attempt_count = self._attempts.total() - attempts_before
                 timeout.update(self._node.status(), attempt_count, is_proposing=self.is_running)
+        if self.is_deferred and (obstacle := self._member_obstacle()) is not None:
+            _log.warning("the migrations have passed a dry run, and will run later, because %s", obstacle)
+            return False
         self._raise_unless_succeeded(task, seconds)
+        return True
+
+    def _member_obstacle(self) -> str | None:
+        """Return for which members the first command of the `Database` waits; None if it does not, or for a leader."""
+        obstacle = self._node._log.running_driver().first_command_obstacle
+        return obstacle if obstacle is not None and self._node.status().leader else None
 
     def _current_task(self) -> asyncio.Task[None]:
         """Return the task that runs the migrations. Start one if there is none, or if its failure has expired."""
@@ -141,6 +162,9 @@ class Migrator:
         if not task.done():
             what = "the check of the migrations" if self._running is None else f"migration {self._running.name!r}"
             cause = "it continues" if self._node.status().leader else "there is no leader"
+            if self._node._log.route.is_open and (obstacle := self._member_obstacle()) is not None:
+                what = "the migrations"
+                cause = obstacle
             raise ReadTimeoutError(f"{what} did not finish within {seconds:g} s: {cause}")
         error = task.exception()
         if error is not None:
@@ -150,10 +174,12 @@ class Migrator:
             raise own_error from error.__cause__
 
     async def why_not_ready(self) -> str | None:
-        """Return why a readiness probe must fail; None once the migrations have run.
+        """Return why a readiness probe must fail; None once the migrations have run, or are deferred.
 
         A probe starts them as a call does, so that a deployment with a failing migration stops at its first host.
         """
+        if self.is_deferred:
+            return None
         try:
             await self.wait(_PROBE_S)
         except MigrationError as error:
@@ -161,7 +187,7 @@ class Migrator:
                 return str(error)
             return f"migration {error.name!r} has failed: see the log of aioraft.sqlite"  # the cause may quote data
         except RaftError as error:
-            return str(error)
+            return None if self.is_deferred else str(error)
         return None
 
     async def _migrate(self) -> None:
@@ -173,6 +199,7 @@ class Migrator:
             if not self._plan.is_complete(applied):
                 applied = await self._read_applied(stale=False)
             while (migration := self._plan.first_pending(applied)) is not None:
+                await self._wait_for_members()
                 await self._run(migration)
                 applied = await self._read_applied(stale=False)
         except MigrationError as error:
@@ -181,8 +208,27 @@ class Migrator:
             self._failure = error
             self._recheck_at_s = runtime.monotonic() + _RECHECK_S
             raise
+        finally:
+            self.is_deferred = False
         self._recheck_at_s = math.inf
         self._warn_of_defects()
+
+    async def _wait_for_members(self) -> None:
+        """Wait while the first command of the `Database` would be held. Raises `MigrationError` from the dry run."""
+        while self._node._log.running_driver().first_command_obstacle is not None:
+            if not self.is_deferred:
+                await self._dry_run()
+                self.is_deferred = True
+            await asyncio.sleep(_MEMBERS_POLL_S)
+
+    async def _dry_run(self) -> None:
+        """Run all migrations on an empty scratch database. A failure has the same backoff as in the cluster."""
+        if self._failure is not None and runtime.monotonic() < self._retry_at_s:
+            raise self._failure.with_traceback(None)
+        failed = await dry_run(self._plan.migrations, self._node._aioraft_data_dir)
+        if failed is not None:
+            migration, failure = failed
+            raise self._back_off(migration.name, failure) from failure.for_caller()
 
     def _warn_of_defects(self) -> None:
         """Log once each problem of the migrations that this database is past, but a new one would reject."""
