@@ -21,6 +21,7 @@ from ..._binding._cluster._state_machine_folder import StateFolder
 from ..._binding._config import Duration, as_seconds
 from ..._binding._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
 from ..._binding._hook_detection import takes_arguments
+from ..._binding._replica._machine_record import MachineMissing
 from ...objects._evolution._describe._migrations import TypeChanged
 from .._simulated_folders import SimulatedFolder
 from ._loop import Loop, leaf_exceptions
@@ -268,7 +269,7 @@ class Process:
 
         if not self._is_retired:
             self._is_retired = True
-            self._scheduler.record_event(f"{self} is replaced: its build is too old for the version upgrade")
+            self._scheduler.record_event(f"{self} is replaced: its build is too old for the cluster")
             self._scheduler.director.call_soon(replace)
 
     async def _run(self, main: Any) -> None:
@@ -305,8 +306,9 @@ class Process:
             errors = [removal if isinstance(leaf, FatalError) else leaf for leaf in errors]
         for leaf in errors:
             is_bug = isinstance(leaf, ApplyError | ConfigError | FatalError | WrongLoopError)
-            # An old build stops at a migrated snapshot. That fails the test only if no newer build follows.
-            is_bug &= not (isinstance(leaf, FatalError) and isinstance(leaf.__cause__, TypeChanged))
+            # An old build stops at a migrated snapshot, and at the first command for a state machine that it lacks.
+            # That fails the test only if no newer build follows.
+            is_bug &= not (isinstance(leaf, FatalError) and isinstance(leaf.__cause__, TypeChanged | MachineMissing))
             if (is_bug or not isinstance(leaf, RaftError)) and not isinstance(leaf, self._context.restarts_after):
                 return self._scheduler.fail("no process fails", f"{self} raised {leaf!r}", leaf)
         self._scheduler.record_event(f"{self} ends with {type(errors[0]).__name__}: {errors[0]!s:.160}")

@@ -2,6 +2,8 @@
 
 Such a build refuses to start, or stops at the upgrade's entry. That is no bug of the application: an operator would
 skip the rollback, or start the newer build again.
+
+A build without a state machine has version 0 here, and the first command for one counts as the upgrade to version 1.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ import contextlib
 from collections.abc import Generator, Sequence
 from typing import Any
 
+from ..._binding._replica._first_use import FirstUse
 from ..._binding._replica._replica import Replica
 from ..._binding._replica._upgrades import Upgrades
 from ..._binding._wire._version_reports import VersionReport
@@ -40,11 +43,16 @@ class Rollbacks:
         real_init = Replica.__init__
         real_report = Replica._report_version
         real_upgrade = Upgrades.run
+        real_change = FirstUse.note_change
 
         def init(replica: Replica, *args: Any, **keywords: Any) -> None:
             real_init(replica, *args, **keywords)
             if (process := self._context.processes.get(self._scheduler.current.pid)) is not None:
-                self._versions(process._main)[group_kind(replica)] = replica.known_version
+                lacks_machine = group_kind(replica) is None and replica.applier.own is None
+                version = 0 if lacks_machine else replica.known_version
+                # A build's scripts may lack the state machine that its service has.
+                versions = self._versions(process._main)
+                versions[group_kind(replica)] = max(version, versions.get(group_kind(replica), 0))
                 self._retire_outdated_builds()
 
         def report(replica: Replica, needed: int) -> VersionReport:
@@ -59,7 +67,12 @@ class Rollbacks:
             self._require(upgrades._kind, entry.version)
             real_upgrade(upgrades, entry)
 
+        def change(first_use: FirstUse) -> None:
+            self._require(None, 1)
+            real_change(first_use)
+
         with (
+            on_this_thread(FirstUse, "note_change", change),
             on_this_thread(Replica, "__init__", init),
             on_this_thread(Replica, "_report_version", report),
             on_this_thread(Upgrades, "run", upgrade),
@@ -74,7 +87,7 @@ class Rollbacks:
         return self._lacks(build, self._versions(other))
 
     def _lacks(self, build: Main, versions: dict[str | None, int]) -> bool:
-        return any(known < versions.get(kind, 1) for kind, known in self._versions(build).items())
+        return any(known < versions.get(kind, 0) for kind, known in self._versions(build).items())
 
     def _versions(self, build: Main) -> dict[str | None, int]:
         return self._known.setdefault(id(build), {})

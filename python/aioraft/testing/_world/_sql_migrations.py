@@ -96,14 +96,22 @@ class SQLMigrations:
         return next((error for key, error in self._errors.items() if key not in self._applied), None)
 
     async def probe(self) -> None:
-        """Start the pending migrations, as a request for `/readyz` would."""
+        """Start the pending migrations, as a request for `/readyz` would. Deferred ones count as applied, as there."""
         for (process, key), connection in list(self._connections.items()):
             if key not in self._applied and process in process.machine.processes:
                 with contextlib.suppress(TimeoutError, ProcessLookupError):
-                    await asyncio.wait_for(process.call(_probe, connection), _PROBE_S)
+                    if await asyncio.wait_for(process.call(_probe, connection), _PROBE_S):
+                        self._applied.add(key)
 
 
-async def _probe(connection: Connection) -> None:
-    if connection._node._is_started:
-        with contextlib.suppress(RaftError):
-            await connection._node._on_own_loop(lambda: connection._wait_for_migrations(_PROBE_S, None))
+async def _probe(connection: Connection) -> bool:
+    """Wait briefly for the migrations, and return whether they are deferred until all members have the `Database`."""
+    from ...sqlite._database._migrator import Migrator
+
+    if not connection._node._is_started:
+        return False
+    if Migrator.of(connection._node, connection._migrations).is_deferred:
+        return True
+    with contextlib.suppress(RaftError):
+        await connection._node._on_own_loop(lambda: connection._wait_for_migrations(_PROBE_S, None))
+    return False
