@@ -101,8 +101,9 @@ def setup(
 
     Under `web.run_app`, SIGTERM and Ctrl-C trigger a graceful shutdown in three steps. First, the `/readyz` route of
     `admin` returns 503 for `linger` seconds, so that load balancers notice. Then a leader transfers its leadership.
-    Only then does the server stop listening. A second signal skips the first two steps. If you run the application in
-    another way, await `hand_over(node)` before you stop the server.
+    Only then does the server stop listening. A second signal skips the first two steps, but a SIGTERM within a second
+    of the first signal is ignored. If you run the application in another way, await `hand_over(node)` before you stop
+    the server.
 
     If no handler or middleware catches an aioraft error, the response is a one-sentence message, with 503 and
     Retry-After if there is no quorum, 504 if it is unknown whether a change was made, and so on
@@ -246,8 +247,14 @@ def _shutdown_handler(app: web.Application) -> GracefulShutdown:
     """Return the handler of this application's signals, which is made for its first node."""
     if not app[_SHUTDOWN_HANDLERS]:
         leaving = GracefulShutdown(_exit)
+        duplicates = signals.DuplicateFilter()
+
+        def on_signal(number: int) -> None:
+            if not duplicates.is_duplicate(number):
+                leaving.on_signal(number)
+
         for signal_number in SIGNALS:
-            signals.add_handler(asyncio.get_running_loop(), signal_number, leaving.on_signal)
+            signals.add_handler(asyncio.get_running_loop(), signal_number, on_signal)
         app[_SHUTDOWN_HANDLERS].append(leaving)
     return app[_SHUTDOWN_HANDLERS][0]
 

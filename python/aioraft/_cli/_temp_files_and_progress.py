@@ -13,6 +13,7 @@ from collections.abc import Callable, Generator
 from typing import Final
 
 from aioraft._binding._errors import format_bytes
+from aioraft._binding._system.signals import DuplicateFilter
 
 from ._command import CommandError, ExitStatus
 
@@ -25,8 +26,11 @@ _PROGRESS_INTERVAL_S: Final = 1.0
 @contextlib.contextmanager
 def signals_as_exceptions() -> Generator[None, None, None]:
     """Let Ctrl-C and SIGTERM end the command by an exception, after which temporary files are removed."""
+    duplicates = DuplicateFilter()
 
     def exit_on_signal(number: int, _: object) -> None:
+        if duplicates.is_duplicate(number):  # it would interrupt the removal
+            return
         raise SystemExit(128 + number)  # the status that a shell reports for a process that this signal has killed
 
     handlers = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: exit_on_signal}

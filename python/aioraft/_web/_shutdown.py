@@ -103,8 +103,8 @@ class _InterruptingHandler:
 
 @contextlib.asynccontextmanager
 async def interruptible() -> AsyncGenerator[None]:
-    """Cancel the body `_START_GRACE_S` after SIGTERM or Ctrl-C, or at a second signal, and raise `NodeClosedError`. The
-    server's own handler gets the signals too.
+    """Cancel the body `_START_GRACE_S` after SIGTERM or Ctrl-C, or at a second signal that is no duplicate, and raise
+    `NodeClosedError`. The server's own handler gets the signals too.
 
     Servers such as uvicorn only record a signal, and act on it once the application has started. But a start can wait
     for ever, for a cluster that does not run.
@@ -115,13 +115,14 @@ async def interruptible() -> AsyncGenerator[None]:
     loop = asyncio.get_running_loop()
     limit = asyncio.timeout(None)
     is_waiting = True
+    duplicates = signals.DuplicateFilter()
 
     def cancel() -> None:
         if is_waiting and not limit.expired():
             limit.reschedule(loop.time() + (_START_GRACE_S if limit.when() is None else 0))
 
-    def interrupt(_: int) -> None:
-        if is_waiting:
+    def interrupt(number: int) -> None:
+        if is_waiting and not duplicates.is_duplicate(number):
             loop.call_soon_threadsafe(cancel)
 
     handlers = {it: _InterruptingHandler(found, interrupt) for it in SIGNALS if callable(found := signal.getsignal(it))}
@@ -130,7 +131,7 @@ async def interruptible() -> AsyncGenerator[None]:
             for number, handler in handlers.items():
                 signal.signal(number, handler)
             if any(getattr(handler.__self__, "should_exit", False) for handler in handlers.values()):
-                cancel()  # uvicorn got the signal while it imported the application
+                interrupt(signal.SIGTERM)  # uvicorn got the signal while it imported the application
             try:
                 yield
             finally:
@@ -283,7 +284,9 @@ def handle_signals_first(node: Calls[Any] | SyncCalls, linger: float = 0.0) -> C
     loop = asyncio.get_running_loop()
     fallback_timer: threading.Timer | None = None
     is_passed_on = False
-    limit_s = linger + unwrapped(node).config.close_timeout + 1
+    duplicates = signals.DuplicateFilter()
+    # The timer's signal must come too late to count as a duplicate.
+    limit_s = linger + unwrapped(node).config.close_timeout + signals.DUPLICATE_WINDOW_S
 
     def pass_on(number: int, frame: FrameType | None = None) -> None:
         nonlocal is_passed_on
@@ -302,6 +305,8 @@ def handle_signals_first(node: Calls[Any] | SyncCalls, linger: float = 0.0) -> C
         `limit_s`.
         """
         nonlocal fallback_timer
+        if duplicates.is_duplicate(number):
+            return
         if not loop.is_closed():
             loop.call_soon_threadsafe(leaving.on_signal, number)
         if fallback_timer is not None or loop.is_closed():

@@ -6,11 +6,34 @@ import os
 import signal
 import sys
 import threading
-from typing import TYPE_CHECKING
+import time
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
     from collections.abc import Callable
+
+DUPLICATE_WINDOW_S: Final = 1.0
+"""For how long after the first signal a SIGTERM is a duplicate. `process/sigterm.rs` has the same limit."""
+
+
+class DuplicateFilter:
+    """Recognizes a SIGTERM that only repeats the first request to stop.
+
+    systemd signals every process of a service, as a terminal does at Ctrl-C. A parent such as uvicorn's then sends its
+    children a SIGTERM of its own.
+    """
+
+    def __init__(self) -> None:
+        self._first_signal_s: float | None = None
+
+    def is_duplicate(self, number: int) -> bool:
+        """Record a signal that asks the process to stop, and return whether to ignore it."""
+        now_s = time.monotonic()
+        if self._first_signal_s is None:
+            self._first_signal_s = now_s
+            return False
+        return number == signal.SIGTERM and now_s - self._first_signal_s < DUPLICATE_WINDOW_S
 
 
 if sys.platform == "win32":

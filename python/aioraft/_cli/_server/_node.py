@@ -170,8 +170,8 @@ async def _run_node(node: aioraft.Node[Never], url: str) -> None:
 
 
 def _first_signal() -> asyncio.Future[None]:
-    """Return a future that is done at the first SIGTERM, Ctrl-C or SIGHUP. A second signal ends the process at
-    once.
+    """Return a future that is done at the first SIGTERM, Ctrl-C or SIGHUP. A second signal ends the process at once,
+    unless it is a duplicate SIGTERM (`signals.DuplicateFilter`).
     """
     loop = asyncio.get_running_loop()
     got_signal: asyncio.Future[None] = loop.create_future()
@@ -180,10 +180,14 @@ def _first_signal() -> asyncio.Future[None]:
         numbers.append(signal.SIGHUP)
 
     def on_signal(_: int) -> None:
-        if not got_signal.done():  # two signals may arrive at once
-            got_signal.set_result(None)
+        if got_signal.done():
+            return
+        got_signal.set_result(None)
         for number in numbers:
-            signals.restore_default(loop, number)
+            if number == signal.SIGTERM:
+                loop.call_later(signals.DUPLICATE_WINDOW_S, signals.restore_default, loop, number)
+            else:
+                signals.restore_default(loop, number)
 
     for number in numbers:
         signals.add_handler(loop, number, on_signal)

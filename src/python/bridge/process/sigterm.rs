@@ -33,7 +33,7 @@ mod system {
     use std::io::{self, Read};
     use std::os::fd::IntoRawFd;
     use std::os::unix::net::UnixStream;
-    use std::sync::atomic::{AtomicI32, AtomicU32, Ordering::SeqCst};
+    use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering::SeqCst};
     use std::time::Duration;
     use std::{mem, process, ptr, thread};
 
@@ -42,6 +42,12 @@ mod system {
     /// The process whose threads read what is written to [`WRITER`]. A forked child has the handler, but not those.
     static OWNER: AtomicU32 = AtomicU32::new(0);
     static WRITER: AtomicI32 = AtomicI32::new(-1);
+    /// When the first SIGTERM arrived, by [`monotonic_ms`]; 0 until then.
+    static FIRST_SIGNAL_MS: AtomicU64 = AtomicU64::new(0);
+
+    /// A SIGTERM this soon after the first one is a duplicate: systemd signals every process of a service, and a parent
+    /// process may then signal its children again.
+    const DUPLICATE_WINDOW_MS: u64 = 1000;
 
     /// Installs the handler, and starts a thread that ends the process `grace` after the signal. Returns as
     /// `defer_sigterm`.
@@ -60,6 +66,7 @@ mod system {
             }
         })?;
         WRITER.store(writer.into_raw_fd(), SeqCst);
+        FIRST_SIGNAL_MS.store(0, SeqCst);
         OWNER.store(process::id(), SeqCst);
         // SAFETY: the handler calls only functions that are async-signal-safe.
         unsafe { libc::signal(SIGTERM, own_handler()) };
@@ -67,7 +74,7 @@ mod system {
     }
 
     pub fn is_deferred() -> bool {
-        handler() == own_handler() && OWNER.load(SeqCst) == process::id()
+        handler() == own_handler() && OWNER.load(SeqCst) == process::id() && FIRST_SIGNAL_MS.load(SeqCst) == 0
     }
 
     /// Ends the process by SIGTERM's default action. The signal is unblocked first, because it is blocked in its
@@ -84,18 +91,39 @@ mod system {
         }
     }
 
-    /// Wakes the timer thread and the reader of the descriptor. A second SIGTERM, or one in a forked child, ends the
-    /// process at once.
+    /// Wakes the timer thread and the reader of the descriptor. A later SIGTERM that is no duplicate, or one in a
+    /// forked child, ends the process at once.
     extern "C" fn on_sigterm(_: c_int) {
         if handler() != own_handler() {
             return; // a later handler calls the one that it has replaced
         }
-        let wakes = [0_u8; 2]; // one for each of the two threads
-        let is_first = OWNER.swap(0, SeqCst) == process::id();
-        // SAFETY: the buffer has this length.
-        if !is_first || unsafe { libc::write(WRITER.load(SeqCst), wakes.as_ptr().cast(), wakes.len()) } < 0 {
+        if OWNER.load(SeqCst) != process::id() {
             end();
         }
+        let now_ms = monotonic_ms();
+        if let Err(first_ms) = FIRST_SIGNAL_MS.compare_exchange(0, now_ms, SeqCst, SeqCst) {
+            if now_ms.saturating_sub(first_ms) < DUPLICATE_WINDOW_MS {
+                return;
+            }
+            end();
+        }
+        let wakes = [0_u8; 2]; // one for each of the two threads
+
+        // SAFETY: the buffer has this length.
+        if unsafe { libc::write(WRITER.load(SeqCst), wakes.as_ptr().cast(), wakes.len()) } < 0 {
+            end();
+        }
+    }
+
+    /// The monotonic clock, which is never 0. Unlike `Instant::now`, this is guaranteed to be async-signal-safe.
+    fn monotonic_ms() -> u64 {
+        // SAFETY: all zeros are a valid `timespec`, and the call only writes to it.
+        let time = unsafe {
+            let mut time: libc::timespec = mem::zeroed();
+            libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time);
+            time
+        };
+        (time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000).max(1)
     }
 
     fn own_handler() -> sighandler_t {
