@@ -38,7 +38,7 @@ PHRASES = {
         "src/core/engine/proposals/term_fence.rs",
     ),
     '", for this entry or a later one of its batch"': (CORE_PHRASES,),
-    '"migration "': (CORE_PHRASES, "python/aioraft/_web/page/verdict.js"),
+    '"migration "': (CORE_PHRASES, "python/aioraft/_web/page/verdict.js", "python/aioraft/_cli/_cluster/_members.py"),
     '" was stalled"': (CORE_PHRASES,),
 }
 """Each phrase, with the files of its writer and its reader, or the one file that defines it for both."""

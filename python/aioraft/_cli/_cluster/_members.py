@@ -42,9 +42,17 @@ def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
     is_full = status["memory"] is not None and MemoryStatus(**status["memory"]).fill >= _FULL
     has_diverged = status["difference"] is not None and not is_only_missing_report(status["difference"])
-    is_stuck = any(node["impairment"] in ("hung disk", "stalled") for node in (status, *status["peers"]))
+    members: list[NodeStatus | Peer] = [status, *status["peers"]]
+    is_stuck = any(_is_stuck(member) for member in members)
     has_problem = is_troubled or is_full or has_diverged or is_stuck
     return ExitStatus.PROBLEM_FOUND if has_problem else ExitStatus.OK
+
+
+def _is_stuck(member: NodeStatus | Peer) -> bool:
+    """Whether a member's disk or application hangs. A migration counts as a stall too, but may well take minutes."""
+    if member["impairment"] == "stalled":
+        return not (member["stall"] or "").startswith("migration ")
+    return member["impairment"] == "hung disk"
 
 
 def fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
@@ -74,8 +82,8 @@ Shows the status of a running node: the leader, its commit and applied indexes, 
 connections. If several nodes are given, the first reachable one is queried.
 
 Exits with status 1 if the node has no leader or is full, if any member has a hung disk or a stalled application, if
-replicas are known to have diverged, or if any group has failed or has no leader. Failed jobs, commands and schedules
-are shown, but do not change the exit status.
+replicas are known to have diverged, or if any group has failed or has no leader. A running SQL migration, however
+long it takes, and failed jobs, commands and schedules are shown, but do not change the exit status.
 """,
     add_arguments=_add_query_arguments,
     run=_show_status,

@@ -96,7 +96,7 @@ async def test_a_fixed_or_previous_build_serves_after_an_endless_migration_is_sk
         async with running(program, members, tmp_path / "bad", PREVIOUS | CROSS_JOIN):
             exit_status, output = await status_with('is stalled in migration "count"', 3)
             [index] = set(re.findall(r'"count" at entry (\d+)', output))
-            assert exit_status == 1
+            assert exit_status == 0, "a migration may only be slow"
             assert f"'count' is running at entry {index}" in output
             assert output.count("recovery.md#a-database-migration-hangs") == 1
             assert "py-spy" not in output
