@@ -148,6 +148,8 @@ pub struct Status {
     pub memory_trouble: Option<String>,
     /// See [`Node::replicas_index`](crate::node::Node::replicas_index).
     pub replicas_index: u64,
+    /// Whether this node has joined in place of a lost member, which still has the vote that this node has requested.
+    pub is_replacing_voter: bool,
     /// The metadata that this node's application has set.
     pub metadata: Metadata,
     /// The other members.

@@ -508,6 +508,12 @@ class DriverHandle:
         """
         For nodes: whether a peer refuses this node as a clone, or as a removed member.
         """
+    @property
+    def is_replacing_voter(self, /) -> bool:
+        """
+        For nodes: whether this one has joined in place of a lost member, which still has the vote that this node has
+        requested. Never waits.
+        """
     def keep_dialling(self, /) -> None:
         """
         For clients: the application no longer waits for `start`, so a refusal by all nodes must not stop the client.

@@ -68,6 +68,11 @@ impl Member {
         self.metadata.get(VOTERS_KEY)?.parse().ok().filter(|count| *count > 0)
     }
 
+    /// Whether it is a learner that requests its own promotion. With `voters=`, the leader chooses the voters instead.
+    pub fn awaits_promotion(&self) -> bool {
+        self.auto_promote && self.wanted_voters().is_none() && self.departure().is_none()
+    }
+
     /// Its zone.
     pub fn zone(&self) -> Option<&str> {
         self.metadata.get(ZONE_KEY).map(String::as_str)

@@ -72,8 +72,7 @@ impl AutoChanges<'_> {
 
     /// Requests that this node, which joined by name, becomes a voter. The leader promotes it once it has caught up.
     /// The same change removes a disconnected member of the same name, which this node replaces. That member's data
-    /// directory is lost: otherwise this node would have started from it, with that member's id. A member without a
-    /// name is recognised by its address: one of the cluster's first members may be lost before its name is in the log.
+    /// directory is lost: otherwise this node would have started from it, with that member's id.
     fn request_promotion(&self) -> Option<Vec<Change>> {
         let (me, name, advertised) = (self.id(), self.name?, &self.members.advertise);
         let membership = self.engine.membership();
@@ -83,8 +82,7 @@ impl AutoChanges<'_> {
         }
         let predecessors = membership.members.iter().filter(|(id, member)| {
             let is_disconnected = **id != me && !(self.is_connected)(**id);
-            let has_same_address = !member.address.is_empty() && member.address == *advertised;
-            let is_predecessor = member.metadata.get(NAME_KEY).map_or(has_same_address, |known| known == name);
+            let is_predecessor = is_predecessor(member, name, advertised);
             // A member that is already leaving is skipped: it has no vote, and the leader removes it. That removal can
             // take long if a group has lost its majority, and must not delay the promotion.
             is_disconnected && member.leaving_since == 0 && (is_predecessor || mutants::on(Mutant::DisplaceAnybody))
@@ -136,6 +134,27 @@ impl AutoChanges<'_> {
         let metadata = metadata_update(self.name, Some(&self.own_metadata(known)), &known.metadata);
         member_update(record.id, record.identity, advertise, metadata, known)
     }
+}
+
+/// Whether a node with this name and advertised address takes the place of `member`. A member without a name is
+/// recognised by its address: one of the cluster's first members may be lost before its name is in the log.
+fn is_predecessor(member: &Member, name: &str, advertised: &str) -> bool {
+    let has_same_address = !member.address.is_empty() && member.address == advertised;
+    member.metadata.get(NAME_KEY).map_or(has_same_address, |known| known == name)
+}
+
+/// Whether the engine's node has yet to take over the vote of a member that it replaces. That includes the joint
+/// configuration, in which a quorum of the old voters is still needed.
+pub fn is_replacing_voter(engine: &Engine, me: NodeId, name: &str, advertised: &str) -> bool {
+    let members = &engine.membership().members;
+    let conf = engine.conf_state();
+    let is_requested = members.get(&me).is_some_and(Member::awaits_promotion);
+    let is_joint = !conf.voters_outgoing.is_empty();
+    let is_half_done = is_joint && conf.voters.contains(&me) && !conf.voters_outgoing.contains(&me);
+    if !is_requested && !is_half_done {
+        return false;
+    }
+    members.iter().any(|(id, member)| *id != me && engine.has_vote(*id) && is_predecessor(member, name, advertised))
 }
 
 /// Returns the metadata that the log should contain for a node with this name and its `own` metadata; `None` if they

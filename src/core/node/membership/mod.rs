@@ -195,6 +195,12 @@ impl Node {
         self.members.borrow().advertise.clone()
     }
 
+    /// Whether this node has joined in place of a lost member, which still has the vote that this node has requested.
+    pub(in crate::node) fn is_replacing_voter(&self) -> bool {
+        let Some(name) = &self.settings.name else { return false };
+        auto_changes::is_replacing_voter(&self.replica.engine, self.id, name, &self.members.borrow().advertise)
+    }
+
     /// Disconnects removed members, and requests the next change that this node makes by itself ([`AutoChanges`]).
     pub(super) fn tick_members(&mut self, routes: &dyn Routes) {
         // From now on, this node refuses peers whose release cannot read the formats in the replicated state (rule R1).

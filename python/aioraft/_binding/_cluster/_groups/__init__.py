@@ -9,7 +9,7 @@
 | `_state_factory` | makes and checks the initial state of each group |
 | `_remote_group` | uses a group through a session on a node that has a replica |
 | `_handle` | keeps a node's `Group` usable while its replica moves here or away |
-| `_arrival` | makes a node's readiness wait for its group replicas |
+| `_arrival` | makes a node's readiness wait for its group replicas, and a replacement's for its vote |
 | `_build_readiness` | keeps a node from being ready while a group rejects its new build |
 """
 

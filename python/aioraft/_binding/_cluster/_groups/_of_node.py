@@ -370,7 +370,7 @@ class NodeGroups:
         self.leftovers: dict[int, Leftovers] = {}
         """The lock claims that could not be released because a replica had moved away, by group ID."""
         self._has_caught_up = False
-        self._arrival = ReplicaArrival()
+        self._arrival = ReplicaArrival(node.config.election_timeout)
         """Keeps the node from being ready until the replicas that were assigned to it have arrived."""
         self.before_start: Callable[[object], None] | None = None
         """Gets the state machine of each replica. Set by `aioraft.testing`."""

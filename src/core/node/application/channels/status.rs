@@ -113,6 +113,7 @@ impl AppChannelService<'_> {
             address: members.advertise.clone(),
             // A member refuses this node as a clone or as removed. Its workers must then not fail over (rule W4).
             is_refused: engine.peers.iter().any(|(id, _)| self.node.reporting.refusing_peers.contains(id)),
+            is_replacing_voter: self.node.is_replacing_voter(),
             out_of_reach,
             certificates_expire_s,
             certificates_trouble,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::engine::groups::group_table::Presence;
 use crate::engine::log::epoch;
+use crate::engine::membership::Member;
 use crate::engine::GroupId;
 use crate::node::Node;
 
@@ -55,8 +56,7 @@ impl Node {
         // A learner that is promoted automatically is about to get its vote, and replicas with it, so it is not ready
         // yet. That does not hold if it is leaving, or if the number of voters is limited, since it may stay a learner.
         let own = main_log.membership().members.get(&self.id);
-        let is_joining =
-            own.is_none_or(|it| it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none());
+        let is_joining = own.is_none_or(Member::awaits_promotion);
         arrival.is_complete = oldest.is_none() && !is_joining;
         // A group's id is the index of its creation in the main log, with the epoch in its upper bits. The node is
         // ready up to the entry before the oldest missing group, so later groups do not delay a caller.

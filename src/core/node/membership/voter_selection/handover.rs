@@ -149,9 +149,7 @@ impl Node {
         let departure = |id: &NodeId| view.membership.members.get(id).and_then(Member::departure);
         let chosen = view.chosen_voters();
         // A member that has just joined has yet to state its policy.
-        let is_joining = |(id, it): (&NodeId, &Member)| {
-            it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none() && routes.is_connected(*id)
-        };
+        let is_joining = |(id, member): (&NodeId, &Member)| member.awaits_promotion() && routes.is_connected(*id);
         let votes = view.voters.contains(&self.id);
         let lends_vote = votes && self.roles.lends_vote && !self.leaves();
         if departure(&self.id) != self.roles.departure()

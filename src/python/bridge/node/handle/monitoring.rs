@@ -79,6 +79,14 @@ impl DriverHandle {
         Ok(self.last_status().replicas_index >= epoch::plain(index))
     }
 
+    /// For nodes: whether this one has joined in place of a lost member, which still has the vote that this node has
+    /// requested. Never waits.
+    #[getter]
+    fn is_replacing_voter(&self) -> PyResult<bool> {
+        self.check_process()?;
+        Ok(self.last_status().is_replacing_voter)
+    }
+
     /// For clients: why no node serves this client now, as a short text; None while one does. Never waits.
     #[getter]
     fn obstacle(&self) -> PyResult<Option<String>> {
