@@ -27,7 +27,7 @@ from ._dashboard_port import DashboardPort
 from ._list_endpoints import answer_groups, answer_locks, answer_metrics
 from ._messages import Answer, Request, json_answer, text_answer
 from ._object_endpoints import answer_objects
-from ._report import report, why_not_ready
+from ._report import report, why_not_serving
 from ._static_files import FILES, answer_file, answer_page
 from ._status_history import Recorder
 from ._worker_relay import relay, serve_workers
@@ -248,10 +248,7 @@ class Admin:
     async def _readiness(self) -> Answer:
         if Recorder.of(self._given).is_leaving:
             return text_answer(503, "this process is shutting down")
-        reason = self._calls._why_down() or await why_not_ready(self._node)
-        reason = reason or self._calls._loops.why_not_ready()
-        for check in list(self._given._aioraft_readiness_checks.values()):
-            reason = reason or await self._calls._on_own_loop(functools.partial(check, self._calls))
+        reason = await why_not_serving(self._calls, self._given)
         return text_answer(200, "ready") if reason is None else text_answer(503, reason)
 
 

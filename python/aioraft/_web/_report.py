@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
+import functools
 from typing import Any, Final
 
 from .. import __version__
@@ -13,13 +15,16 @@ from .._binding._cluster._node import Node
 from .._binding._cluster._workers._roaming import AwayError
 from .._binding._errors import RaftError, ReadTimeoutError
 from .._binding._log._claims import LockHolder, holder_from_driver
+from .._binding._runtime._accept_sync_nodes import HasReadinessChecks
+from .._binding._runtime._deadline import Deadline
 from .._binding._wire._status import PeerStatus, Status, describe_disconnected_peers, impairments_of, why_no_leader
 
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, even
 # when it has to say why the node is not ready.
 _READY_TIMEOUT_S: Final = 0.5
+_SLOW_WRITE_CHECK_S: Final = 0.35
 _COMPARISON_POLLS: Final = 15
-_COMPARISON_POLL_S: Final = 0.02
+_POLL_S: Final = 0.02
 _HOLDERS_MAX: Final = 100
 """The maximum number of lock holders in the state that is sent to the dashboard every second."""
 
@@ -99,20 +104,60 @@ def holder_as_dict(group: str | None, holder: LockHolder) -> dict[str, Any]:
     return {**dataclasses.asdict(holder), "group": group, "holder_text": str(holder.holder)}
 
 
+async def why_not_serving(calls: Calls[Any], given: HasReadinessChecks) -> str | None:
+    """Return why this process should get no requests, or None: all checks of its node, and the added ones.
+
+    `given` is the node as the application has it, which is `calls` or its blocking form.
+    """
+    reason = calls._why_down() or await why_not_ready(calls._node_or_self())
+    reason = reason or calls._loops.why_not_ready()
+    for check in list(given._aioraft_readiness_checks.values()):
+        reason = reason or await calls._on_own_loop(functools.partial(check, calls))
+    return reason
+
+
 async def why_not_ready(node: Calls[Any]) -> str | None:
-    """Return why a node should get no requests; None if a leader has confirmed that the node has caught up."""
+    """Return why a node should get no requests; None if a leader has confirmed that the node has caught up, or that
+    only a slow write delays it.
+    """
     try:
-        reason = _why_unavailable(node.status())
-        if reason is None:
-            await node._on_own_loop(lambda: node.ready(timeout=_READY_TIMEOUT_S))
-            reason = await node._on_own_loop(lambda: _why_diverged(node))
-        return reason
-    except (CopiesMissingError, AwayError) as error:
-        return str(error)
+        reason = await _why_not_caught_up(node)
+        if reason is not None and not await _is_excused_by_slow_write(node):
+            return reason
+        return await node._on_own_loop(lambda: _why_diverged(node))
     except ReadTimeoutError:
         return _why_read_timed_out(node.status())
     except RaftError as error:  # not started, closed, or stopped
         return str(error)
+
+
+async def _why_not_caught_up(node: Calls[Any]) -> str | None:
+    if (reason := _why_unavailable(node.status())) is not None:
+        return reason
+    try:
+        await node._on_own_loop(lambda: node.ready(timeout=_READY_TIMEOUT_S))
+    except (CopiesMissingError, AwayError) as error:
+        return str(error)
+    except ReadTimeoutError:
+        return _why_read_timed_out(node.status())
+    return None
+
+
+async def _is_excused_by_slow_write(node: Calls[Any]) -> bool:
+    """Report a failed probe to the node, and return whether it stays ready nevertheless (rule H8)."""
+
+    async def poll() -> bool:
+        deadline = Deadline(_SLOW_WRITE_CHECK_S)
+        while left_s := deadline.seconds():
+            if (stays_ready := await node._aioraft_stays_ready(left_s)) is not None:
+                return stays_ready
+            await asyncio.sleep(_POLL_S)
+        return False
+
+    if node._is_started:
+        with contextlib.suppress(RaftError):
+            return await node._on_own_loop(poll)
+    return False
 
 
 async def _why_diverged(node: Calls[Any]) -> str | None:
@@ -124,7 +169,7 @@ async def _why_diverged(node: Calls[Any]) -> str | None:
         reason, is_undecided = await node._probe_readiness(_READY_TIMEOUT_S)
         if reason is not None or not is_undecided:
             return reason
-        await asyncio.sleep(_COMPARISON_POLL_S)
+        await asyncio.sleep(_POLL_S)
     return None
 
 

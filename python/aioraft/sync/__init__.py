@@ -52,6 +52,7 @@ from ._names import (
     connect,
 )
 from ._query_watch import wait_until, watch_query
+from ._readiness import why_not_ready
 from ._transaction import Transaction
 from ._wrapping import Steps
 
@@ -86,4 +87,5 @@ __all__ = [
     "transactional",
     "wait_until",
     "watch_query",
+    "why_not_ready",
 ]

@@ -657,6 +657,11 @@ class DriverHandle:
         """
         Like `read_barrier`, for a calling task that awaits the result at once: see `propose_in_task`.
         """
+    def read_index(self, /, timeout: "float | None") -> Future[int]:
+        """
+        For nodes: like `read_barrier`, but resolve as soon as the leader has confirmed the read index, without waiting
+        for the state machine to apply it.
+        """
     def repair(self, /, source: "int", timeout: "float | None") -> Future[int]:
         """
         Replace the state by that of the member `source`. No entry is applied meanwhile. The future resolves with the

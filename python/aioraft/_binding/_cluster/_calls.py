@@ -179,6 +179,12 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         """Return the answer of this host's node to a readiness probe (`Readiness.answer_probe`). A client has none."""
         return None, False
 
+    async def _aioraft_stays_ready(self, seconds: float) -> bool | None:
+        """After a failed readiness probe: return whether a slow write excuses that (`SlowWriteGrace`); None if the
+        probe should ask again. A client asks its host, within `seconds`.
+        """
+        return False
+
     async def __aenter__(self) -> Self:
         await self.start()
         return self

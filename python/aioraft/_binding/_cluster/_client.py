@@ -17,6 +17,7 @@ from .._log._route import Route
 from .._runtime._failure_backoff import methods_with_failure_backoff
 from .._runtime._futures import ignore_failure
 from .._session._session import Session
+from .._wire._host_info_queries import StaysReady
 from .._wire._metrics import Metrics
 from ._calls import Calls
 from ._groups import ClientGroups, RemoteGroup, close_all
@@ -208,6 +209,22 @@ class Client(Calls[Any]):
         # From here on, the application may pass this client's replicated objects to another client.
         self._session.has_ended = True
         await self._close_with_groups(lambda: close_all(self._open_groups()))
+
+    async def _aioraft_stays_ready(self, seconds: float) -> bool | None:
+        return await self._aioraft_ask_if_stays_ready(seconds, is_own_node=False)
+
+    async def _aioraft_ask_if_stays_ready(self, seconds: float, *, is_own_node: bool) -> bool | None:
+        """Send `StaysReady` to the host, or with `is_own_node` to this machine's node."""
+        driver = self._session.running_driver()
+        if driver.obstacle is not None or (is_own_node and not driver.has_local_host):
+            return False
+        try:
+            answer: bool | None = await self._session.ask(
+                StaysReady(is_own_node), bool | None, seconds, stale=True, local=is_own_node
+            )
+        except ValueError:  # release 0.5.0 lacks this query
+            return False
+        return answer
 
     def _routes(self) -> list[Route]:
         """Return the sessions that close with this client: that of the main log, and one for each open group."""

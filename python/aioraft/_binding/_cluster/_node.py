@@ -68,6 +68,7 @@ from .._wire._host_info_queries import (
     NodeQuery,
     Operate,
     ProbeReadiness,
+    StaysReady,
     WhyStopped,
 )
 from .._wire._metrics import Metrics
@@ -561,18 +562,26 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         Until it first returns, it also waits for the group replicas assigned to this node (except in groups without a
         quorum), and for any new type to be checked against the stored values. A new build that a group rejects does not
-        become ready while another member is ready with different types.
+        become ready while another member is ready with different types. A node that replaces a lost member waits until
+        it has that member's vote, for at most ten election timeouts, and at least ten seconds.
 
         `timeout` is in seconds; None waits indefinitely. Raises `ReadTimeoutError`.
         """
 
         async def has_replicas() -> bool:
             """Adapt the local check to `wait_for_replicas`, which awaits it because a worker must ask its node."""
-            return self._groups.has_replicas()
+            return self.__confirm_ready()
 
         deadline = Deadline(check_timeout(timeout))
         await super().ready(timeout=timeout)
         await wait_for_replicas(self._display_name, has_replicas, deadline)
+
+    def __confirm_ready(self) -> bool:
+        """After a read barrier: return whether the node is ready, and record that for a later slow write."""
+        is_ready = self._groups.has_replicas()
+        if (grace := self._copy("a readiness check").applier.slow_write_grace) is not None:
+            grace.is_ready = is_ready
+        return is_ready
 
     async def wait_stopped(self) -> None:
         """Like `Calls.wait_stopped`. A removed node that rejoins (docs/operations/scaling.md) has not stopped."""
@@ -821,11 +830,13 @@ class Node(ReplicaCalls[R], ChangesMembers):
             case HasGroup(kind, name):
                 return self._groups.routes.route(kind, name) is not None
             case HasReplicas():
-                return self._groups.has_replicas()
+                return self.__confirm_ready()
             case LifetimeOfKeys():
                 return self._config.key_lifetime
             case ProbeReadiness():
                 return self._answer_probe()
+            case StaysReady(is_own_node):
+                return self.__answer_failed_probe(is_own_node=is_own_node)
 
     def _answer_probe(self) -> tuple[str | None, bool]:
         """Return why the main log's replica is not ready, or None; and whether a readiness probe should ask again
@@ -842,6 +853,17 @@ class Node(ReplicaCalls[R], ChangesMembers):
         `seconds`.
         """
         return self._answer_probe()
+
+    def __answer_failed_probe(self, *, is_own_node: bool) -> bool | None:
+        """Answer `StaysReady`."""
+        grace = self._copy("a readiness probe").applier.slow_write_grace
+        if grace is None:
+            return False
+        driver = self._log.driver()
+        return grace.handle_failed_probe(driver) if is_own_node else grace.excuses_lag(driver)
+
+    async def _aioraft_stays_ready(self, seconds: float) -> bool | None:
+        return self.__answer_failed_probe(is_own_node=True)
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
         """Stop the node's background checks, let the replica prepare for the close, and close the driver within

@@ -25,6 +25,7 @@ from ._checks._restart_replay_check import ReplayCheck
 from ._checks._state_comparison import StateComparison
 from ._first_use import FirstUse
 from ._replica_context import ReplicaContext
+from ._slow_write_grace import SlowWriteGrace
 
 
 class Applier(abc.ABC):
@@ -45,6 +46,8 @@ class Applier(abc.ABC):
     """Exists while a thread restores the state, and is set when that has ended."""
     first_use: FirstUse | None = None
     """Set before `open`, for the main log of a node with a state machine."""
+    slow_write_grace: SlowWriteGrace | None = None
+    """Keeps the node ready during a slow write; None unless the state machine has a database."""
 
     # The life of a replica
 

@@ -33,6 +33,14 @@ class ProbeReadiness(NamedTuple):
     """Is the node ready, or has it diverged from the majority? Answered by `Readiness.answer_probe`."""
 
 
+class StaysReady(NamedTuple):
+    """A readiness probe has failed: does a slow write excuse that? Answered by `SlowWriteGrace`."""
+
+    is_own_node: bool
+    """Whether a worker asks its machine's node, whose readiness the probe is about. Other clients have caught up when
+    their host accepted them, whether or not that host was ever probed."""
+
+
 class HasCode(NamedTuple):
     """Does the node run all the replicated code of a worker on another machine?"""
 
@@ -85,7 +93,15 @@ class NextAnswer(NamedTuple):
 
 ReplicaQuery: TypeAlias = FindFirstCall | ReportVersion
 NodeQuery: TypeAlias = (
-    WhyStopped | HasGroup | HasReplicas | ProbeReadiness | HasCode | LifetimeOfKeys | ListContents | Operate
+    WhyStopped
+    | HasGroup
+    | HasReplicas
+    | ProbeReadiness
+    | StaysReady
+    | HasCode
+    | LifetimeOfKeys
+    | ListContents
+    | Operate
 )
 
 ABOUT_NODE: Final = b"\xc1"
@@ -105,6 +121,8 @@ def encode_query(query: NodeQuery | ReplicaQuery) -> bytes:
             return ABOUT_NODE + b"!"
         case ProbeReadiness():
             return ABOUT_NODE + b"r"
+        case StaysReady(is_own_node):
+            return ABOUT_NODE + b"s%d" % is_own_node
         case HasCode(code):
             return ABOUT_NODE + b"h" + json.dumps(code).encode()
         case LifetimeOfKeys():
@@ -141,6 +159,8 @@ def decode_node_query(data: bytes) -> NodeQuery | ReplicaQuery:
         return FindFirstCall(bytes.fromhex(digest), int(repeat))
     if text.startswith("v"):
         return ReportVersion(int(text[1:]))
+    if text.startswith("s"):
+        return StaysReady(text[1:] == "1")
     if text.startswith("h"):
         return HasCode(msgspec().json.decode(text[1:], type=dict[str, str]))
     if text.startswith("c"):

@@ -49,7 +49,8 @@ pub enum Call {
     /// A read barrier, with its deadline and the time at which it began. After the driver's answer it may have to wait
     /// until the state machine has applied the log up to the answer's index.
     Barrier(Option<u64>, u64),
-    /// A read of applied entries, of the holders of locks, or of the list of groups; or a client's wait.
+    /// A read of applied entries, of the holders of locks, of the list of groups, or of the read index alone; or a
+    /// client's wait.
     Read,
     /// A client's query to the application of the node that serves it, with the time at which it began.
     Query(u64),

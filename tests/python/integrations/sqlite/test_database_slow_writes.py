@@ -17,7 +17,6 @@ from aioraft._binding._replica._writer_thread import WriterThread
 from aioraft._binding._runtime import runtime
 from aioraft._binding._shortages import ThreadShortage
 from aioraft._cli._command import ExitStatus
-from aioraft._web._report import why_not_ready
 from aioraft.sqlite import Database, connect
 from aioraft.sqlite._slow_write_offload import SlowWrite
 from aioraft.sqlite._transactions import Transactions
@@ -86,7 +85,6 @@ async def test_a_node_keeps_answering_during_an_endless_write_and_closing_interr
         async with test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(node))) as http:
             for path in "/healthz", "/status", "/locks", "/groups", "/objects", "/metrics":
                 assert (await asyncio.wait_for(http.get(path), DEADLINE_S)).status == 200, path
-        assert (await why_not_ready(client)).startswith("this client")
         with pytest.raises(aioraft.ReadTimeoutError):
             await total(db, timeout=0.1)
         with pytest.raises(aioraft.OutcomeUnknownError):

@@ -223,6 +223,9 @@ class Worker(Client, ChangesMembers):
                 )
         return answer
 
+    async def _aioraft_stays_ready(self, seconds: float) -> bool | None:
+        return await self._aioraft_ask_if_stays_ready(seconds, is_own_node=self._environment.node is not None)
+
     async def wait_stopped(self) -> None:
         """Wait until this worker is closed. Raises `FatalError` if the node stops on a fatal error in this process.
 

@@ -66,7 +66,14 @@ impl Dispatcher<'_> {
         let index = index.max(self.handle.state_machine.versions.unconfirmed());
         let is_reached = self.app_channel.cursor.applied() >= index;
         let waiter = self.handle.state.lock().calls.take(token);
-        let Some(Waiter::Call(future, Call::Barrier(deadline_ns, begun_ns))) = waiter else { return };
+        let (future, deadline_ns, begun_ns) = match waiter {
+            Some(Waiter::Call(future, Call::Barrier(deadline_ns, begun_ns))) => (future, deadline_ns, begun_ns),
+            // `DriverHandle::read_index` does not wait for the application.
+            Some(Waiter::Call(future, Call::Read)) => {
+                return self.end_in_order(future.into_bound(py), self.handle.qualify(index).into_bound_py_any(py));
+            }
+            _ => return,
+        };
         let mut state = self.handle.state.lock();
         if !is_reached {
             let waiter = CursorWaiter { future, result: CursorResult::Barrier(index, begun_ns) };

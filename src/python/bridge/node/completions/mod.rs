@@ -255,7 +255,7 @@ impl Dispatcher<'_> {
             }
             // The state is hidden until a replay is checked, an upgrade is confirmed, or a slow write is committed.
             query @ (Completion::Query { .. } | Completion::Check { .. } | Completion::Wait { .. })
-                if self.is_state_hidden() =>
+                if self.must_defer(&query) =>
             {
                 backlog.deferred_queries.push(query)
             }

@@ -8,6 +8,10 @@ use super::Dispatcher;
 use crate::app_channel::{CallEnd, Completion, Failure, Pause};
 use crate::bridge::node::lifecycle::Phase;
 use crate::bridge::process::clock::instant;
+use crate::engine::log::command::CommandKind;
+
+/// The first byte of a query about the node itself (`_host_info_queries.py`).
+const ABOUT_NODE: u8 = 0xc1;
 
 impl Dispatcher<'_> {
     #[inline]
@@ -89,8 +93,21 @@ impl Dispatcher<'_> {
     /// Whether clients' reads must wait: for the check of a replay, the decision about an upgrade, or the commit of a
     /// slow write.
     pub(super) fn is_state_hidden(&self) -> bool {
-        self.handle.state_machine.replay.is_pending()
-            || self.handle.state_machine.versions.unconfirmed() != 0
-            || self.is_paused() && self.handle.state.lock().is_committing_slow_write
+        self.is_state_unchecked() || self.is_paused() && self.handle.state.lock().is_committing_slow_write
+    }
+
+    /// Whether this query, check or wait of a client is deferred. A query about the node reads no database, so it does
+    /// not wait for the commit of a slow write: a worker's readiness probe would time out.
+    pub(super) fn must_defer(&self, request: &Completion) -> bool {
+        match request {
+            Completion::Query { kind: CommandKind::Object, payload, .. } if payload.first() == Some(&ABOUT_NODE) => {
+                self.is_state_unchecked()
+            }
+            _ => self.is_state_hidden(),
+        }
+    }
+
+    fn is_state_unchecked(&self) -> bool {
+        self.handle.state_machine.replay.is_pending() || self.handle.state_machine.versions.unconfirmed() != 0
     }
 }

@@ -35,6 +35,14 @@ impl DriverHandle {
             .map(|(future, _)| future.into())
     }
 
+    /// For nodes: like `read_barrier`, but resolve as soon as the leader has confirmed the read index, without waiting
+    /// for the state machine to apply it.
+    #[pyo3(signature = (timeout: "float | None"))]
+    fn read_index<'py>(&self, py: Python<'py>, timeout: Option<f64>) -> PyResult<FutureOf<'py, u64>> {
+        let (app_channel, _, deadline_ns) = self.channel_and_deadline(py, timeout, errors::no_time_to_read)?;
+        self.call(py, Call::Read, |token| app_channel.inbox.request(Request::ReadBarrier { token, deadline_ns }))
+    }
+
     /// For clients: query the application on the host, the node that serves this client. `kind` selects its state
     /// machine or its replicated objects. The future resolves with the answer, decoded by the client's `apply`. It
     /// fails with `ReadTimeoutError`, or with `ApplyError` if that `apply` raises. Unless `stale` is set, the answer

@@ -1,0 +1,99 @@
+"""`SlowWriteGrace`: keeps a ready node ready while its database runs a slow write (rule H8).
+
+Every node runs the same write at the same time, so none can pass the read barrier of a readiness probe. All of them
+would leave the load balancer at once, although their stale reads and their other handlers still work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from typing import Final
+
+from ..._core import DriverHandle
+from .._errors import RaftError
+from .._runtime import runtime
+from .._runtime._tasks import start_task
+
+_SLOW_S: Final = 0.25
+"""A shorter pause does not explain why a probe has timed out."""
+
+_AFTER_PAUSE_S: Final = 1.0
+"""How long the grace outlasts a pause, for the writes that have queued behind it."""
+
+_CONFIRMATION_S: Final = 0.4
+"""How long the leader may take to confirm this node, and how long its confirmation counts."""
+
+_LAG_ELECTION_TIMEOUTS: Final = 10
+"""For how many election timeouts, and at least seconds, the node may lag. A stall takes as long (rule H4)."""
+
+
+class SlowWriteGrace:
+    """Decides whether a node stays ready although a probe has found that it has not caught up.
+
+    A *pause* is the time in which entries wait for a slow write or a checkpoint in a thread.
+    """
+
+    def __init__(self, election_timeout_s: float) -> None:
+        self.is_ready = False
+        """Whether the node has been ready, and has failed no probe since."""
+        self._lag_limit_s = _LAG_ELECTION_TIMEOUTS * max(election_timeout_s, 1.0)
+        self._paused_at_s: float | None = None
+        self._slow_pause_ended_s = -math.inf
+        self._confirmation: asyncio.Task[None] | None = None
+        self._confirmed_at_s = -math.inf
+        self._target_index = 0
+        """A read index that the node must apply within `_lag_limit_s`. A series of slow writes is no stall, so only
+        this shows that the node falls behind."""
+        self._target_set_s = -math.inf
+
+    def begin_pause(self) -> None:
+        self._paused_at_s = runtime.monotonic()
+
+    def end_pause(self) -> None:
+        now_s = runtime.monotonic()
+        if self._paused_at_s is not None and now_s - self._paused_at_s >= _SLOW_S:
+            self._slow_pause_ended_s = now_s
+        self._paused_at_s = None
+
+    def handle_failed_probe(self, driver: DriverHandle) -> bool | None:
+        """Return whether the node stays ready; None if the probe should ask again in a moment.
+
+        If no slow write explains the failure, the node must catch up before it is ready again.
+        """
+        if not self._may_explain_lag():
+            self.is_ready = False
+        return self.is_ready and self.excuses_lag(driver)
+
+    def excuses_lag(self, driver: DriverHandle) -> bool | None:
+        """Return whether only a healthy slow write delays this node, and its leader still confirms it; None if that is
+        not known yet.
+        """
+        status = driver.status()
+        if not self._may_explain_lag() or status["leader"] is None or status["stall"] is not None:
+            return False
+        now_s = runtime.monotonic()
+        if now_s - self._confirmed_at_s > _CONFIRMATION_S:
+            if self._confirmation is None or self._confirmation.done():
+                self._confirmation = start_task(self._confirm(driver))
+            return None
+        if driver.applied < self._target_index and now_s - self._target_set_s > self._lag_limit_s:
+            return False
+        is_pause_slow = self._paused_at_s is not None and now_s - self._paused_at_s >= _SLOW_S
+        return True if is_pause_slow or self._has_slow_pause_just_ended() else None
+
+    def _may_explain_lag(self) -> bool:
+        return self._paused_at_s is not None or self._has_slow_pause_just_ended()
+
+    def _has_slow_pause_just_ended(self) -> bool:
+        return runtime.monotonic() - self._slow_pause_ended_s < _AFTER_PAUSE_S
+
+    async def _confirm(self, driver: DriverHandle) -> None:
+        """Ask the leader for a read index. Only a leader that has a quorum answers."""
+        with contextlib.suppress(RaftError):
+            read_index = await driver.read_index(_CONFIRMATION_S)
+            self._confirmed_at_s = runtime.monotonic()
+            if driver.applied >= self._target_index:
+                self._target_index = read_index
+                self._target_set_s = self._confirmed_at_s
