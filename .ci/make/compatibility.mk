@@ -20,7 +20,7 @@ test-browser: $(BROWSER_TOOLS) build ## Test the dashboard in headless Chromium,
 
 # PROMETHEUS=/path/to/it if it has another name, or is not on PATH.
 test-alerts: PROMETHEUS ?= $(or $(shell command -v prometheus),$(CURDIR)/.tools/usr/bin/prometheus)
-test-alerts: build ## Test the documented alerts in a real Prometheus; downloads Debian's if none is installed
+test-alerts: build ## Test the documented alerts with promtool and in a real Prometheus; downloads Debian's if none is installed
 	@test -x "$(PROMETHEUS)" || $(MAKE) --no-print-directory .tools/usr/bin/prometheus
 	PROMETHEUS=$(PROMETHEUS) $(BIN)/python -m pytest $(or $(ARGS),tests/alerts)
 

@@ -1,4 +1,5 @@
-# Alerts for Prometheus (`rule_files`) and the default `Config`. docs/operations/running.md has the remedies.
+# Alerts for Prometheus (`rule_files`) and the default `Config`. docs/operations/troubleshooting.md has the remedies.
+# They work with scrape intervals of up to one minute, so each range is at least three minutes long.
 groups:
   - name: aioraft
     rules:
@@ -37,7 +38,7 @@ groups:
         annotations: {summary: "apply raised an undeclared exception, which `aioraft status` names. Fix the bug, or declare an expected one with raises=."}
       - alert: RaftNodeStandsStill # unless: RaftMemberIsStalled reports that node already
         expr: >
-          aioraft_commit_index > aioraft_applied_index and changes(aioraft_applied_index[1m]) == 0
+          aioraft_commit_index > aioraft_applied_index and changes(aioraft_applied_index[3m]) == 0
           unless on (cluster, node) label_replace(max without (node) (aioraft_member_impaired{reason="stalled"}), "node", "$1", "member", "(.*)")
         for: 1m
         annotations: {summary: "The node's event loop is blocked, or apply does not return: the node votes, but serves no calls."}
@@ -64,8 +65,19 @@ groups:
         for: 10m
         annotations: {summary: "No member's retained log covers log_retention. Take a backup now; the nodes' log output has the cause."}
       - alert: RaftCertificateExpires
-        expr: aioraft_certificates_expire_timestamp_seconds - time() < 7 * 86400
-        annotations: {summary: "A certificate expires within 7 days. Replace the certificate files: docs/operations/security.md."}
+        # A short-lived certificate always expires within 7 days. Only its node knows its lifetime, and warns in the last 30 %.
+        # Nodes before 0.6.0 do not export that warning. For them, the last clause estimates the lifetime once it has seen a renewal.
+        expr: >
+          aioraft_certificates_expire_timestamp_seconds - time() < 7 * 86400
+          unless aioraft_certificates_warning == 0
+          unless (
+            aioraft_certificates_expire_timestamp_seconds - time()
+              > 0.3 * max_over_time((aioraft_certificates_expire_timestamp_seconds - time())[15d:5m])
+            and changes(aioraft_certificates_expire_timestamp_seconds[15d]) > 0
+            unless aioraft_certificates_warning
+          )
+        for: 5m
+        annotations: {summary: "A certificate expires soon, or its renewal is unusable: `aioraft status` shows which. Replace the files: docs/operations/security.md."}
       - alert: RaftDiskIsSlow # the limit is half of Config.election_timeout, in seconds
         expr: histogram_quantile(0.99, sum by (cluster, node, le) (rate(aioraft_fsync_duration_seconds_bucket[5m]))) > 0.5
         for: 5m

@@ -299,6 +299,11 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily | _ImpairmentFamily]] = [
         "Earliest expiry time of the node's certificates.",
         lambda status, _: status.certificates_expire,
     ),
+    _node_gauge(
+        "aioraft_certificates_warning",
+        "1 while the node warns that a certificate is near the end of its lifetime, or that new connections may fail.",
+        lambda status, _: None if status.certificates_expire is None else status.certificates_trouble is not None,
+    ),
     _node_gauge("aioraft_disk_bytes", "Size of the data directory's volume.", lambda _, metrics: metrics.disk_bytes),
     _node_gauge(
         "aioraft_disk_free_bytes",

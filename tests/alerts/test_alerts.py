@@ -85,7 +85,7 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             return process
 
         def start_node(number: int) -> subprocess.Popen[str]:
-            authority.tls(str(number))
+            authority.tls(str(number), life=DAY, age=DAY / 2)  # short-lived, and not yet due
             port = metrics_addresses[number - 1].rpartition(":")[2]
             return start(sys.executable, str(PROGRAM), str(number), json.dumps(members), port, str(tmp_path), env=env)
 
@@ -159,7 +159,7 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
         expect_alert("RaftDiskFillsUp", node="1")
         inject(nodes[1], "fill the memory")
         expect_alert("RaftMemoryFillsUp", node="1")
-        authority.tls("2", life=DAY)
+        authority.tls("2", life=DAY / 4, age=DAY)
         expect_alert("RaftCertificateExpires", node="2")
         inject(nodes[2], "stand still")
         expect_alert("RaftNodeStandsStill", node="2")

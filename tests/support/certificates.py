@@ -16,6 +16,8 @@ import aioraft
 DAY = datetime.timedelta(days=1)
 DEFAULT_LIFETIME = 400 * DAY
 """The default lifetime of a certificate: long enough that nodes do not warn of its expiry."""
+DEFAULT_AGE = 100 * DAY
+"""How long a certificate has been valid when it is written. Its `life` is the time that remains."""
 
 
 class Authority:
@@ -42,6 +44,7 @@ class Authority:
         host: str = "127.0.0.1",
         role: str | None = None,
         life: datetime.timedelta = DEFAULT_LIFETIME,
+        age: datetime.timedelta = DEFAULT_AGE,
         key: ec.EllipticCurvePrivateKey | None = None,
         usage: x509.ObjectIdentifier | None = None,
     ) -> aioraft.TLS:
@@ -51,7 +54,8 @@ class Authority:
             names.append(x509.UniformResourceIdentifier(f"aioraft:role:{role}"))
         key = key or ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        certificate = self._certificate(subject, key, life).add_extension(x509.SubjectAlternativeName(names), False)
+        certificate = self._certificate(subject, key, life, age)
+        certificate = certificate.add_extension(x509.SubjectAlternativeName(names), False)
         if usage is not None:
             certificate = certificate.add_extension(x509.ExtendedKeyUsage([usage]), False)
         cert, key_file = self.folder / f"{name}.pem", self.folder / f"{name}.key"
@@ -64,11 +68,11 @@ class Authority:
         return aioraft.TLS(cert=cert, key=key_file, ca=self.file)
 
     def _signed_ca(self, other: Authority) -> bytes:
-        ca = self._certificate(other._name, other._key, other._life)
+        ca = self._certificate(other._name, other._key, other._life, DEFAULT_AGE)
         return self._signed(ca.add_extension(x509.BasicConstraints(True, None), True))
 
     def _certificate(
-        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, life: datetime.timedelta
+        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, life: datetime.timedelta, age: datetime.timedelta
     ) -> x509.CertificateBuilder:
         now = datetime.datetime.now(datetime.UTC)
         return x509.CertificateBuilder(
@@ -76,7 +80,7 @@ class Authority:
             subject_name=subject,
             public_key=key.public_key(),
             serial_number=x509.random_serial_number(),
-            not_valid_before=now - 100 * DAY,
+            not_valid_before=now - age,
             not_valid_after=now + life,
         )
 

@@ -15,8 +15,10 @@ import pytest
 import aioraft
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import Cluster
+from tests.support.certificates import DAY, Authority
 from tests.support.machines import Adder
 from tests.support.metrics import check_query, scrape, series
+from tests.support.tls_nodes import nodes
 from tests.support.waiting import until
 
 DASHBOARD = pathlib.Path(__file__).parents[4] / "examples/grafana/aioraft.json"
@@ -63,6 +65,32 @@ def test_an_unstarted_node_has_no_samples() -> None:
     assert scrape(registry) == {}
 
 
+@pytest.mark.parametrize(
+    ("lifetime_days", "used", "warning"), [(1, 0.67, 0), (1, 0.71, 1), (90, 0.67, 0), (90, 0.71, 1)]
+)
+@pytest.mark.asyncio
+async def test_the_certificate_warning_begins_in_the_last_30_percent_of_the_lifetime(
+    tmp_path: pathlib.Path, lifetime_days: int, used: float, warning: int
+) -> None:
+    lifetime = lifetime_days * DAY
+    tls = Authority(tmp_path).tls("node", age=used * lifetime, life=(1 - used) * lifetime)
+    async with nodes({1: tls}) as (node,):
+        await node.ready()
+        assert certificate_warnings(node) == [warning]
+
+
+@pytest.mark.virtual
+@pytest.mark.asyncio
+async def test_a_node_without_tls_has_no_certificate_warning() -> None:
+    async with Cluster(1, Adder) as cluster:
+        assert certificate_warnings(await cluster.leader()) == []
+
+
+def certificate_warnings(node: aioraft.Node[Any]) -> list[float]:
+    (family,) = (family for family in RaftCollector(node).collect() if family.name == "aioraft_certificates_warning")
+    return [sample.value for sample in family.samples]
+
+
 def test_names_follow_the_conventions_of_prometheus() -> None:
     for family in RaftCollector().describe():
         assert re.fullmatch(r"aioraft_[a-z]+(_[a-z]+)*", family.name)
@@ -94,3 +122,12 @@ def test_every_query_of_the_dashboard_uses_existing_series() -> None:
     unseen = {name.removesuffix("_bucket") for name in known if not name.endswith(("_count", "_sum"))}
     unseen -= {name.removesuffix("_bucket") for name in used}
     assert unseen == {"aioraft_term", "aioraft_applied_index", "aioraft_peer_connected"}, "on no panel"
+
+
+def test_every_range_of_the_dashboard_holds_several_samples_at_one_scrape_a_minute() -> None:
+    """Grafana's `$__rate_interval` is at least four times a query's `interval`, or else one minute by default."""
+    targets = [target for panel in json.loads(DASHBOARD.read_text())["panels"] for target in panel.get("targets", [])]
+    ranges = {
+        (window, target.get("interval")) for target in targets for window in re.findall(r"\[(.*?)\]", target["expr"])
+    }
+    assert ranges == {("$__rate_interval", "1m"), ("1h", None)}
