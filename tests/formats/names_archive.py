@@ -1,8 +1,9 @@
-"""The archive `names-0.4.0`: the Python names that f8daff24 puts into pickles, errors, snapshots and code digests.
+"""The archives `names-VERSION`: the Python names that a release puts into pickles, errors, snapshots and code digests.
 
-`python -m tests.formats.names_archive` writes it, with that release on PYTHONPATH. `test_stored_names.py` calls the
-same functions on this build. The classes and functions below are part of the sample: their digests change if they are
-edited.
+    PYTHONPATH=THAT_RELEASE python -m tests.formats.names_archive
+
+`test_stored_names.py` calls the same functions on this build. The classes and functions below are part of the sample:
+their digests change if they are edited.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ from aioraft.objects import Counter, Dict, Objects, Queue, Table, Topic
 from aioraft.sqlite import Database, SQLiteStateMachine, Statement
 from aioraft.testing import Cluster
 
-ARCHIVE = pathlib.Path(__file__).with_name("names-0.4.0.json")
+HERE = pathlib.Path(__file__).parent
 PUBLIC_MODULES = "", ".objects", ".coordination", ".sqlite", ".sqlite.sync", ".sync", ".testing", ".raw", ".asgi"
 BASE_CLASSES = {
     "": "StateMachine Replicated Node Client",
@@ -274,7 +275,8 @@ def main():
         "pickled fields": pickled_fields(),
         "private members": {name: " ".join(members) for name, members in private_members().items()},
     }
-    ARCHIVE.write_text(json.dumps(archive, indent=1) + "\n")
+    with (HERE / f"names-{aioraft.__version__}.json").open("x") as file:
+        file.write(json.dumps(archive, indent=1) + "\n")
 
 
 if __name__ == "__main__":

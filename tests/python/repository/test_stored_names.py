@@ -1,4 +1,4 @@
-"""Names that are data are those of release 0.4.0, and base classes have no new private name that a subclass may use."""
+"""Names that are data are those of each release, and base classes have no new private name that a subclass may use."""
 
 import asyncio
 import base64
@@ -11,7 +11,10 @@ import pytest
 
 from tests.formats import names_archive
 
-RELEASED = json.loads(names_archive.ARCHIVE.read_text())
+
+@pytest.fixture(scope="module", params=["0.4.0", "0.5.0"])
+def archive(request):
+    return json.loads((names_archive.HERE / f"names-{request.param}.json").read_text())
 
 
 @pytest.fixture(scope="module")
@@ -19,54 +22,55 @@ def values():
     return asyncio.run(names_archive.held_values())
 
 
-def released_part(found, section):
-    return {name: found.get(name) for name in RELEASED[section]}
+def released_part(found, released):
+    return {name: found.get(name) for name in released}
 
 
-def test_public_classes_and_functions_keep_their_paths_in_pickles():
-    assert released_part(names_archive.public_paths(), "public paths") == RELEASED["public paths"]
+def test_public_classes_and_functions_keep_their_paths_in_pickles(archive):
+    assert released_part(names_archive.public_paths(), archive["public paths"]) == archive["public paths"]
 
 
-def test_exceptions_keep_their_names_in_pickles_and_on_the_wire():
-    assert released_part(names_archive.exceptions(), "exceptions") == RELEASED["exceptions"]
+def test_exceptions_keep_their_names_in_pickles_and_on_the_wire(archive):
+    assert released_part(names_archive.exceptions(), archive["exceptions"]) == archive["exceptions"]
 
 
-def test_ready_made_objects_keep_the_names_in_their_entries_and_snapshots():
+def test_ready_made_objects_keep_the_names_in_their_entries_and_snapshots(archive):
     found = names_archive.object_members()
-    for kind, members in RELEASED["object members"].items():
+    for kind, members in archive["object members"].items():
         assert not set(members) - set(found[kind]), kind
 
 
-@pytest.mark.skipif("{}.{}".format(*sys.version_info) != RELEASED["python"], reason="they cover bytecode")
-def test_code_digests_are_unchanged():
-    assert names_archive.code_digests() == RELEASED["code digests"]
+def test_code_digests_are_unchanged(archive):
+    if "{}.{}".format(*sys.version_info) != archive["python"]:
+        pytest.skip("they cover bytecode")
+    assert names_archive.code_digests() == archive["code digests"]
 
 
-def test_values_that_applications_hold_keep_their_class_names(values):
-    assert names_archive.class_names(values) == RELEASED["class names"]
+def test_values_that_applications_hold_keep_their_class_names(archive, values):
+    assert names_archive.class_names(values) == archive["class names"]
 
 
 @pytest.mark.parametrize("name", names_archive.PICKLED)
-def test_a_released_pickle_is_read_and_its_classes_keep_their_paths(values, name):
-    released = base64.b64decode(RELEASED["pickles"][name])
+def test_a_released_pickle_is_read_and_its_classes_keep_their_paths(archive, values, name):
+    released = base64.b64decode(archive["pickles"][name])
     loaded = pickle.loads(released)
     assert type(loaded) is type(values[name])
     assert repr(loaded)  # fails for a renamed field, and for a new one that `__setstate__` does not fill in
     assert names_archive.names_in_pickle(pickle.dumps(loaded)) == names_archive.names_in_pickle(released)
 
 
-def test_new_fields_come_last_in_classes_that_are_pickled_by_position():
+def test_new_fields_come_last_in_classes_that_are_pickled_by_position(archive):
     found = names_archive.pickled_fields()
-    for kind, fields in RELEASED["pickled fields"].items():
+    for kind, fields in archive["pickled fields"].items():
         released = fields.split()
         assert found[kind].split()[: len(released)] == released, kind
 
 
-def test_a_new_private_name_of_a_base_class_cannot_capture_an_attribute_of_a_subclass():
+def test_a_new_private_name_of_a_base_class_cannot_capture_an_attribute_of_a_subclass(archive):
     """It must have the prefix `_aioraft_`, or two leading underscores, to which Python adds the name of the class."""
     is_safe = re.compile(r"_aioraft_|_[A-Z]\w*__|__\w+__$").match
     new = {
-        kind: [name for name in members if name not in RELEASED["private members"][kind].split() and not is_safe(name)]
+        kind: [name for name in members if name not in archive["private members"][kind].split() and not is_safe(name)]
         for kind, members in names_archive.private_members().items()
     }
     assert not {kind: names for kind, names in new.items() if names}
