@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.support.databases import write_files
-from tests.upgrade.releases import FORMER, HAS_HEALTH_CHECKS, THIS
+from tests.upgrade.releases import FORMER, FORMER_VERSION, HAS_HEALTH_CHECKS, THIS
 from tests.upgrade.scripted import NODES
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(not HAS_HEALTH_CHECKS, reason="needs 0.4.0")]
@@ -20,6 +20,14 @@ MISREAD = {
     "V4__d/up.sql": "DELETE FROM t",
     "V5__e.sql": "CREATE TABLE u (x);\n-- ROLLBACK\nDROP TABLE u",
 }
+RUN_BY_0_4_0 = {
+    "V1__init_down": "DROP TABLE IF EXISTS t",
+    "V1__init_up": "CREATE TABLE t (x)",
+    "V2_1__b": "INSERT INTO t VALUES ('2.1')",
+    "V2__a": "INSERT INTO t VALUES ('2')",
+    "V5__e": "CREATE TABLE u (x); DROP TABLE u",
+}
+"""What release 0.4.0 runs of `MISREAD`. Later releases accept that directory only in a database with this history."""
 NEW_KINDS = {
     "6/up.sql": "-- nothing to do",
     "7/up.sql": "-- migrate:up\nINSERT INTO t VALUES ('7');\n-- migrate:down\nDROP TABLE t",
@@ -31,9 +39,11 @@ def values(folder):
     return f"[row['x'] for row in await {db}.fetch('SELECT x FROM t', timeout=30)]"
 
 
-async def test_a_directory_that_the_previous_release_misread_keeps_working(run, tmp_path_factory):
+async def test_a_directory_that_release_0_4_0_misread_keeps_working(run, tmp_path_factory):
     misread = write_files(tmp_path_factory.mktemp("misread"), MISREAD)
     await run.start(NODES, FORMER, BUILD)
+    if FORMER_VERSION != "0.4.0":
+        await run(1, f"await aioraft.sqlite.connect(calls, migrations={RUN_BY_0_4_0!r}).migrate()")
     assert await run(1, values(misread)) == ["2.1", "2"]
 
     await run.start([1], THIS, BUILD)
