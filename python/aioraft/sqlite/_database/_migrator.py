@@ -199,8 +199,7 @@ class Migrator:
             if not self._plan.is_complete(applied):
                 applied = await self._read_applied(stale=False)
             while (migration := self._plan.first_pending(applied)) is not None:
-                await self._wait_for_members()
-                await self._run(migration)
+                await (self._run(migration) if applied else self._run_first(migration))
                 applied = await self._read_applied(stale=False)
         except MigrationError as error:
             if str(error) != str(self._failure):
@@ -212,6 +211,23 @@ class Migrator:
             self.is_deferred = False
         self._recheck_at_s = math.inf
         self._warn_of_defects()
+
+    async def _run_first(self, migration: Migration) -> None:
+        """Make an attempt at the first migration, which may be the first command of a newly added `Database`."""
+
+        async def watch_members() -> None:
+            """The leader may hold the command for a member that this node has yet to connect to."""
+            while True:
+                await asyncio.sleep(_MEMBERS_POLL_S)
+                await self._wait_for_members()
+
+        await self._wait_for_members()
+        watching = start_task(watch_members())
+        ignore_failure(watching)
+        try:
+            await self._run(migration)
+        finally:
+            watching.cancel()
 
     async def _wait_for_members(self) -> None:
         """Wait while the first command of the `Database` would be held. Raises `MigrationError` from the dry run."""

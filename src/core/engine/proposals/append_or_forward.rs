@@ -87,6 +87,8 @@ impl Engine {
             self.reject([command.header()], &reason, RetryAdvice::Never);
         } else if SessionAction::is_skip(command.as_bytes()) && !mutants::on(Mutant::SkipTimeForPeers) {
             self.reject([command.header()], "only the leader's own process can skip time", RetryAdvice::Never);
+        } else if let Some(reason) = self.why_forwarded_must_wait(&command) {
+            self.reject([command.header()], &reason, RetryAdvice::Later);
         } else {
             self.peers.forwarded.push(command);
         }

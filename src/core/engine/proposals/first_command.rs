@@ -2,7 +2,8 @@
 //!
 //! A member without the state machine stops at the first command for it, and from then on no member can return to a
 //! build without it. So a node proposes such a command only once no connected member states that it has none. It decides
-//! by itself, because the leader may run a release that knows nothing of this wait.
+//! by itself, because the leader may run a release that knows nothing of this wait. A leader checks again, because the
+//! proposing node may just have started, and not be connected to all members yet.
 //!
 //! Only the engine of the main log takes part.
 
@@ -210,6 +211,15 @@ impl Engine {
     #[inline]
     pub(super) fn is_first_command(&self, command: &Command) -> bool {
         self.first_command.is_awaited && command.kind().is_for_application()
+    }
+
+    /// Why a leader must not append this command yet, which another node has forwarded; `None` if it may.
+    #[inline]
+    pub(super) fn why_forwarded_must_wait(&self, command: &Command) -> Option<String> {
+        if !self.is_first_command(command) {
+            return None;
+        }
+        self.first_command_obstacle().map(|obstacle| obstacle.to_string())
     }
 
     /// Keeps a command until [`Self::release_first_commands`] proposes it, or until its deadline.
