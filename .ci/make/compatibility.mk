@@ -37,20 +37,24 @@ test-frameworks: $(FRAMEWORK_TOOLS) build ## Test Django under gunicorn and uWSG
 test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with aioraft as its configuration store (PATRONI_SOURCE=its/repository)
 	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
 
+FORMER_PACKAGE = $(CURDIR)/target/former/$(FORMER)/package
+
+test-upgrade: former-package ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
+	AIORAFT_FORMER=$(FORMER_PACKAGE) $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
+
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
 # It begins as a copy of ours without aioraft's own crates, and gets the demo's profile, so that little else is compiled.
-test-upgrade: build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
-	@test -d target/former/$(FORMER)/package || git cat-file -e '$(FORMER)^{commit}' || \
+former-package: build
+	@test -d $(FORMER_PACKAGE) || git cat-file -e '$(FORMER)^{commit}' || \
 		{ echo "this clone lacks the commit $(FORMER): git fetch --unshallow" >&2; exit 1; }
-	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER)/target && \
+	@test -d $(FORMER_PACKAGE) || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER)/target && \
 		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \
 		cp ../../../.ci/quick.toml .ci && \
 		tar -c -C ../.. --format=posix --exclude='*aioraft*' release/.fingerprint release/build release/deps | tar -x -C target && \
 		maturin build $(QUICK) $(FEATURES) --compatibility linux --target-dir target --out dist && \
 		python -m zipfile -e dist/*.whl package && rm -rf target; }
-	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
 test-lowest: build ## Test with the oldest allowed versions of the dependencies, pydantic and pytest
 	$(BIN)/python .ci/lowest.py
 
-.PHONY: test-pythons test-windows test-browser test-alerts test-frameworks test-patroni test-upgrade test-lowest
+.PHONY: test-pythons test-windows test-browser test-alerts test-frameworks test-patroni test-upgrade former-package test-lowest
