@@ -18,24 +18,14 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-import yaml
 from aiohttp import ClientConnectionError, ClientSession, TCPConnector
 
 from aioraft._core import AdminClient
 from tests.support.disks import compile_shim
+from tests.support.kubernetes import EXAMPLE, container_port, container_variables, stateful_set
 from tests.support.processes import DEADLINE_S, FAULT
 
-EXAMPLE = pathlib.Path(__file__).parents[3] / "examples" / "kubernetes"
 WARNING_OR_ERROR = re.compile(r" (WARNING|ERROR|CRITICAL) ")
-
-
-def manifests(file: str) -> list[dict[str, Any]]:
-    return list(yaml.safe_load_all((EXAMPLE / file).read_text()))
-
-
-def stateful_set() -> dict[str, Any]:
-    (found,) = (one for one in manifests("statefulset.yaml") if one["kind"] == "StatefulSet")
-    return found
 
 
 class Pod:
@@ -185,29 +175,19 @@ class Pods:
 
     def environment(self, pod: Pod) -> dict[str, str]:
         """Return the environment that the manifest sets for this pod, with the ports of this test."""
-        fields = {"metadata.name": pod.name, "status.podIP": pod.ip}
-        fields["metadata.labels['topology.kubernetes.io/zone']"] = "b" if pod.name == "kv-3" else "a"
-        values: dict[str, str] = {}
-        for variable in self.container["env"]:
-            text = variable.get("value")
-            if text is None:
-                text = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
-            values[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda name: values[name[1]], text)
+        zone = "b" if pod.name == "kv-3" else "a"
+        values = container_variables(self.container, name=pod.name, ip=pod.ip, zone=zone)
         (mount,) = (one for one in self.container["volumeMounts"] if one["name"] == "data")
         assert values["DATA_DIR"].startswith(f"{mount['mountPath']}/")
-        assert values["HTTP_PORT"] == str(self._port("http"))
-        raft = f":{self._port('raft')}"
+        assert values["HTTP_PORT"] == str(container_port(self.container, "http"))
+        raft = f":{container_port(self.container, 'raft')}"
         values = {name: text.replace(raft, f":{self.raft_port}") for name, text in values.items()}
         values["HTTP_PORT"] = str(self.http_port)
-        assert values["ADMIN_LISTEN"] == f"0.0.0.0:{self._port('admin')}"
+        assert values["ADMIN_LISTEN"] == f"0.0.0.0:{container_port(self.container, 'admin')}"
         values["ADMIN_LISTEN"] = f"{pod.ip}:{self.admin_port}"  # the pods of a test share one network
         values["DATA_DIR"] = values["DATA_DIR"].replace(mount["mountPath"], str(pod.volume))
         shim = {"LD_PRELOAD": str(self._shim), "AIORAFT_TEST_NAMES": str(self._names)}
         return {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ} | values | shim
-
-    def _port(self, name: str) -> int:
-        (port,) = (port["containerPort"] for port in self.container["ports"] if port["name"] == name)
-        return int(port)
 
     async def lose(self, pod: Pod) -> None:
         """Kill the pod and delete its volume."""

@@ -20,8 +20,9 @@ import pytest_asyncio
 from aiohttp import ClientConnectorError
 
 from tests import ROOT
-from tests.python.documents.pods import Pod, Pods, make_session, manifests, stateful_set
+from tests.python.documents.pods import Pod, Pods, make_session
 from tests.support.disks import can_build_shim
+from tests.support.kubernetes import manifests, stateful_set
 from tests.support.processes import CROWDED, DEADLINE_S, make_random
 
 FILES = ("statefulset.yaml", "networkpolicy.yaml")
