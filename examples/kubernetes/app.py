@@ -48,8 +48,18 @@ class Dictionary(aioraft.StateMachine[str | None]):
         self.items = json.loads(data)
 
 
+def read_tls(environment: dict[str, str]) -> aioraft.TLS | None:
+    """Return the pod's certificate, if it has one. The drain in the preStop hook reads the same variables."""
+    if "AIORAFT_TLS_CERT" not in environment:
+        return None
+    return aioraft.TLS(
+        cert=environment["AIORAFT_TLS_CERT"], key=environment["AIORAFT_TLS_KEY"], ca=environment["AIORAFT_TLS_CA"]
+    )
+
+
 def make_node(state: Dictionary, environment: dict[str, str]) -> aioraft.Node[str | None]:
     """Build this pod's node from environment variables. The manifest sets the same variables for every pod."""
+    tls = read_tls(environment)
     return aioraft.Node.join(
         name=environment["POD_NAME"],
         seeds=environment["SEEDS"].split(","),
@@ -62,8 +72,8 @@ def make_node(state: Dictionary, environment: dict[str, str]) -> aioraft.Node[st
         voters=3,
         zone=environment.get("ZONE") or None,
         forget_after=3600,
-        # Nothing is encrypted: networkpolicy.yaml lets only these pods connect.
-        config=aioraft.Config(insecure=True, join_only=environment.get("JOIN_ONLY") == "true"),
+        # Without a certificate, nothing is encrypted: networkpolicy.yaml lets only these pods connect.
+        config=aioraft.Config(tls=tls, insecure=tls is None, join_only=environment.get("JOIN_ONLY") == "true"),
     )
 
 

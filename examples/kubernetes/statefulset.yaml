@@ -120,9 +120,10 @@ spec:
           lifecycle:
             # The Service still sends requests for a moment after the pod has begun to terminate.
             # Then other pods take this pod's votes, and its copies of groups. A failure shows as FailedPreStopHook.
+            # The drain dials the pod's name, because a TLS certificate does not contain its IP address.
             preStop:
               exec:
-                command: [sh, -c, 'sleep 3; aioraft drain --node "$LISTEN" --cluster "$CLUSTER" --timeout 270']
+                command: [sh, -c, 'sleep 3; aioraft drain --node "$ADVERTISE" --cluster "$CLUSTER" --timeout 270']
           resources:
             requests: {cpu: 250m, memory: 256Mi}
             limits: {memory: 1Gi}
