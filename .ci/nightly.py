@@ -26,6 +26,7 @@ STAGES: Final = (
     Stage("from-0.3.0", "test-upgrade FORMER=7dcd04a7"),
     Stage("from-0.1.0", "test-upgrade FORMER=f1f607db"),
     Stage("before-0.1.0", "test-upgrade FORMER=c65567d6"),
+    Stage("deployments", "test-deployments"),
     Stage("lowest", "test-lowest"),
     Stage("exits", "exits RUNS=200"),
     Stage("browser", "test-browser"),

@@ -42,6 +42,15 @@ FORMER_PACKAGE = $(CURDIR)/target/former/$(FORMER)/package
 test-upgrade: former-package ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
 	AIORAFT_FORMER=$(FORMER_PACKAGE) $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
+# The tests build their network inside a namespace that has no other interface, and their processes end with it.
+# To test another release of aioraft, put the absolute path of its package into PYTHONPATH.
+test-deployments: ISOLATED = unshare --net --pid --fork --kill-child --mount-proc $(if $(filter-out 0,$(shell id -u)),--map-root-user)
+test-deployments: former-package ## Roll builds out and back on the machines of the production guide, and on the pods of the Kubernetes example
+	@command -v ip >/dev/null && command -v openssl >/dev/null || \
+		{ apt-get update -qq && apt-get install -y -qq --no-install-recommends iproute2 openssl >&2; } || \
+		{ echo "install iproute2 and OpenSSL 3: these tests need the commands ip and openssl on PATH" >&2; exit 1; }
+	AIORAFT_FORMER=$(FORMER_PACKAGE) $(ISOLATED) $(BIN)/python -m pytest $(or $(ARGS),tests/deployments)
+
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
 # It begins as a copy of ours without aioraft's own crates, and gets the demo's profile, so that little else is compiled.
 former-package: build
@@ -57,4 +66,4 @@ former-package: build
 test-lowest: build ## Test with the oldest allowed versions of the dependencies, pydantic and pytest
 	$(BIN)/python .ci/lowest.py
 
-.PHONY: test-pythons test-windows test-browser test-alerts test-frameworks test-patroni test-upgrade former-package test-lowest
+.PHONY: test-pythons test-windows test-browser test-alerts test-frameworks test-patroni test-upgrade test-deployments former-package test-lowest

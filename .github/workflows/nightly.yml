@@ -32,11 +32,11 @@ jobs:
       - name: Install what the stages need
         run: |
           sudo apt-get update -qq
-          sudo apt-get install -y -qq --no-install-recommends postgresql-16 prometheus wine wine64 gcc-mingw-w64-x86-64-win32
+          sudo apt-get install -y -qq --no-install-recommends iproute2 postgresql-16 prometheus wine wine64 gcc-mingw-w64-x86-64-win32
           rustup target add x86_64-pc-windows-gnu
           "$CONDA/bin/conda" create -q -y -p "$RUNNER_TEMP/mamba" --override-channels -c conda-forge micromamba
           sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
-      - name: Allow the user namespaces in which tests mount their disks
+      - name: Allow the user namespaces in which tests mount their disks and build their networks
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - name: Run all stages
         run: make nightly

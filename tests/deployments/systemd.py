@@ -1,0 +1,56 @@
+"""Starts and stops the production guide's unit on one machine, as systemd would."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import signal
+import sys
+
+from tests.deployments import production_guide as guide
+from tests.deployments.builds import Build
+from tests.deployments.network import Machine
+from tests.support.processes import DEADLINE_S
+
+FOLLOWED = {"WorkingDirectory", "EnvironmentFile", "StateDirectory", "ExecStart", "KillMode", "KillSignal"}
+IGNORED = {"User", "LimitNOFILE", "Restart", "RestartSec"}
+"""Nothing restarts a service, so that a healthy one cannot exit unnoticed."""
+
+
+class Service:
+    def __init__(self, machine: Machine) -> None:
+        assert set(guide.UNIT) <= FOLLOWED | IGNORED, "the unit has a directive that these tests do not follow"
+        self.machine = machine
+        self.state_directory = machine.path(f"/var/lib/{guide.UNIT['StateDirectory']}")
+        self._main_process: asyncio.subprocess.Process | None = None
+        virtual_environment = machine.path(f"{guide.UNIT['WorkingDirectory']}/.venv")
+        virtual_environment.parent.mkdir(parents=True)
+        virtual_environment.symlink_to(sys.prefix)
+
+    async def start(self, build: Build) -> None:
+        """Install the build as the module that ExecStart names, and start it."""
+        program, application, *options = shlex.split(guide.UNIT["ExecStart"])
+        module, attribute = application.split(":")
+        directory = guide.UNIT["WorkingDirectory"]
+        source = f"from tests.deployments.application import *\n{attribute} = {build.app}\n"
+        self.machine.write(f"{directory}/{module}.py", source)
+        self.state_directory.mkdir(parents=True, exist_ok=True)
+        self._main_process = await self.machine.start(
+            [str(self.machine.path(program)), application, *options],
+            guide.parse_variables(self.machine.path(guide.UNIT["EnvironmentFile"]).read_text()),
+            directory=directory,
+            package=build.package,
+        )
+
+    @property
+    def is_running(self) -> bool:
+        return self._main_process is not None and self._main_process.returncode is None
+
+    async def stop(self) -> None:
+        """By default, systemd signals every process of the service, and not only the main one."""
+        if self.is_running:
+            send = {"control-group": os.killpg, "mixed": os.kill}[guide.UNIT.get("KillMode", "control-group")]
+            send(self._main_process.pid, signal.Signals[guide.UNIT.get("KillSignal", "SIGTERM")])
+            await asyncio.wait_for(self._main_process.wait(), DEADLINE_S)
+        await self.machine.kill_programs()
