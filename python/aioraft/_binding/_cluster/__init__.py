@@ -15,6 +15,7 @@
 | `_restored_directory` | checks the first start of a directory that was restored from a backup |
 | `_copied_directory_guard` | detects a data directory that was copied or moved |
 | `_missing_state_machine_check` | refuses to start a node that lacks its directory's state machine |
+| `_replaced_database_check` | refuses to start another state machine on the log of a `Database` |
 | `_state_machine_folder` | creates and locks the folder for a state machine's database |
 | `_voter_policy` | checks `voters=` and related settings, and hands a closing node's votes over |
 | `_removed_node_archive` | moves a removed node's files away, so that it can rejoin |

@@ -80,6 +80,7 @@ from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_replicas
 from ._missing_state_machine_check import Ownership, check_directory
 from ._object_inventory import Inventory
+from ._replaced_database_check import refuse_if_database_is_replaced
 from ._restored_directory import clear_restore_marker, has_yet_to_serve, refuse_other_cluster
 from ._split_brain_guard import SplitBrainGuard
 from ._startup import (
@@ -746,6 +747,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
             started = driver.start()
             self._groups.offer_kinds(driver)
             self._address = await started
+            if self._data_dir is not None and first_use and folder is None and has_snapshot(self._state_machine):
+                refuse_if_database_is_replaced(self._data_dir, driver.status()["snapshot_index"])
             if self._data_dir is not None and is_restored:
                 await self._admit_restored_directory(driver, self._data_dir)
                 self._log.replace(replica)  # only now do the application's calls reach the driver
