@@ -80,11 +80,8 @@ class Shop:
         for backend in self.backends.values():
             assert (await backend.request("GET", "/package")).text == build.package
 
-    async def deploy_refused(self, name: str, build: Build, reason: str | None) -> None:
-        """Restart one machine with a build that must never be ready, and must leave the others serving.
-
-        It must log `reason`. If that is None, it must keep running, and answer its probe with 503.
-        """
+    async def deploy_refused(self, name: str, build: Build, reason: str) -> None:
+        """Restart one machine with a build that must log `reason`, never be ready, and leave the others serving."""
         service, backend = self.services[name], self.backends[name]
         await self.stop(name)
         log_length = service.machine.log.stat().st_size
@@ -92,8 +89,6 @@ class Shop:
         await service.start(build)
 
         def is_refused() -> bool:
-            if reason is None:
-                return any(probe.status == 503 for probe in backend.probes)
             return reason.encode() in service.machine.log.read_bytes()[log_length:]
 
         await until(lambda: is_refused() or backend.is_ready, f"{name} is refused (expected in its log: {reason})")

@@ -12,6 +12,7 @@ from tests.support import disks
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(900)]
 
 SLOW_FSYNC_MS = 150
+LACKS_MACHINE = "lacks that node's state machine"
 
 
 async def abort_and_then_complete(shop, traffic, old, new):
@@ -47,8 +48,8 @@ async def test_a_compatible_build_can_be_aborted_completed_and_rolled_back(shop,
 @pytest.mark.parametrize(
     ("old", "new", "reason"),
     [
-        pytest.param(builds.LOCKS, builds.DATABASE, None, id="locks-to-database"),
-        pytest.param(builds.OBJECTS, builds.OBJECTS_AND_STATE_MACHINE, None, id="objects-to-state-machine"),
+        pytest.param(builds.LOCKS, builds.DATABASE, LACKS_MACHINE, id="locks-to-database"),
+        pytest.param(builds.OBJECTS, builds.OBJECTS_AND_STATE_MACHINE, LACKS_MACHINE, id="objects-to-state-machine"),
         pytest.param(builds.STATE_MACHINE, builds.NEW_VERSION, "was upgraded to version 2", id="new-version"),
     ],
 )

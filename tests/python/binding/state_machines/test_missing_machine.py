@@ -113,11 +113,11 @@ async def test_an_earlier_release_that_was_killed_after_a_stray_command_opens_wi
 async def test_such_a_directory_opens_once_a_process_that_looked_like_a_script_serves(folder, monkeypatch):
     await killed_after_a_stray_command(folder)
     monkeypatch.setattr("aioraft._binding._cluster._workers._worker._START_S", 1.5)
-    monkeypatch.setattr(runtime, "serves", lambda: False)  # other tests may have left a listening socket
+    monkeypatch.setattr(type(runtime), "serves", lambda _: False)  # other tests may have left a listening socket
     async with asyncio.timeout(30), aioraft.Node.from_env(data_dir=folder, **OBJECTS.arguments(folder)) as worker:
         assert worker._node is None
         assert "start the service" in worker._why_down()
-        monkeypatch.setattr(runtime, "serves", lambda: True)
+        monkeypatch.setattr(type(runtime), "serves", lambda _: True)
         await worker.ready()
         assert (await worker.objects["hits"].add(), worker._why_down()) == (2, None)
 

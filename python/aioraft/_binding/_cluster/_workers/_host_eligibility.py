@@ -64,18 +64,21 @@ def record_machine(data_dir: str, record: MachineRecord) -> None:
 class WaitForHost:
     """Reports why a worker that may not run the node waits while none serves it. Create it in the session's loop."""
 
-    def __init__(self, session: Session, data_dir: str) -> None:
+    def __init__(self, session: Session, data_dir: str, *, is_server: bool) -> None:
         self._session = session
+        self._is_server = is_server
         self._data_dir = data_dir
         self._loop = asyncio.get_running_loop()
         self._loop.call_later(_POLL_S, self._poll, 0)
 
     @property
     def reason(self) -> str | None:
-        """The message for logs and health checks; None if the worker is closed, or connected to any member."""
+        """The message for health checks; None if the worker is closed, or connected to any member."""
         # The driver has an `obstacle` only while no node serves the session.
-        if not self._session.is_open or not self._session.started_driver().obstacle:
-            return None
+        return self._message if self._session.is_open and self._session.started_driver().obstacle else None
+
+    @property
+    def _message(self) -> str:
         return (
             f"this process waits for another one to run the node in {self._data_dir}, because it lacks that node's "
             f"state machine: start the service, or pass its state_machine= to from_env ({MANUAL_PAGE})"
@@ -84,9 +87,12 @@ class WaitForHost:
     def _poll(self, polls_waited: int) -> None:
         """Log the reason when a wait begins, and at every `_POLLS_PER_WARNING`th poll after that, until the session
         closes.
+
+        A script is content with another member. A server stays unready there, as after a rollback that came too late.
         """
-        reason = self.reason
-        if reason is not None and polls_waited % _POLLS_PER_WARNING == 0:
-            _log.warning("%s", reason)
-        if self._session.is_open:
-            self._loop.call_later(_POLL_S, self._poll, 0 if reason is None else polls_waited + 1)
+        if not self._session.is_open:
+            return
+        is_waiting = self.reason is not None or (self._is_server and not self._session.started_driver().has_local_host)
+        if is_waiting and polls_waited % _POLLS_PER_WARNING == 0:
+            _log.warning("%s", self._message)
+        self._loop.call_later(_POLL_S, self._poll, polls_waited + 1 if is_waiting else 0)

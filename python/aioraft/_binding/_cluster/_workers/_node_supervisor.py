@@ -308,6 +308,8 @@ class NodeSupervisor:
                 if not is_free:
                     self._check_holder(next((other for other in others if other.has_node), None), selected)
                 elif may_host and (own in selected or is_overdue) and self._host_lock.take():
+                    # Otherwise an equal worker would request the node as soon as its start has changed the record.
+                    self._host_lock.publish(has_failed=has_failed)
                     return True
             if not is_free and self._is_settled and await self._takeover_signal.wait(_REVIEW_S + _POLL_S):
                 taken_at = self._loop.time()
@@ -331,7 +333,9 @@ class NodeSupervisor:
     def _report_wait_for_host(self) -> None:
         """Begin to log why this worker waits, whenever no node serves it. Call this on the application's event loop."""
         if self._wait_for_host is None:
-            self._wait_for_host = WaitForHost(self._session, self._settings["data_dir"])
+            self._wait_for_host = WaitForHost(
+                self._session, self._settings["data_dir"], is_server=self._host_lock.profile.serves
+            )
 
     def _give_way_to_machine(self, hosting: HostedNode) -> None:
         """Let a worker with the state machine take the node, if this one lacks it and another member has it.
