@@ -3,7 +3,8 @@
 Such a build refuses to start, or stops at the upgrade's entry. That is no bug of the application: an operator would
 skip the rollback, or start the newer build again.
 
-A build without a state machine has version 0 here, and the first command for one counts as the upgrade to version 1.
+A build without a state machine has version 0 here. The upgrade to version 1 is the first command for one, or the
+bootstrap of a cluster that forms only after the deployment has begun.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class Rollbacks:
         real_init = Replica.__init__
         real_report = Replica._report_version
         real_upgrade = Upgrades.run
-        real_change = FirstUse.note_change
+        real_mark = FirstUse._mark_in_use
 
         def init(replica: Replica, *args: Any, **keywords: Any) -> None:
             real_init(replica, *args, **keywords)
@@ -67,12 +68,12 @@ class Rollbacks:
             self._require(upgrades._kind, entry.version)
             real_upgrade(upgrades, entry)
 
-        def change(first_use: FirstUse) -> None:
+        def mark_in_use(first_use: FirstUse) -> None:
             self._require(None, 1)
-            real_change(first_use)
+            real_mark(first_use)
 
         with (
-            on_this_thread(FirstUse, "note_change", change),
+            on_this_thread(FirstUse, "_mark_in_use", mark_in_use),
             on_this_thread(Replica, "__init__", init),
             on_this_thread(Replica, "_report_version", report),
             on_this_thread(Upgrades, "run", upgrade),

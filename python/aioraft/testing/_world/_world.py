@@ -144,7 +144,8 @@ class World:
           Three tasks call it repeatedly. After the faults, responses with a status of 500 or above must stop.
         - `deploy`: builds that replace `main` during the run, in this order, as rolling deployments. A build that is
           followed by its predecessor may be rolled back halfway. Until a state machine's version is upgraded, the
-          builds must restore each other's snapshots. After that, a rollback to an older version is skipped.
+          builds must restore each other's snapshots. After that, a rollback to an older version is skipped, as is
+          one to a build without the state machine after its first command.
           Each new build must start, and its SQL migrations must succeed, even if it is rolled back later.
         - `check`: a function or coroutine function with assertions, called at the end. If it takes an argument, it is
           called with each `Node`, in that node's process. It also fails by returning False.

@@ -1,4 +1,4 @@
-"""A simulated rollback beside the upgrade of a state machine's version."""
+"""A simulated rollback beside the upgrade of a state machine's version, or the first command of an added one."""
 
 import asyncio
 import contextlib
@@ -7,6 +7,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import SimulationError, World
+from tests.support.counting_services import SERVICES, WITHOUT_MACHINE
 from tests.support.versioned_builds import MODES, New, Old, build
 
 pytestmark = pytest.mark.slow
@@ -85,3 +86,49 @@ def test_an_outdated_build_may_fail_before_it_is_replaced():
 
     report = World(1, processes=1, main=build(Old)).run(seconds=30, faults=[], deploy=[build(New, 2), fails_at_once])
     assert count(report, "is replaced") == 1
+
+
+def service_build(service, mode, *, sends_commands=False):
+    async def main(process):
+        arguments = service.arguments(process.settings["data_dir"])
+        is_worker = mode == "from_env"
+        node = aioraft.Node.from_env(**arguments) if is_worker else aioraft.Node(**process.settings, **arguments)
+        async with node:
+            async for _ in process.rounds(0.5):
+                with contextlib.suppress(aioraft.ProposalTimeoutError, aioraft.LockTimeoutError):
+                    async with node.lock(f"of {process.pid}", timeout=5):
+                        pass
+                    if sends_commands:
+                        await service.add(node)
+
+    return main
+
+
+@pytest.mark.parametrize("mode", ["node", "from_env"])
+@pytest.mark.parametrize("kind", ["Database", "memory"])
+def test_an_added_state_machine_is_rolled_back_before_its_first_command_and_not_after_it(kind, mode):
+    old = service_build(WITHOUT_MACHINE["bare"], mode)
+    unused, used = (service_build(SERVICES[kind], mode, sends_commands=sends) for sends in (False, True))
+    report = World(1, main=old).run(seconds=40, faults=[], deploy=[unused, old])
+    assert count(report, "is not rolled back") == 0
+    report = World(1, main=old).run(seconds=40, faults=[], deploy=[used, old])
+    assert count(report, "is not rolled back") == 3
+
+
+def test_a_build_that_drops_the_initial_state_machine_fails():
+    with pytest.raises(SimulationError, match="belongs to a state machine"):
+        World(1, main=service_build(SERVICES["memory"], "node")).run(
+            seconds=10, faults=[], deploy=[service_build(WITHOUT_MACHINE["bare"], "node")]
+        )
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 21))])
+@pytest.mark.parametrize("sends_commands", [False, True], ids=["unused", "used"])
+@pytest.mark.parametrize("mode", ["node", "from_env"])
+@pytest.mark.parametrize("kind", ["Database", "memory"])
+def test_a_cluster_recovers_from_faults_while_a_state_machine_is_added_and_rolled_back(
+    kind, mode, sends_commands, seed
+):
+    old = service_build(WITHOUT_MACHINE["bare"], mode)
+    new = service_build(SERVICES[kind], mode, sends_commands=sends_commands)
+    World(seed, main=old).run(seconds=40, deploy=[new, old], check=lambda node: node.status().leader is not None)
