@@ -68,6 +68,16 @@ async def test_a_build_with_new_commands_can_be_aborted_until_it_is_complete(sho
     await shop.check_nothing_is_lost(new.stores)
 
 
+async def test_a_database_is_added_together_with_the_upgrade_from_the_previous_release(shop, traffic):
+    old, new = builds.LOCKS.on_previous_release(), builds.DATABASE
+    await shop.bootstrap(old)
+    async with traffic.writing(old.stores):
+        await abort_and_then_complete(shop, traffic, old, new)
+        async with traffic.writing(new.stores - old.stores):
+            await shop.check_health()
+    await shop.check_nothing_is_lost(new.stores)
+
+
 @pytest.mark.parametrize(
     ("old", "new", "reason"),
     [

@@ -7,7 +7,9 @@ import sys
 import pytest
 
 import aioraft
+from aioraft._binding._runtime import runtime
 from tests.support import counting_services
+from tests.support.waiting import until
 from tests.upgrade.releases import FORMER, FORMER_VERSION, environment_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(FORMER_VERSION < "0.4.0", reason="needs 0.4.0")]
@@ -38,10 +40,11 @@ def add_with_previous_release(*arguments):
 @pytest.mark.parametrize("kind", counting_services.SERVICES)
 async def test_it_waits_for_the_service_and_the_directory_can_return(kind, end, tmp_path, monkeypatch):
     monkeypatch.setattr("aioraft._binding._cluster._workers._worker._START_S", 0.1)
+    monkeypatch.setattr(type(runtime), "serves", lambda _: False)  # other tests may have left a listening socket
     service, folder = counting_services.SERVICES[kind], tmp_path / "data"
     assert add_with_previous_release(kind, folder, end) == 1
     async with asyncio.timeout(60), aioraft.Node.from_env(data_dir=folder) as script:
-        await script._supervisor.task  # it has withdrawn
+        await until(lambda: "start the service" in (script._why_down() or ""), "the script waits for the service")
         async with aioraft.Node.from_env(data_dir=folder, **service.arguments(folder)):
             await service.add(script)
             assert await service.count(script) == 2

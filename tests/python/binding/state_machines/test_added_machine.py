@@ -339,6 +339,43 @@ def test_a_rolled_back_node_keeps_what_the_members_had_registered_before_its_sna
     play(3, script)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("serves", [False, True], ids=["job consumers", "servers"])
+def test_the_first_worker_of_a_rolled_back_build_keeps_the_node(serves, caplog, monkeypatch):
+    async def start_slowly(node, start=aioraft.Node.start):
+        await start(node)
+        await asyncio.sleep(2)  # the other worker reads the directory's new record meanwhile
+
+    async def script(machines):
+        await half_deployed(machines, DATABASE)
+        await machines[0].stop()
+        monkeypatch.setattr(aioraft.Node, "start", start_slowly)
+        caplog.clear()
+        workers = await start(machines[:1] * 2, BARE, serves=serves)
+        await asyncio.sleep(5)
+        assert sum(worker.hosts for worker in workers) == 1
+        assert "handing the node over" not in caplog.text
+
+    caplog.set_level("INFO", "aioraft")
+    play(3, script)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("serves", [False, True], ids=["script", "server"])
+def test_a_server_that_is_rolled_back_too_late_logs_why_it_has_no_node(serves, caplog):
+    async def script(machines):
+        services = await start(machines, MEMORY)
+        await services[0](MEMORY.add)
+        await machines[0].stop()
+        [late] = await start(machines[:1], BARE, serves=serves)
+        caplog.clear()
+        await asyncio.sleep(35)
+        assert not late.hosts
+        assert ("lacks that node's state machine" in caplog.text) == serves
+
+    play(3, script)
+
+
 async def probe(worker, migrations):
     connect(worker, migrations=migrations)
     for _ in range(4):

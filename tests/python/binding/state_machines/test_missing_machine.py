@@ -135,6 +135,22 @@ async def test_a_digest_report_shows_the_state_machine_of_an_earlier_release(fol
         assert await service.count(node) == 1
 
 
+async def test_another_state_machine_is_refused_on_the_commands_of_a_database(folder):
+    await run(DATABASE, folder, commands=1)
+    with pytest.raises(aioraft.FatalError, match="has the SQL commands of a Database"):
+        await run(MEMORY, folder)
+    async with single_node(DATABASE, folder) as node:
+        assert await DATABASE.count(node) == 1
+
+
+async def test_another_state_machine_follows_a_database_that_was_never_used(folder):
+    await run(BARE, folder)
+    await run(DATABASE, folder)
+    await run(MEMORY, folder, commands=1)
+    async with single_node(MEMORY, folder) as node:
+        assert await MEMORY.count(node) == 1
+
+
 async def test_a_log_of_an_earlier_release_without_a_state_machine_opens(folder):
     await run(BARE, folder, commands=1, snapshot=True)
     await run(BARE, folder, commands=1)
