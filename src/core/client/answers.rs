@@ -385,7 +385,7 @@ impl<C: Connection> Client<C> {
         self.check_application(host, &status);
         self.check_leader(host, &status);
         host.unsettled_at = (status.leader == 0 || host.health.stuck_at.is_some()).then_some(self.now);
-        self.set_first_command_obstacle(status.first_command_obstacle.as_deref());
+        self.set_first_command_obstacle(host, status.first_command_obstacle.as_deref());
         self.refresh_status(host.id, status);
     }
 

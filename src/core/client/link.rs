@@ -6,9 +6,10 @@ use std::time::Duration;
 use super::sessionless::Sessionless;
 use crate::engine::log::epoch;
 use crate::engine::membership::RECOVERY_SHIFT;
-use crate::engine::NodeId;
+use crate::engine::{MachineStage, NodeId};
 use crate::messages::admin::RunningQuery;
 use crate::messages::client::ClientRequest;
+use crate::messages::handshake::{MachinePresence, UpgradeFacts};
 use crate::messages::{Address, Hello};
 
 /// A host's application counts as hung after this many keepalive intervals, which are two election timeouts.
@@ -76,6 +77,8 @@ pub struct ReachedNode {
     pub lineage: u128,
     /// Half of the node's election timeout, within bounds; zero if it has reported none.
     pub keepalive_interval: Duration,
+    /// What the node has stated about its state machine.
+    pub machine: UpgradeFacts,
 }
 
 impl ReachedNode {
@@ -90,6 +93,7 @@ impl ReachedNode {
             // Both the incarnation and the term count recoveries in their upper bits.
             recoveries: (hello.incarnation >> RECOVERY_SHIFT).max(epoch::of_term(hello.durable_state.term)),
             keepalive_interval: Duration::from_millis(hello.keepalive_interval_ms.into()),
+            machine: hello.upgrades,
         }
     }
 }
@@ -172,6 +176,10 @@ pub struct Host {
     pub hang_timeout: Duration,
     /// See [`ReachedNode::keepalive_interval`].
     pub keepalive_interval: Duration,
+    /// Whether the host has no state machine, and runs release 0.5.0, which holds no command for an added one.
+    pub ignores_added_machine: bool,
+    /// Whether the host has an unused state machine, and has yet to send the status that says whether commands wait.
+    pub may_hold_commands: bool,
     /// The stale queries that were sent before the session was open.
     pub sessionless: Sessionless,
     /// Whether the host has last reported that it knows no leader.
@@ -246,7 +254,7 @@ impl<C: Connection> Link<C> {
         silence_timeout: Duration,
         now: Duration,
     ) -> Self {
-        let ReachedNode { host: id, endpoint, keepalive_interval, .. } = reached;
+        let ReachedNode { host: id, endpoint, keepalive_interval, machine, .. } = reached;
         let hang_timeout = match keepalive_interval.is_zero() {
             true => silence_timeout,
             false => silence_timeout.min(HANG_KEEPALIVE_INTERVALS * keepalive_interval),
@@ -273,6 +281,9 @@ impl<C: Connection> Link<C> {
             is_heartbeat_pending: false,
             quiet_since: None,
             hang_timeout,
+            may_hold_commands: machine.stage.is_unused(),
+            ignores_added_machine: machine.stage == MachineStage::Unstated
+                && machine.presence == MachinePresence::Absent,
             keepalive_interval,
             sessionless: Sessionless::default(),
             knows_no_leader: false,

@@ -120,6 +120,11 @@ impl Proposals {
         }
     }
 
+    /// Whether `predicate` is true for the command of a pending proposal that is not held.
+    pub fn has_numbered(&self, predicate: impl Fn(&Command) -> bool) -> bool {
+        self.pending.iter().flatten().any(|proposal| predicate(&proposal.command))
+    }
+
     /// The number of pending proposals that are not held.
     pub fn len(&self) -> usize {
         self.count

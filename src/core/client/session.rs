@@ -64,6 +64,8 @@ pub struct Client<C> {
     pub(super) now: Duration,
     /// The same time on the clock of the calls' deadlines.
     pub(super) now_ns: u64,
+    /// Whether the last node that could tell has shown a state machine that is still unused (rule D8).
+    pub(super) has_met_unused_machine: bool,
     /// Whether there may be more requests than one round sends.
     has_more: bool,
 }
@@ -117,6 +119,7 @@ impl<C: Connection> Client<C> {
             proposals: Proposals::default(),
             calls: Calls::default(),
             deliveries: Deliveries::default(),
+            has_met_unused_machine: false,
             leadership: Leadership::default(),
             leader_watch: LeaderWatch::default(),
             failures: DialFailures::default(),
@@ -561,10 +564,11 @@ impl<C: Connection> Client<C> {
             Ok((reached, _)) if Some(reached.host) == hung_host => {
                 self.handle_dial_failure(&address, "it is the node whose application is stalled", now);
             }
-            Ok((reached, connection)) => {
+            Ok((mut reached, connection)) => {
                 self.hosts.add_addresses([address.clone()]);
                 // This ends the session if the cluster was recovered since the session was opened.
                 self.check_recoveries(reached.recoveries, reached.lineage);
+                self.note_machine(&mut reached.machine);
                 let mut link = Link::new(reached, connection, address, self.settings.silence_timeout, now);
                 // This requests the session, or first has a worker test the node with a query.
                 self.greet(&mut link);
@@ -716,6 +720,7 @@ impl<C: Connection> Client<C> {
         self.has_more = false;
         self.send_without_session();
         self.hold_first_commands();
+        let must_keep_proposals = self.must_keep_proposals();
         let is_moving = self.is_move_postponed();
         let Some(link) = self.links.host.as_mut() else { return };
         let is_free = |link: &Link<C>| link.connection.unsent_bytes() < UNSENT_BYTES_MAX;
@@ -742,7 +747,7 @@ impl<C: Connection> Client<C> {
                 link.nudge();
             }
             while let Some((number, proposal)) =
-                may_propose.then(|| self.proposals.send_next(is_free(link), now_ns)).flatten()
+                (may_propose && !must_keep_proposals).then(|| self.proposals.send_next(is_free(link), now_ns)).flatten()
             {
                 let bytes = proposal.command.payload().len();
                 if bytes as u64 > link.host.payload_bytes_max {

@@ -469,7 +469,8 @@ impl HostedClients {
         context.send(connection, ToClient::Open { session, applied, payload_bytes_max });
         let (leader, term) = context.replica.engine.leader();
         self.send_leader(context, connection, term, leader);
-        if context.replica.engine.first_command_obstacle().is_some() {
+        let engine = &context.replica.engine;
+        if engine.machine_stage().is_unused() || engine.first_command_obstacle().is_some() {
             send_status(context, connection);
         }
     }
