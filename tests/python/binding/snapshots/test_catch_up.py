@@ -36,6 +36,7 @@ async def test_p6_missed_entries_are_weighed_against_the_database(
         leader = await cluster.leader()
         for _ in range(MISSED // 500):
             await leader.propose_many([sql("SELECT 1")] * 500)
+        await until(lambda: leader.status().snapshot_index > TRAIL + 1000, "a snapshot that may compact the log")
         returned = await cluster.restart(3)
         await cluster.wait_agreement()
         assert returned.metrics().snapshots.installed == snapshots
