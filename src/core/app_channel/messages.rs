@@ -154,6 +154,11 @@ pub enum Request {
     ReportAccepted,
     /// Report that the state machine has received a state, which only the application can see in a snapshot (rule D8).
     ReportMachineUsed,
+    /// Report that the cluster has no state machine, and has rejected the commands for one (rule D9).
+    ReportRejected {
+        /// The qualified index of the last of these commands.
+        index: u64,
+    },
     /// Report whether the application's build is refused in any group. While it is, this node does not count (rule H3).
     ReportRefusal {
         /// Whether it is.

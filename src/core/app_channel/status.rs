@@ -103,6 +103,8 @@ pub struct Status {
     pub stated_machines: Vec<(NodeId, MachinePresence)>,
     /// Nodes only: whether the cluster is known to use the state machine, which then cannot be rolled back (rule D8).
     pub is_machine_in_use: bool,
+    /// Nodes only: the qualified index through which a state machine must skip its commands (rule D9).
+    pub rejected_through: u64,
     /// Why a command for such a state machine would wait now: one sentence. A client has that of its host.
     pub first_command_obstacle: Option<String>,
     /// The identity of the data directory.

@@ -273,6 +273,7 @@ impl<C: Connection> Client<C> {
             | Request::ReportUnswitched { .. }
             | Request::ReportAccepted
             | Request::ReportMachineUsed
+            | Request::ReportRejected { .. }
             | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }

@@ -79,6 +79,8 @@ pub struct UpgradeFacts {
     pub presence: MachinePresence,
     /// Whether that state machine is in use (rule D8). Release 0.5.0 states only `presence`.
     pub stage: MachineStage,
+    /// The qualified index through which a state machine must skip its commands (rule D9).
+    pub rejected_through: u64,
 }
 
 impl UpgradeFacts {
@@ -408,6 +410,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         buffer.push(hello.upgrades.has_entries.into());
         buffer.push(hello.upgrades.presence as u8);
         buffer.push(hello.upgrades.stage as u8);
+        buffer.extend_from_slice(&hello.upgrades.rejected_through.to_le_bytes());
     })
 }
 
@@ -464,6 +467,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
                 has_entries: compat::added(&mut fields, Fields::u8)? != 0,
                 presence: MachinePresence::from_i32(compat::added(&mut fields, Fields::u8)?.into()).unwrap_or_default(),
                 stage: MachineStage::from_i32(compat::added(&mut fields, Fields::u8)?.into()).unwrap_or_default(),
+                rejected_through: compat::added(&mut fields, Fields::u64)?,
             },
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
@@ -639,6 +643,7 @@ mod tests {
                     has_entries: true,
                     presence: MachinePresence::Alone,
                     stage: MachineStage::Added,
+                    rejected_through: vote,
                 },
             },
         )
@@ -654,7 +659,7 @@ mod tests {
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older builds lack the last fields.
-            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2 - 8 - 12].to_vec();
+            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2 - 8 - 20].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
@@ -696,7 +701,7 @@ mod tests {
     fn a_hello_has_the_flags_that_clients_of_earlier_releases_look_for() {
         let frame = encode_offer(FrameKind::Welcome, &HandshakeOffer::new(peer_hello(1, 0))).unwrap();
         // Groups; no batches, no process and no levels; channels, and checks. The version and `UpgradeFacts` follow.
-        assert!(frame[..frame.len() - 8 - 12].ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
+        assert!(frame[..frame.len() - 8 - 20].ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
     }
 
     #[test]

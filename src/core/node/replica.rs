@@ -288,6 +288,7 @@ impl Replica {
             | Request::ReportUnswitched { .. }
             | Request::ReportAccepted
             | Request::ReportMachineUsed
+            | Request::ReportRejected { .. }
             | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }

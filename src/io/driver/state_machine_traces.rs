@@ -6,10 +6,11 @@ use raft::eraftpb::{Entry, EntryType};
 
 use super::replay::record_of;
 use super::start::StartError;
-use crate::engine::log::command;
+use crate::engine::log::{command, epoch};
 use crate::engine::snapshot::Meta;
 use crate::engine::upgrades::versions;
 use crate::engine::MAIN_LOG;
+use crate::node::identity::node_record::{self, NodeRecord};
 use crate::storage::snapshot::{self, SnapshotName};
 use crate::storage::{disk, LogReader, StorageError};
 
@@ -25,6 +26,8 @@ pub struct StateMachineTraces {
     pub has_bookmark: bool,
     /// Whether a command for a state machine follows the snapshot, committed or not.
     pub has_commands: bool,
+    /// Whether there is one among them that the cluster is not known to have rejected (rule D9).
+    pub has_unrejected_commands: bool,
     /// Whether the snapshot covers such a command, or the log has none of the snapshot's entries left, so that this is
     /// unknown.
     pub has_earlier_commands: bool,
@@ -54,11 +57,16 @@ pub fn machine_traces(dir: &Path) -> Result<Option<StateMachineTraces>, StartErr
     let replay_after = snapshot.map_or(0, |name| name.index).max(state.truncated.0);
     let snapshot_version = meta.as_ref().map_or(versions::FIRST, |meta| meta.versions.newest());
     let has_no_trail = snapshot.is_some() && replay_after == state.truncated.0;
+    let node = log.node_records.get(node_record::KEY).and_then(|stored| NodeRecord::read(stored).ok());
+    let rejected_through = node.map_or(0, |node| node.rejected_through);
+    let is_unrejected = |entry: &Entry| is_command(entry) && epoch::qualify(entry.index, entry.term) > rejected_through;
+    let reader = log.reader.as_ref();
     Ok(Some(StateMachineTraces {
         has_snapshot: snapshot.is_some(),
         has_bookmark: meta.is_some_and(|meta| meta.metadata_snapshot.is_some()),
-        has_commands: has_commands(log.reader.as_ref(), replay_after, state.last_index)?,
-        has_earlier_commands: has_no_trail || has_commands(log.reader.as_ref(), state.truncated.0, replay_after)?,
+        has_commands: has_entry(reader, replay_after, state.last_index, is_command)?,
+        has_unrejected_commands: has_entry(reader, replay_after, state.last_index, is_unrejected)?,
+        has_earlier_commands: has_no_trail || has_entry(reader, state.truncated.0, replay_after, is_command)?,
         has_upgrade: record.versions.newest().max(snapshot_version) > versions::FIRST,
         has_schema: record.first_sql != 0,
     }))
@@ -70,12 +78,17 @@ fn read_meta(dir: &Path, name: SnapshotName) -> Result<Option<Meta>, StorageErro
     Ok(view.in_use.first().and_then(|(_, head)| Meta::decode(&head.meta).ok()))
 }
 
-fn has_commands(reader: &dyn LogReader, after: u64, through: u64) -> Result<bool, StorageError> {
+fn has_entry(
+    reader: &dyn LogReader,
+    after: u64,
+    through: u64,
+    matches: impl Fn(&Entry) -> bool,
+) -> Result<bool, StorageError> {
     let mut next = after.saturating_add(1);
     let end = through.saturating_add(1);
     while next < end {
         let entries = reader.entries(MAIN_LOG, next, end, READ_BYTES)?;
-        if entries.iter().any(is_command) {
+        if entries.iter().any(&matches) {
             return Ok(true);
         }
         next = next.saturating_add(entries.len() as u64);

@@ -662,6 +662,12 @@ class DriverHandle:
         For nodes: like `read_barrier`, but resolve as soon as the leader has confirmed the read index, without waiting
         for the state machine to apply it.
         """
+    @property
+    def rejected_through(self, /) -> int:
+        """
+        For nodes: the index through which the cluster has rejected all commands, before it had a state machine. Never
+        waits.
+        """
     def repair(self, /, source: "int", timeout: "float | None") -> Future[int]:
         """
         Replace the state by that of the member `source`. No entry is applied meanwhile. The future resolves with the
@@ -709,6 +715,10 @@ class DriverHandle:
     def set_refused(self, /, is_refused: "bool") -> None:
         """
         Report whether this node's build is refused in any group. While it is, the members do not count the node.
+        """
+    def set_rejected_through(self, /, index: "int") -> None:
+        """
+        Report that the cluster has no state machine, and has rejected the commands for one up to this index.
         """
     def set_unswitched(self, /, logs: "int") -> None:
         """

@@ -82,6 +82,8 @@ async def _find_ownership(data_dir: str) -> Ownership:
         has_begun_with_schema = record is None and traces["has_schema"] and not traces["has_snapshot"]
         return Ownership.MACHINE if has_begun_with_schema else Ownership.NO_MACHINE
     # Commands for a state machine follow the snapshot. They are its data if one has ever started here.
+    if record is MachineRecord.ADDED and not traces["has_unrejected_commands"]:
+        return Ownership.NO_MACHINE  # it has skipped them all
     if record is MachineRecord.ADDED or has_folder:
         return Ownership.MACHINE
     # This directory is from an earlier release. A node without a state machine takes a snapshot within seconds of

@@ -41,6 +41,13 @@ class FirstUse:
             self._mark_in_use()
         return not self._is_in_use
 
+    def was_rejected(self, index: int) -> bool:
+        """Return whether the cluster has rejected the command at `index`, before it had a state machine (rule D9).
+
+        Only objects need to ask. The driver does not pass such a command to a state machine that runs alone.
+        """
+        return self.has_initial_state and self._driver is not None and index <= self._driver.rejected_through
+
     def note_change(self) -> None:
         """Call this before the state machine receives a command, an upgrade or a state, and so before any snapshot."""
         if not self.has_initial_state:

@@ -61,6 +61,7 @@ class MissingMachineGuard:
         """Whether the cluster is known to have no state machine."""
         self._first_rejected: int | None = None
         """The index of the first command that this run has rejected without that knowledge."""
+        self._last_rejected = 0
         self._reported: dict[int, bool] = {}
         """Whether each node's last digest report came from a state machine. Needed for releases before 0.5.0."""
 
@@ -90,6 +91,9 @@ class MissingMachineGuard:
         no state machine, or else ask the peers.
         """
         self._stop_if_peer_has_machine(entry.index)
+        self._last_rejected = entry.index
+        if self._is_confirmed:
+            self._report_rejected()
         if self._is_confirmed or self._first_rejected is not None:
             return
         self._first_rejected = entry.index
@@ -161,7 +165,18 @@ class MissingMachineGuard:
         if not uncertain_peers:
             self._is_confirmed = True
             self._store(MachineRecord.NONE)
+            self._report_rejected()
         return sorted(uncertain_peers)
+
+    def _report_rejected(self) -> None:
+        """Keep a state machine that is added later from applying the rejected commands (rule D9).
+
+        Without a leader, this node may be replaying its log before any peer could state that it has a state machine.
+        """
+        _, _, leader, _ = self._driver.leadership
+        if leader is not None:
+            with contextlib.suppress(RaftError):
+                self._driver.set_rejected_through(self._last_rejected)
 
     def _request_reports(self) -> None:
         """Request digest reports if a peer has stated nothing in its handshake.

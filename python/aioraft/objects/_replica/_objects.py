@@ -510,14 +510,15 @@ class Objects(StateMachine[Any]):
         """Apply an announcement, an entry with only the time, or a command of the application's state machine."""
         if entry.kind == TIME:
             return self._receive(entry)
-        if self.own is None:
+        first_use = self._aioraft_first_use
+        if self.own is None or (first_use is not None and first_use.was_rejected(entry.index)):
             if self._aioraft_machine_guard is not None:
                 self._aioraft_machine_guard.check_command(entry)
             if self.replay is not None:
                 self.replay.covers_results = False
             raise ConfigError("these nodes have no state_machine that could apply it: call one of their objects")
-        if self._aioraft_first_use is not None:
-            self._aioraft_first_use.note_change()
+        if first_use is not None:
+            first_use.note_change()
         try:
             if not has_batch(self.own):
                 result = self.own.apply(entry)

@@ -407,6 +407,15 @@ impl Applier {
         Ok((header, verdict))
     }
 
+    /// Counts a command as applied, as [`Self::apply`] does, but keeps it from the application (rule D9).
+    #[cold]
+    pub fn pass_over(&mut self, index: u64, command: &Command, run: &mut SessionRun) -> Result<(), Fault> {
+        self.admit_in_run(index, command, &command.header(), run)?;
+        self.advance_past(index, command.as_bytes().len());
+        self.state.skipped.push(index);
+        Ok(())
+    }
+
     /// Raises the feature level that a release needs to read this state (rule R3). Two commands do that: an upgrade,
     /// and a *gate entry*, with which the replicated objects announce a new format of their commands.
     fn note_level(&mut self, index: u64, kind: CommandKind, command: &Command) {

@@ -74,8 +74,8 @@ impl Engine {
             *run = SessionRun::default();
             return self.apply_engine_command(index, entry.term, command);
         }
-        if self.first_command.is_awaited() && (kind.is_for_application() || kind == CommandKind::Upgrade) {
-            self.handle_machine_used();
+        if self.first_command.reviews_commits() && self.review_committed((index, entry.term), kind) {
+            return self.applier.pass_over(index, &command, run);
         }
         // This node's snapshots lack the application's state. If the entry is a version upgrade, a lagging voter may
         // need a full snapshot from just before it, and that needs the engine's state as it is now.

@@ -10,7 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::engine::log::command::Command;
+use crate::engine::log::command::{Command, CommandKind};
+use crate::engine::log::epoch;
 use crate::engine::main_loop::pending_calls::Waiter;
 use crate::engine::membership::bootstrap::Identities;
 use crate::engine::upgrades::versions;
@@ -80,12 +81,18 @@ pub(in crate::engine) struct FirstCommand {
     reconnect_ticks: usize,
     /// Whether the application is durable by itself, and so gets metadata snapshots once it is in use (rule D5).
     is_durable: bool,
+    /// The qualified index through which the cluster has rejected all commands for a state machine (rule D9).
+    rejected_through: u64,
+    /// Whether the application has a state machine without objects, and so must not even receive those commands.
+    /// Objects do receive them, because any entry may run what is due by its time.
+    withholds_rejected: bool,
 }
 
 impl FirstCommand {
+    /// Whether [`Engine::review_committed`] may have anything to do.
     #[inline]
-    pub fn is_awaited(&self) -> bool {
-        self.is_awaited
+    pub fn reviews_commits(&self) -> bool {
+        self.is_awaited || self.rejected_through != 0
     }
 
     fn stage_of(&self, peer: NodeId) -> MachineStage {
@@ -116,6 +123,35 @@ impl Engine {
     pub fn set_peer_machine_stage(&mut self, peer: NodeId, stage: MachineStage) {
         self.first_command.peers.insert(peer, stage);
         self.review_machine_stages();
+    }
+
+    /// The cluster has rejected the commands up to this qualified index, before it had a state machine. With
+    /// `is_machine_alone`, this node has one now, and no objects.
+    pub fn set_rejected_through(&mut self, index: u64, is_machine_alone: bool) {
+        self.first_command.rejected_through = index;
+        self.first_command.withholds_rejected = is_machine_alone;
+    }
+
+    /// Notes whether a committed command is the first for the state machine. Returns true if the application must not
+    /// receive it, because the cluster has rejected it.
+    pub(in crate::engine) fn review_committed(&mut self, (index, term): (u64, u64), kind: CommandKind) -> bool {
+        if kind.is_for_application() && epoch::qualify(index, term) <= self.first_command.rejected_through {
+            return self.first_command.withholds_rejected;
+        }
+        if kind.is_for_application() || kind == CommandKind::Upgrade {
+            self.handle_machine_used();
+        }
+        false
+    }
+
+    /// A connected member whose release does not state whether it has a state machine, while this node's is unused and
+    /// nothing holds its first command.
+    pub fn member_with_unstated_machine(&self) -> Option<NodeId> {
+        let state = &self.first_command;
+        if state.own != MachineStage::Added || self.first_command_obstacle().is_some() {
+            return None;
+        }
+        self.peers.connected.iter().copied().find(|peer| state.peers.get(peer) == Some(&MachineStage::Unstated))
     }
 
     /// This node's state machine has received a command, an upgrade or a state.

@@ -1,12 +1,13 @@
-//! What a node does about members that lack its state machine (rules D7, D8). The engine holds the commands.
+//! What a node does about members that lack its state machine (rules D7 to D9). The engine holds the commands.
 
 use crate::engine::{MachineStage, NodeId, MAIN_LOG};
-use crate::messages::handshake::UpgradeFacts;
+use crate::messages::handshake::{MachinePresence, UpgradeFacts};
 use crate::node::{Node, Routes};
 
 impl Node {
     /// Passes a peer's statement to the engine, and warns if the peer lacks this node's state machine.
     pub(in crate::node) fn check_peer_state_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
+        self.raise_rejected_through(stated.rejected_through);
         let stage = stated.machine_stage();
         self.replica.engine.set_peer_machine_stage(peer, stage);
         let consequence = match self.replica.engine.machine_stage() {
@@ -24,17 +25,40 @@ impl Node {
         }
     }
 
+    /// Stores that the cluster has rejected the commands for a state machine up to this qualified index, and passes the
+    /// highest such index to the engine.
+    pub(in crate::node) fn raise_rejected_through(&mut self, index: u64) {
+        let mut members = self.members.borrow_mut();
+        let highest = members.raise_rejected_through(index);
+        self.replica.engine.set_rejected_through(highest, members.upgrades.presence == MachinePresence::Alone);
+        self.reporting.is_status_changed = true;
+    }
+
     /// Passes a change of the engine's stage or obstacle on to later handshakes, the status and the clients.
     pub(in crate::node) fn share_first_command(&mut self, routes: &dyn Routes) {
         let stage = self.replica.engine.machine_stage();
         if std::mem::replace(&mut self.members.borrow_mut().upgrades.stage, stage) != stage {
             self.reporting.is_status_changed = true;
         }
+        if let Some(peer) = self.replica.engine.member_with_unstated_machine() {
+            self.warn_of_unstated_machine(peer);
+        }
         let obstacle = self.replica.engine.first_command_obstacle();
         if obstacle != self.reporting.first_command_obstacle {
             self.reporting.first_command_obstacle = obstacle;
             self.reporting.is_status_changed = true;
             self.with_clients_no_wake(MAIN_LOG, routes, |clients, context| clients.send_status_to_all(context));
+        }
+    }
+
+    fn warn_of_unstated_machine(&mut self, peer: NodeId) {
+        if self.may_log(("unstated machine", peer)) {
+            tracing::warn!(
+                node = self.id,
+                peer,
+                "node {peer} runs aioraft 0.4.0 or earlier, so commands do not wait for it: if its build has no state \
+                 machine, it discards them. In that case, roll this node back, and upgrade aioraft on all nodes first"
+            );
         }
     }
 }

@@ -120,6 +120,7 @@ impl Node {
             }
             Request::ReportAccepted if is_main_log => self.handle_application_accepted(),
             Request::ReportMachineUsed if is_main_log => self.replica.engine.handle_machine_used(),
+            Request::ReportRejected { index } if is_main_log => self.raise_rejected_through(index),
             Request::ReportRefusal { is_refused } if is_main_log => self.handle_refusal_in_groups(is_refused),
             Request::ReportFailedJobs { in_common_logs, in_led_groups } if is_main_log => {
                 self.groups.status_reports.set_failed_jobs(in_common_logs, in_led_groups);

@@ -56,6 +56,9 @@ pub struct NodeRecord {
     /// The lowest version of the state machine among the initial members, when this node agreed to bootstrap the
     /// cluster; 0 if it has not, or an older release has written the record since.
     pub bootstrap_version: Version,
+    /// The cluster has rejected the commands for a state machine up to this qualified index, because it had none (rule
+    /// D9); 0 if this node knows of none, or an older release has written the record since.
+    pub rejected_through: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -90,6 +93,8 @@ struct WireRecord {
     lingering_boot: u64,
     #[prost(uint64, tag = "15")]
     bootstrap_version: u64,
+    #[prost(uint64, tag = "16")]
+    rejected_through: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -194,6 +199,7 @@ impl NodeRecord {
                 levels: KnownLevels::default(),
                 lingering_boot: 0,
                 bootstrap_version: 0,
+                rejected_through: 0,
             });
         };
         let record = Self::read(stored)?;
@@ -242,6 +248,7 @@ impl NodeRecord {
             levels: self.levels.to_words(),
             lingering_boot: self.lingering_boot,
             bootstrap_version: self.bootstrap_version,
+            rejected_through: self.rejected_through,
         };
         record.encode_to_vec()
     }
@@ -260,6 +267,7 @@ impl NodeRecord {
             levels: KnownLevels::from_words(&record.levels),
             lingering_boot,
             bootstrap_version: record.bootstrap_version,
+            rejected_through: record.rejected_through,
             identity,
             boot,
             nonce,

@@ -289,6 +289,15 @@ impl Members {
         self.record.peers.get(&peer).map(|peer_record| peer_record.boot)
     }
 
+    /// Raises [`NodeRecord::rejected_through`] to `index`, and returns its value.
+    pub fn raise_rejected_through(&mut self, index: u64) -> u64 {
+        if index > self.record.rejected_through {
+            self.record.rejected_through = index;
+            self.is_due = true;
+        }
+        self.record.rejected_through
+    }
+
     /// Whether the record must be written now.
     pub fn is_write_due(&self) -> bool {
         self.is_due
@@ -427,7 +436,7 @@ impl messages::PeerAdmission for PeerAdmission {
             found_batches: record.found_batches.clone(),
             levels,
             known_version: members.known_version,
-            upgrades: members.upgrades,
+            upgrades: UpgradeFacts { rejected_through: record.rejected_through, ..members.upgrades },
         }
     }
 

@@ -30,6 +30,7 @@ fn record(stage: BootstrapStage) -> NodeRecord {
         identity: IDENTITY,
         boot: 4,
         bootstrap_version: 0,
+        rejected_through: 0,
         nonce: 9,
         earlier_nonces: Vec::new(),
         found_batches: Vec::new(),

@@ -64,6 +64,7 @@ pub fn machine_traces<'py>(py: Python<'py>, data_dir: PathBuf) -> PyResult<Optio
         has_snapshot: traces.has_snapshot,
         has_bookmark: traces.has_bookmark,
         has_commands: traces.has_commands,
+        has_unrejected_commands: traces.has_unrejected_commands,
         has_earlier_commands: traces.has_earlier_commands,
         has_upgrade: traces.has_upgrade,
         has_schema: traces.has_schema,

@@ -278,6 +278,7 @@ impl Echo {
                 | Request::ReportUnswitched { .. }
                 | Request::ReportAccepted
                 | Request::ReportMachineUsed
+                | Request::ReportRejected { .. }
                 | Request::ReportRefusal { .. }
                 | Request::ReportFailedJobs { .. }
                 | Request::ReportMemory { .. }

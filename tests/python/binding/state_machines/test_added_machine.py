@@ -149,7 +149,7 @@ def test_a_member_that_is_down_delays_nothing():
 
 
 @pytest.mark.slow
-def test_members_that_state_nothing_delay_nothing(monkeypatch):
+def test_members_that_state_nothing_delay_nothing_and_cause_a_warning(monkeypatch, caplog):
     def as_release_0_4(driver=aioraft._binding._cluster._node.DriverHandle, **arguments):
         if arguments["machine_presence"] is MachinePresence.ABSENT:
             arguments["machine_presence"] = MachinePresence.UNSTATED
@@ -157,6 +157,8 @@ def test_members_that_state_nothing_delay_nothing(monkeypatch):
 
     async def script(machines):
         programs = await half_deployed(machines, MEMORY)
+        await asyncio.sleep(2)
+        assert "node 2 runs aioraft 0.4.0 or earlier" in caplog.text
         await programs[0](MEMORY.add)
 
     monkeypatch.setattr("aioraft._binding._cluster._node.DriverHandle", as_release_0_4)
@@ -372,6 +374,42 @@ def test_a_server_that_is_rolled_back_too_late_logs_why_it_has_no_node(serves, c
         await asyncio.sleep(35)
         assert not late.hosts
         assert ("lacks that node's state machine" in caplog.text) == serves
+
+    play(3, script)
+
+
+async def assert_rejected(call):
+    with pytest.raises(aioraft.ApplyError, match="no state_machine"):
+        await call
+
+
+@pytest.mark.mostly_slow
+@pytest.mark.parametrize("when", ["before a kill", "during the restart"])
+@pytest.mark.parametrize("kind", ["memory", "memory and objects", "no snapshots", "Database"])
+def test_a_command_that_the_cluster_has_rejected_never_reaches_the_added_state_machine(kind, when):
+    service = SERVICES[kind]
+
+    async def restart_after_kill(machine, build):
+        await asyncio.sleep(0.1)
+        machine.cut_power()
+        return await deploy(machine, build)
+
+    async def script(machines):
+        programs = await start(machines, BARE)
+        await lead(machines, 2)
+        await assert_rejected(programs[1](BARE.add))
+        if when == "during the restart":
+            await machines[0].stop()
+            await assert_rejected(programs[1](BARE.add))
+        for build in service, service, BARE, service:
+            first = await restart_after_kill(machines[0], build)
+            if build is service:
+                await assert_held(first(service.add), 2, 3)
+        for machine in machines[1:]:
+            await restart_after_kill(machine, service)
+        await first(service.add)
+        await restart_after_kill(machines[0], service)
+        assert [await machine.call(service.count) for machine in machines] == [1, 1, 1]
 
     play(3, script)
 

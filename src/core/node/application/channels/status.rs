@@ -108,6 +108,7 @@ impl AppChannelService<'_> {
             lineage: members.lineage(),
             boot: members.record.boot,
             stated_machines: members.stated_machines(),
+            rejected_through: members.record.rejected_through,
             is_machine_in_use: !members.upgrades.stage.is_unused(),
             first_command_obstacle: self.node.reporting.first_command_obstacle.as_ref().map(ToString::to_string),
             address: members.advertise.clone(),

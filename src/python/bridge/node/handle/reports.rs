@@ -49,6 +49,16 @@ impl DriverHandle {
         Ok(())
     }
 
+    /// Report that the cluster has no state machine, and has rejected the commands for one up to this index.
+    #[pyo3(signature = (index: "int"))]
+    fn set_rejected_through(&self, py: Python<'_>, index: u64) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportRejected { index });
+        }
+        Ok(())
+    }
+
     /// Report whether this node's build is refused in any group. While it is, the members do not count the node.
     #[pyo3(signature = (is_refused: "bool"))]
     fn set_refused(&self, py: Python<'_>, is_refused: bool) -> PyResult<()> {

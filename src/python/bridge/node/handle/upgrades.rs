@@ -45,6 +45,14 @@ impl DriverHandle {
         Ok(self.last_status().is_machine_in_use)
     }
 
+    /// For nodes: the index through which the cluster has rejected all commands, before it had a state machine. Never
+    /// waits.
+    #[getter]
+    fn rejected_through(&self) -> PyResult<u64> {
+        self.check_process()?;
+        Ok(self.last_status().rejected_through)
+    }
+
     /// Why a command for a newly added state machine would wait now, as a sentence; otherwise None. Never waits.
     #[getter]
     fn first_command_obstacle(&self) -> PyResult<Option<String>> {
