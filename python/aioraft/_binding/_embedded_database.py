@@ -144,7 +144,10 @@ class EmbeddedDatabase(Protocol):
         ...
 
     def finish_slow_write(self) -> object:
-        """Call this after `SlowWrite.run`. Return the entry's outcome, or raise as `apply_step` does."""
+        """Call this once the write's thread has ended. Return the entry's outcome, or raise as `apply_step` does.
+
+        This also raises if the write has not run.
+        """
 
     def size_bytes(self) -> int:
         """Return the size of the database."""

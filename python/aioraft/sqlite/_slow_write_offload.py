@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from .. import Entry
+from .._binding._errors import FailedAfterCommit
 from .._binding._runtime import runtime
 from .._binding._runtime._sqlite_fork_gate import fork_gate
 from ._connections import NeedsThread, Writer
@@ -104,7 +105,8 @@ class SlowWrite:
         self._is_interrupted = False
         self._decided = threading.Event()
         """Set once the write may commit, or is interrupted."""
-        self._outcome: object = None
+        self._outcomes: list[object] = []
+        """Has the entry's outcome once that is committed."""
         self._failure: BaseException | None = None
 
     def run(self, request_commit: Callable[[], None]) -> None:
@@ -133,7 +135,7 @@ class SlowWrite:
         writer.set_internal_progress_handler(writer.recording(self._on_progress), _OPCODES_PER_CHECK_IN_THREAD)
         writer.before_commit = before_commit
         try:
-            [self._outcome] = self._transactions.apply([self._entry])
+            self._outcomes = self._transactions.apply([self._entry])
         finally:
             writer.before_commit = None
             writer.set_internal_progress_handler(None, 0)
@@ -146,7 +148,7 @@ class SlowWrite:
     def _raise_if_interrupted(self) -> None:
         """Raise `OSError` after `interrupt`, so that the write is rolled back and has no outcome."""
         if self._is_interrupted:
-            raise OSError(errno.EINTR, "the write was interrupted, because its database is being closed")
+            raise OSError(errno.EINTR, "the write was interrupted before its commit")
 
     def allow_commit(self) -> None:
         self._decided.set()
@@ -162,7 +164,15 @@ class SlowWrite:
             self._writer.interrupt()  # the ROLLBACK may fail too, but closing the connection has the same effect
 
     def outcome(self) -> object:
-        """Return the entry's result or exception. Raises what has kept it from being applied."""
-        if self._failure is not None:
-            raise self._failure
-        return self._outcome
+        """Return the entry's result or exception. Raises what has kept it from being applied.
+
+        An entry counts as applied only with a recorded outcome (rule C12). The absence of a failure proves nothing.
+        """
+        failure = self._failure
+        if not self._outcomes:
+            raise failure or RuntimeError("the thread of a write has ended before running it: see its error in stderr")
+        if isinstance(failure, Exception):
+            raise FailedAfterCommit("its thread has failed afterwards", failure) from failure
+        if failure is not None:
+            raise failure
+        return self._outcomes[0]

@@ -204,7 +204,10 @@ class DatabaseApplier(ComparedMachine):
         self._driver.pause_entries()
 
     def _end_checkpoint(self, ended: asyncio.Future[object]) -> None:
-        """Wake the reads that wait for the checkpoint, and resume the entries."""
+        """Wake the reads that wait for the checkpoint, and resume the entries.
+
+        If the checkpoint has not run, it is still due, and the next write begins another.
+        """
         self.checkpoint = None
         ended.set_result(None)
         self._grace.end_pause()
@@ -251,8 +254,12 @@ class DatabaseApplier(ComparedMachine):
         states, and an answer could be newer than its index.
         """
         self._is_committing = True
-        self._driver.pause_queries()
-        write.allow_commit()
+        try:
+            self._driver.pause_queries()
+            write.allow_commit()
+        except BaseException:
+            write.interrupt()  # its thread would otherwise wait for ever
+            raise
 
     def _resume_after_slow_write(self) -> None:
         """Let the driver apply entries again, because the thread of a slow write has ended."""

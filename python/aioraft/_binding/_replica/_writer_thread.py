@@ -27,7 +27,8 @@ _YIELD_MAX_S: Final = 0.05
 class WriterThread:
     """Runs one piece of work in a thread, and makes a busy event loop yield the GIL to it.
 
-    Both callbacks run on the event loop: `on_tick` regularly, and `on_end` once the work has returned.
+    Both callbacks run on the event loop: `on_tick` regularly, and `on_end` once the thread has ended. The work may not
+    have run by then, so it must record its own success.
     """
 
     def __init__(self, on_end: Callable[[], None], on_tick: Callable[[], None] = lambda: None) -> None:
@@ -37,12 +38,19 @@ class WriterThread:
         self._loop = asyncio.get_running_loop()
         self._calls = queue.SimpleQueue[Callable[[], None]]()
         """The functions that the thread has sent to the loop, which also runs them while it sleeps in `wait`."""
+        self._is_alive: Callable[[], bool] = lambda: True
         self._clock: ThreadClock | None = None
 
     def start(self, name: str, work: Callable[[], None]) -> None:
         """Run `work` in a new thread with this name, and begin the ticks. Raises `ThreadShortage`."""
-        runtime.start_thread(name, contextvars.copy_context().run, self._run, work)
-        self._schedule_tick()
+        self._schedule_tick()  # first, because the caller takes an error to mean that the work will not run
+        try:
+            thread = runtime.start_thread(name, contextvars.copy_context().run, self._run, work)
+        except RuntimeError:
+            self._timer.cancel()
+            raise
+        if thread is not None:
+            self._is_alive = thread.is_alive
 
     # In the thread
 
@@ -80,7 +88,7 @@ class WriterThread:
             function()
 
     def _end(self) -> None:
-        """On the loop, after the work has returned: stop the ticks, and call `on_end`."""
+        """On the loop, after the thread has ended: stop the ticks, and call `on_end`."""
         self.has_ended = True
         self._timer.cancel()
         self._on_end()
@@ -91,23 +99,29 @@ class WriterThread:
         self._timer = self._loop.call_later(_TICK_S, self._tick, *clocks)
 
     def _tick(self, since_s: float, earlier_loop_cpu_s: float, earlier_thread_cpu_s: float) -> None:
-        """Call `on_tick`, and block the loop for as long as it may have kept the thread from running since the last
-        tick.
+        """Call `on_tick`, yield to the thread, and notice if it has died without reporting its end.
 
-        The arguments are the clocks at that last tick.
+        The arguments are the clocks at the last tick.
         """
-        self._on_tick()
+        try:
+            self._on_tick()
+            has_died = not self._is_alive()
+            # Even without a sleep, this runs the calls for which the thread has failed to wake the loop.
+            self.wait(self._yield_s(since_s, earlier_loop_cpu_s, earlier_thread_cpu_s))
+            if has_died and not self.has_ended:
+                self._end()
+        finally:  # after a KeyboardInterrupt, the node still needs `on_tick` to close
+            if not self.has_ended:
+                self._schedule_tick()
+
+    def _yield_s(self, since_s: float, earlier_loop_cpu_s: float, earlier_thread_cpu_s: float) -> float:
+        """Return for how long the loop may have kept the thread from running since these clocks were read."""
         # `work_time` is the CPU time of the calling thread, here that of the event loop.
         loop_busy_s = runtime.work_time() - earlier_loop_cpu_s
         thread_busy_s = self._thread_cpu_s() - earlier_thread_cpu_s
         thread_idle_s = runtime.monotonic() - since_s - thread_busy_s
         yield_s = min(loop_busy_s, thread_idle_s, _YIELD_MAX_S)
-        try:
-            if yield_s >= _YIELD_MIN_S:
-                self.wait(yield_s)
-        finally:  # after a KeyboardInterrupt, the node still needs `on_tick` to close
-            if not self.has_ended:
-                self._schedule_tick()
+        return yield_s if yield_s >= _YIELD_MIN_S else 0.0
 
     def _thread_cpu_s(self) -> float:
         """Return the CPU time that the thread has used, in seconds; 0 before it runs."""

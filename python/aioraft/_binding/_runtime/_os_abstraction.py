@@ -131,9 +131,14 @@ class Runtime(threading.local):
         """Look up the TCP addresses of a host in a thread, and return them as `socket.getaddrinfo` does."""
         return await self.to_thread(socket.getaddrinfo, host, port, 0, socket.SOCK_STREAM, 0, flags)
 
-    def start_thread(self, name: str, function: Callable[..., object], *args: object) -> None:
-        """Call `function` in a new daemon thread, for which the interpreter need not wait. Raises `ThreadShortage`."""
-        _start(threading.Thread(target=_run_thread, args=(function, *args), name=name, daemon=True))
+    def start_thread(self, name: str, function: Callable[..., object], *args: object) -> threading.Thread | None:
+        """Call `function` in a new daemon thread, for which the interpreter need not wait. Raises `ThreadShortage`.
+
+        Return that thread; a simulation has none.
+        """
+        thread = threading.Thread(target=_run_thread, args=(function, *args), name=name, daemon=True)
+        _start(thread)
+        return thread
 
     def start_loop(self, name: str, on_end: Callable[[], None]) -> asyncio.AbstractEventLoop:
         """Return a loop that runs on a new thread until its `stop`. `on_end` is called there, once it is closed."""
@@ -252,7 +257,8 @@ def _run_thread(function: Callable[..., object], *args: object) -> None:
     A program may block SIGTERM for a critical step, as Celery's children do while they hold the lock of their pool's
     queue. The kernel would then deliver it to a thread of ours, and end the process within that step.
     """
-    signals.block_sigterm()
+    if runtime.green_threads() is None:  # a greenlet shares the signal mask of the program's own thread
+        signals.block_sigterm()
     function(*args)
 
 

@@ -14,7 +14,9 @@ class ThreadClock:
     def __init__(self) -> None:
         self._seconds = 0.0
         if sys.platform == "linux":
-            self._id = time.pthread_getcpuclockid(threading.get_ident())
+            # This is how Linux numbers the CPU clock of a thread. `pthread_getcpuclockid` would need `get_ident`, which
+            # gevent replaces, and it can crash the process for an ID that is no thread's.
+            self._id = (~threading.get_native_id() << 3) | 6
 
     def read(self) -> float:
         """Return the CPU seconds that the measured thread has used, or the last reading once it has ended. Any thread

@@ -256,7 +256,7 @@ async def test_without_a_thread_a_write_runs_on_the_loop(caplog, error):
 
 @pytest.mark.parametrize(
     ("loop_busy_s", "thread_busy_s", "sleeps_s"),
-    [(0.02, 0, [0.02]), (1, 0, [0.05]), (0, 0, []), (1, 1, [])],
+    [(0.02, 0, [0.02]), (1, 0, [0.05]), (0, 0, [0]), (1, 1, [0])],
     ids=["busy loop", "very busy loop", "idle loop", "thread without need of the GIL"],
 )
 async def test_the_loop_sleeps_only_for_a_thread_that_it_starves(loop_busy_s, thread_busy_s, sleeps_s):
