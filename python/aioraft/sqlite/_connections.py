@@ -45,7 +45,9 @@ command may have the same text."""
 
 _LAST_ROWID: Final = "SELECT last_insert_rowid()" + _UNCHECKED_MARK
 
-_new_cursor: Final = sqlite3.Connection.cursor
+new_cursor: Final = sqlite3.Connection.cursor
+"""Returns a cursor that our connection classes neither track nor check. `sqlite3.Cursor(connection)` would leak: it
+leaves a weak reference in the connection, and only this method removes the dead ones."""
 _execute: Final = sqlite3.Cursor.execute
 
 NO_LIMIT: Final = 2**31 - 1
@@ -235,7 +237,7 @@ class Reader(_Connection):
         self.schema_epoch: int | None = None
         """The writer's epoch at the last `reload_schema`, if that is known."""
         super().__init__(*arguments, **options)
-        sqlite3.Cursor(self).execute("PRAGMA query_only = ON")  # a temporary table could hide one of the state
+        new_cursor(self).execute("PRAGMA query_only = ON")  # a temporary table could hide one of the state
 
     def __del__(self) -> None:
         """Close the connection, except in a forked child, where that could deadlock: see `_inherited`."""
@@ -260,7 +262,7 @@ class Reader(_Connection):
             if self.row_factory is not None and isinstance(redirected.connection, Reader):
                 redirected.row_factory = self.row_factory
             return redirected
-        cursor = _new_cursor(self, factory or _ReadCursor)
+        cursor = new_cursor(self, factory or _ReadCursor)
         self._track(cursor)
         return cursor
 
@@ -269,7 +271,7 @@ class Reader(_Connection):
         if self.is_aborted or self.adapt is not None or self.thread_id != threading.get_ident():
             return super().execute(sql, parameters)
         # Each Python call would add several percent to a point read.
-        cursor: sqlite3.Cursor = _new_cursor(self, _ReadCursor)
+        cursor: sqlite3.Cursor = new_cursor(self, _ReadCursor)
         self._unfinished.add(weakref.ref(cursor, self._unfinished.discard))
         return _execute(cursor, sql, parameters)
 
@@ -337,6 +339,12 @@ class Reader(_Connection):
     def has_cursors(self) -> bool:
         return bool(self._unfinished)
 
+    def plain_cursor(self) -> sqlite3.Cursor:
+        """Return an untracked cursor for our own statements, without the application's `row_factory`."""
+        cursor = new_cursor(self)
+        cursor.row_factory = None
+        return cursor
+
     def pin_state(self) -> sqlite3.Cursor:
         """Keep the current state until the cursor is closed. Unlike BEGIN, this outlasts the application's COMMIT.
 
@@ -344,7 +352,7 @@ class Reader(_Connection):
         """
         super().set_progress_handler(None, 0)  # it may still have the deadline of an earlier query
         try:
-            return sqlite3.Cursor(self).execute("SELECT 1 FROM sqlite_master")
+            return self.plain_cursor().execute("SELECT 1 FROM sqlite_master")
         finally:
             super().set_progress_handler(*self._progress)
 
@@ -369,7 +377,7 @@ class Reader(_Connection):
         """
         try:
             self.pin_state().close()
-            sqlite3.Cursor(self).execute("PRAGMA query_only = ON")  # setting a flag expires all cached statements
+            self.plain_cursor().execute("PRAGMA query_only = ON")  # setting a flag expires all cached statements
         except sqlite3.DatabaseError as error:
             # The application's authorizer may deny both statements.
             if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_AUTH:
@@ -513,13 +521,13 @@ class Writer(_Connection, RecordingConnection):
         """Return a cursor that checks its statements, and is closed at the end of the entry."""
         if factory is not None:
             raise sqlite3.NotSupportedError("a cursor of another class would skip the checks of self.db: leave it out")
-        cursor = _new_cursor(self, _CheckedCursor)
+        cursor = new_cursor(self, _CheckedCursor)
         self._track(cursor)
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
         """Run a statement on a new checked cursor. This inlines `cursor` and `_track`, for speed."""
-        cursor: sqlite3.Cursor = _new_cursor(self, _CheckedCursor)
+        cursor: sqlite3.Cursor = new_cursor(self, _CheckedCursor)
         if self.adapt is None:
             self._entry_handles.append(cursor)
         else:
@@ -528,7 +536,7 @@ class Writer(_Connection, RecordingConnection):
 
     def lasting_cursor(self) -> sqlite3.Cursor:
         """Return a cursor that outlasts the entry. If it may be half read, pass it to `close_after_entry`."""
-        cursor: sqlite3.Cursor = _new_cursor(self, _CheckedCursor)
+        cursor: sqlite3.Cursor = new_cursor(self, _CheckedCursor)
         return cursor
 
     def close_after_entry(self, cursor: sqlite3.Cursor) -> None:

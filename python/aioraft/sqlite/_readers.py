@@ -121,7 +121,7 @@ class Readers:
             # This worker thread must pause while the process forks, or the child could inherit a lock of SQLite.
             reader.pause_for_forks(_MAINTENANCE_OPCODES_PER_PAUSE)
         try:
-            with contextlib.closing(sqlite3.Cursor(reader)) as cursor:
+            with contextlib.closing(reader.plain_cursor()) as cursor:
                 yield cursor
         finally:
             reader.force_close()

@@ -62,7 +62,7 @@ class RowScanner:
             opened.callback(reader.force_close)
             reader.set_trace_callback(None)
             # With mmap, a read error would kill the process.
-            sqlite3.Cursor(reader).executescript(
+            reader.plain_cursor().executescript(
                 "PRAGMA cache_size = 100; PRAGMA mmap_size = 0; PRAGMA busy_timeout = 5"
             )
             self._opened = opened.pop_all()
@@ -96,7 +96,7 @@ class RowScanner:
         with contextlib.ExitStack() as transaction:
             try:
                 transaction.callback(self._db.end_reads)
-                cursor = transaction.enter_context(contextlib.closing(sqlite3.Cursor(self._db)))
+                cursor = transaction.enter_context(contextlib.closing(self._db.plain_cursor()))
                 cursor.execute("PRAGMA shrink_memory")  # a cached page would hide a change on the disk
                 cursor.execute("BEGIN")
                 tables = Tables(cursor)  # the first read pins the state

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from ..._binding._runtime import runtime
-from .._connections import NO_LIMIT, Reader, Writer
+from .._connections import NO_LIMIT, Reader, Writer, new_cursor
 from .._rowid_limit import ROWID_MAX, changed_table_error, rowid_lookup
 from .._sql_tokenizer import folded, quoted, tokens_of, unquoted
 from .._virtual_tables import SHADOW_SUFFIXES, shadow_tables
@@ -70,7 +70,7 @@ def run_reads(reader: Reader, steps: Sequence[Step], times_s: list[float]) -> li
     The end time of each successful step is appended to `times_s`, for `SlowLog`.
     """
     # The reader need not track this cursor, because its statement never outlasts this call.
-    cursor = sqlite3.Cursor(reader)
+    cursor = new_cursor(reader)
     budget = _ResultBudget()
     budget.bytes_left = RESULT_BYTES_MAX
     budget.rows_left = RESULT_ROWS_MAX
