@@ -369,19 +369,33 @@ class Reader(_Connection):
             self._shared_read.close()
             self._shared_read = None
 
-    def reload_schema(self) -> None:
-        """Make the following statements use the current schema.
+    def reload_schema(self, epoch: int | None = None) -> None:
+        """Make the following statements use the current schema, and record that the writer had this `epoch` before.
 
         SQLite notices another connection's schema change only when a statement reads a table. Until then, it compiles
         against the old schema. Even afterwards, it keeps cached statements that read no table.
         """
         try:
             self.pin_state().close()
-            self.plain_cursor().execute("PRAGMA query_only = ON")  # setting a flag expires all cached statements
+            # An unfinished read keeps the connection at an older state, and expiring its statement would abort it.
+            if self.has_cursors or super().in_transaction:
+                return
+            self._expire_statements()
         except sqlite3.DatabaseError as error:
-            # The application's authorizer may deny both statements.
+            # The application's authorizer may deny these statements.
             if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_AUTH:
                 raise
+        self.schema_epoch = epoch
+
+    def _expire_statements(self) -> None:
+        """Have all cached statements compiled again. Setting any flag does that, even to the value that it has."""
+        cursor = self.plain_cursor()
+        super().set_progress_handler(None, 0)
+        try:
+            for (is_on,) in cursor.execute("PRAGMA query_only").fetchall():
+                cursor.execute(f"PRAGMA query_only = {is_on}")
+        finally:
+            super().set_progress_handler(*self._progress)
 
     def abort(self) -> None:
         """Interrupt the running statement from another thread, and fail all later ones until `end_reads`."""
@@ -479,6 +493,7 @@ class Writer(_Connection, RecordingConnection):
         "has_changed_schema",
         "is_checking",
         "must_be_quick",
+        "must_commit",
         "refusal",
         "run_internal",
         "schema_epoch",
@@ -498,6 +513,8 @@ class Writer(_Connection, RecordingConnection):
         """Whether a command or a migration is running, whose statements must be checked."""
         self.must_be_quick = False
         """Whether the entry runs on the event loop, and could run in a thread instead."""
+        self.must_commit = False
+        """Set by an entry after which no other may join its transaction, and cleared when the next batch begins."""
         self.before_commit: Callable[[], None] | None = None
         """Called before each commit of entries. If it raises, the transaction is rolled back."""
         self.errors: list[Exception] = []
@@ -575,6 +592,18 @@ class Writer(_Connection, RecordingConnection):
                 raise sqlite3.NotSupportedError(self.refusal) from None
             self.errors.append(error)
             raise
+
+    @contextlib.contextmanager
+    def unchecked(self) -> Generator[None]:
+        """Surround internal statements within an entry. They cannot be interrupted, and their error is recorded."""
+        self.is_checking = False
+        try:
+            yield
+        except sqlite3.Error as error:
+            self.errors.append(error)
+            raise
+        finally:
+            self.is_checking = True
 
     def pragma(self, text: str) -> Any:
         """Run a pragma of our own, and return its first value, if any."""

@@ -18,7 +18,7 @@ from typing import Final
 from .._binding._embedded_database import UNFINISHED
 from .._binding._runtime._sqlite_fork_gate import fork_gate
 from .._binding._shortages import run_retryable
-from ._connections import Reader, closed_on_error, connect
+from ._connections import Reader, Writer, closed_on_error, connect
 
 decode_text: Final = functools.partial(bytes.decode, errors="replace")
 
@@ -52,11 +52,12 @@ class _ThreadState(threading.local):
 class Readers:
     """Opens and tracks the read-only connections to one database, and decides which one a thread gets as `db`."""
 
-    def __init__(self, path: pathlib.Path, configure: Callable[[Reader], None]) -> None:
+    def __init__(self, path: pathlib.Path, writer: Writer, configure: Callable[[Reader], None]) -> None:
         self.thread_state = _ThreadState()
         self.why_unavailable: str | None = None
         """If this is set, `current` raises it as an error: the database is closed, or is being restored."""
         self._path = path
+        self._writer = writer
         self._configure = configure
         self._lock = threading.Lock()
         """Protects the following collections, and keeps a connection open while it is being interrupted."""
@@ -68,13 +69,18 @@ class Readers:
         self._is_closed = False
 
     def current(self) -> sqlite3.Connection:
-        """Return what `SQLiteStateMachine.db` is in this thread."""
+        """Return what `SQLiteStateMachine.db` is in this thread. A reader has the current schema."""
         if self.why_unavailable is not None:
             raise sqlite3.ProgrammingError(self.why_unavailable)
         thread_state = self.thread_state
-        found = thread_state.lent or thread_state.reader
-        if found is not None:
-            return found
+        if thread_state.lent is not None:
+            return thread_state.lent
+        reader = thread_state.reader
+        if reader is not None:
+            schema_epoch = self._writer.schema_epoch
+            if reader.schema_epoch != schema_epoch:
+                reader.reload_schema(schema_epoch)
+            return reader
         reader = thread_state.reader = self._open(self._path)
         with self._lock:
             self._thread_readers.add(reader)
@@ -133,6 +139,7 @@ class Readers:
         """
         reader = connect(path, Reader, is_read_only=is_read_only, is_confined=is_confined)
         reader.is_confined = is_confined
+        reader.schema_epoch = self._writer.schema_epoch  # it has loaded no schema yet
         # Through these, a reader that is called from another thread finds that thread's own connection.
         reader.current_connection = self.current
         reader.opened_by_current_thread = self._opened_by_current_thread
@@ -234,6 +241,7 @@ class PinnedRead:
             with self._readers.lending(self._reader):
                 if fork_gate.has_interrupted:  # frequent forks would keep a long query from ever finishing
                     self._reader.pause_for_forks(_QUERY_OPCODES_PER_PAUSE)
+                self._reader.reload_schema()  # the pinned state may be from another epoch than the last one
                 # This retries the query if it may have failed only for lack of file descriptors.
                 answer = run_retryable(functools.partial(self._query, question))
         except Exception:

@@ -88,11 +88,11 @@ class Store:
                 clock = SimulatedClock(set_up_reader)
                 opened.callback(clock.close)
                 set_up_reader = clock.set_up_reader
-            self.readers = Readers(path, set_up_reader)
-            self.file_copies = FileCopies(path, self.readers)
-            self.scanner = RowScanner(path, self.readers)
             writer = self._writer = connect(path, Writer)
             opened.callback(writer.force_close)
+            self.readers = Readers(path, writer, set_up_reader)
+            self.file_copies = FileCopies(path, self.readers)
+            self.scanner = RowScanner(path, self.readers)
             opened.callback(self.readers.close)
             opened.callback(self.scanner.close)
             self._configuration.set_up_writer(writer)
@@ -223,8 +223,10 @@ class Store:
             raise sqlite3.ProgrammingError("the database was closed during a write")
         self._slow_write = None
         self._loop_writes.expects_slow_write = write.was_slow
-        # A read that began during the write would keep seeing the old state.
-        self.readers.node_reader().end_reads()
+        # A read that began during the write would keep seeing the old state, and may have loaded the old schema.
+        reader = self.readers.node_reader()
+        reader.end_reads()
+        reader.schema_epoch = None
         return write.outcome()
 
     def apply_all(self, entries: Sequence[Entry]) -> list[Any]:

@@ -23,7 +23,6 @@ from ._format import (
     SCHEMA,
     SQLITE_LIMITS,
     Request,
-    Step,
     Table,
     decode_request,
     encode_answer,
@@ -169,28 +168,17 @@ class Database(
         times_s = [now()]
         try:
             # Only the reader of the event loop is confined to its thread.
-            if not reader.is_confined:
-                return encode_answer(_read_in_thread(reader, request.steps, times_s))
-            # The epoch increases with each schema change, which the reader's cached statements would not notice.
-            schema_epoch = self.__writer.schema_epoch
-            if reader.schema_epoch != schema_epoch:
-                reader.reload_schema()
-                reader.schema_epoch = schema_epoch
-            return encode_answer(run_reads(reader, request.steps, times_s))
+            if reader.is_confined:
+                return encode_answer(run_reads(reader, request.steps, times_s))
+            # This interrupts a JSON aggregate that is about to exhaust the process's memory.
+            with guarding_memory(reader, request.steps):
+                return encode_answer(run_reads(reader, request.steps, times_s))
         except MemoryError as error:
             failure = sqlite3.DataError(f"the query needs more memory than the node has. {_MEMORY_ADVICE}")
             raise SQLError.of(failure) from error
         finally:
             if now() - times_s[0] > SLOW_S:
                 self.__slow_reads.report(request, times_s)
-
-
-def _read_in_thread(reader: Reader, steps: list[Step], times_s: list[float]) -> list[Table]:
-    """Run a read outside the event loop, such as one that was too slow for it."""
-    reader.reload_schema()  # its pinned state may be from an earlier epoch than the writer's
-    # This interrupts a JSON aggregate that is about to exhaust the process's memory.
-    with guarding_memory(reader, steps):
-        return run_reads(reader, steps, times_s)
 
 
 def _write(writes: Writes, request: Request, command: bytes, times_s: list[float]) -> list[Table]:
