@@ -32,6 +32,7 @@ from ._simulated_clock import SimulatedClock
 from ._slow_write_offload import LoopWrites, SlowWrite
 from ._sql_normalization import normalised
 from ._transactions import Isolation, Transactions
+from ._virtual_tables import rtree_warnings
 from ._wal import Wal
 
 STEP_S: Final = 0.007
@@ -81,6 +82,9 @@ class Store:
         self._writer_lock = threading.RLock()
         """A node does not call its state machine while a thread has the writer, but the application may."""
         self._slow_write: SlowWrite | None = None
+        self._examined_epoch: int | None = None
+        """The schema's epoch at the last `_warn_of_rtrees`."""
+        self._rtree_warnings: set[str] = set()
         provide_temporary_directory(path.parent)
         with contextlib.ExitStack() as opened:
             set_up_reader = self._configuration.set_up_reader
@@ -179,6 +183,16 @@ class Store:
                     decode_text(name),
                 )
 
+    def _warn_of_rtrees(self) -> None:
+        """Log each of the `rtree_warnings` once. A schema change may have added the first R-tree."""
+        self._examined_epoch = self._writer.schema_epoch
+        # The write that follows meets any fault itself, and knows how to handle it.
+        with contextlib.suppress(sqlite3.Error):
+            for warning in rtree_warnings(self._writer.internal_cursor, are_reset=self._loop_writes is not None):
+                if warning not in self._rtree_warnings:
+                    self._rtree_warnings.add(warning)
+                    _log.warning("%s", warning)
+
     def _enable_auto_vacuum(self) -> None:
         """Set the `auto_vacuum` mode that `configure` has requested.
 
@@ -250,6 +264,8 @@ class Store:
         """Raise if a checkpoint or sync has failed. End the node's reads, which would keep seeing the old state."""
         self.wal.raise_failure()
         self.readers.node_reader().end_reads()
+        if self._examined_epoch != self._writer.schema_epoch:
+            self._warn_of_rtrees()
 
     def needs_checkpoint(self) -> bool:
         """Whether the node should call `checkpoint`: the WAL has grown enough, or the file can shrink."""

@@ -203,13 +203,14 @@ class Transactions:
     def _apply_into(self, outcomes: list[object], entries: Sequence[Entry], until_s: float) -> None:
         """Apply entries in one transaction, and append their outcomes.
 
-        This stops at the time `until_s`, after a schema change, and before an entry that must run alone.
+        This stops at the time `until_s`, after a schema change or `must_commit`, and before an entry that runs alone.
         """
         writer = self._writer
         now = runtime.monotonic
         runs_alone = self._isolation_of
         with self._transaction:
             writer.has_changed_schema = False
+            writer.must_commit = False
             # This iterator tells the node which entry is running, so that a stall or a fault is attributed to it.
             tracked = TrackedEntries(entries)
             for entry in tracked:
@@ -218,7 +219,7 @@ class Transactions:
                     break
                 outcomes.append(self._apply_one(entry))
                 # After a change of the schema, a ROLLBACK TO in this transaction would abort the running statements.
-                if writer.has_changed_schema or now() >= until_s:
+                if writer.has_changed_schema or writer.must_commit or now() >= until_s:
                     tracked.stop()
                     break
 

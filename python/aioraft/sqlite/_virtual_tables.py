@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import sqlite3
+from collections.abc import Iterator
 from typing import Final
 
 from ._sql_normalization import normalised
@@ -27,6 +28,12 @@ INDEX_SUFFIXES: Final = {
 `PRAGMA table_list` would name the shadow tables, but only from SQLite 3.37 on, and only for loaded modules."""
 
 SHADOW_SUFFIXES: Final = ("_content", *(f"_{suffix}" for suffixes in INDEX_SUFFIXES.values() for suffix in suffixes))
+
+RTREES_DEPEND_ON_CONNECTION: Final = sqlite3.sqlite_version_info < (3, 44)
+"""Whether the shape of an R-tree after a deletion depends on the earlier statements of the connection."""
+
+_RTREE_PAGE_BYTES_MIN: Final = 4096
+"""From this page size on, the nodes of any new R-tree have the same capacity."""
 
 VIRTUAL_TABLES: Final = "SELECT name, sql FROM main.sqlite_master WHERE type = 'table' AND NOT rootpage"
 
@@ -49,3 +56,25 @@ def shadow_tables(cursor: sqlite3.Cursor) -> set[str]:
             suffixes += ("content",)
         names.update(f"{folded(name)}_{suffix}" for suffix in suffixes)
     return names
+
+
+def rtree_warnings(cursor: sqlite3.Cursor, *, are_reset: bool) -> Iterator[str]:
+    """Yield why the R-trees of the replicas may have different shapes, and so return rows in different orders.
+
+    `are_reset` says whether the state machine resets the connection's state before it writes to one (rule E29).
+    """
+    definitions = cursor.execute("SELECT CAST(sql AS BLOB) FROM sqlite_master WHERE type = 'table' AND NOT rootpage")
+    modules = [module_of(sql.decode(errors="replace")) for (sql,) in definitions.fetchall()]
+    if not any(INDEX_SUFFIXES.get(module) == RTREE_INDEX for module in modules):
+        return
+    if RTREES_DEPEND_ON_CONNECTION and not are_reset:
+        yield (
+            f"with SQLite {sqlite3.sqlite_version}, the order of an R-tree's rows can differ between the nodes after a "
+            "deletion: give each query of it in apply() an ORDER BY, even in INSERT ... SELECT, or use SQLite 3.44"
+        )
+    [(page_bytes,)] = cursor.execute("PRAGMA page_size").fetchall()
+    if page_bytes < _RTREE_PAGE_BYTES_MIN:
+        yield (
+            f"with a page_size of {page_bytes}, the order of an R-tree's rows can differ from that on a node with "
+            "another page_size: give each query of it in a write an ORDER BY, or keep that size on all nodes"
+        )

@@ -6,6 +6,7 @@ use super::measures::{Histogram, Refusals};
 use super::{EngineCounters, LogCounters};
 use crate::engine::membership::bootstrap::Identity;
 use crate::engine::membership::Metadata;
+use crate::engine::upgrades::feature_level::Level;
 use crate::engine::upgrades::versions::{Build, Version};
 use crate::engine::NodeId;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth};
@@ -107,6 +108,8 @@ pub struct Status {
     pub rejected_through: u64,
     /// Why a command for such a state machine would wait now: one sentence. A client has that of its host.
     pub first_command_obstacle: Option<String>,
+    /// The lowest level with which a member has last run; 0 if that is not known. A client has that of its last host.
+    pub lowest_level: Level,
     /// The identity of the data directory.
     pub identity: Identity,
     /// The boot number: how many times the node was started with this data directory.

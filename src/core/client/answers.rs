@@ -19,7 +19,7 @@ use crate::app_channel::{
 use crate::compat::phrases::GroupUnavailable;
 use crate::engine::log::command::{Command, CommandKind};
 use crate::engine::log::epoch;
-use crate::engine::upgrades::versions;
+use crate::engine::upgrades::{feature_level, versions};
 use crate::engine::NodeId;
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
@@ -475,6 +475,8 @@ impl<C: Connection> Client<C> {
         status.memory_trouble = from.memory_trouble;
         status.commit = from.commit;
         status.writes = from.writes;
+        // A host that reports no level is itself a member of an older release.
+        status.lowest_level = from.lowest_level.unwrap_or(feature_level::OLDEST_PEER);
         status.applied = from.application_applied;
         status.first_index = from.first_index;
         status.retained_since_ns = from.retained_since_ns;

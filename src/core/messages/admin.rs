@@ -523,6 +523,9 @@ crate::counter_table!(message_with_counters {
         /// See [`app_channel::Status::first_command_obstacle`](crate::app_channel::Status::first_command_obstacle).
         #[prost(string, optional, tag = "58")]
         pub first_command_obstacle: Option<String>,
+        /// See [`app_channel::Status::lowest_level`](crate::app_channel::Status::lowest_level); `None` from older builds.
+        #[prost(uint64, optional, tag = "59")]
+        pub lowest_level: Option<u64>,
         /// Which voters do not count although they are connected, and why.
         #[prost(string, optional, tag = "45")]
         pub voters_trouble: Option<String>,

@@ -546,6 +546,11 @@ class DriverHandle:
         resolves with at most `most` tuples, sorted by name: (name of the lock, id of the holding node or client,
         fencing token, nanoseconds since the lock was granted or None, number of waiting claims, the holder's note).
         """
+    @property
+    def lowest_level(self, /) -> int:
+        """
+        The lowest level with which a member has last run; 0 if that is not known. Never waits, and copies no status.
+        """
     def metrics(self, /) -> dict[str, Any]:
         """
         Return counters, latencies and queue lengths since the start, in the shape of `aioraft.Metrics`. A histogram is

@@ -13,6 +13,7 @@
 | | `_migration_status` | the latest, running and failed migration, for the status |
 | | `_trigger_targets` | the tables to check for the highest rowid |
 | | `_fts3_indexes` | protects FTS3 and FTS4 indexes from the length limit |
+| | `_virtual_table_state` | resets what R-trees and full-text tables keep in the connection |
 | | `_read_memory_guard` | interrupts a read that would exhaust the memory |
 | | `_slow_log`, `_redaction` | logs slow requests; removes the values from their SQL |
 | | `_customization` | rejects the application's functions, adapters and settings |

@@ -25,7 +25,7 @@ from ..._binding._runtime._failure_backoff import (
     methods_with_failure_backoff,
 )
 from ._errors import RowCountError, note_row, sql_error_in
-from ._format import Table, decode_answer
+from ._format import MARKER_LEVEL, Table, decode_answer, marked
 from ._migrations import Plan
 from ._migrator import Migrator
 from ._requests import RequestBuilder
@@ -60,6 +60,8 @@ class Connection:
         self._migrated_log: Log | None = None
         """The log in which the migrations are known to have run. A worker that is started again has another log,
         perhaps of an empty directory."""
+        self._lowest_level = 0
+        """The last known level of the oldest member. It is briefly unknown while a worker takes over the node."""
 
     async def migrate(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Run the pending migrations now. After a `MigrationError`, this retries without waiting for the backoff.
@@ -184,6 +186,12 @@ class Connection:
             # This reports an error of the wait as that of a write which was certainly not committed.
             with before_sending("the write"):
                 timeout = await self._wait_for_migrations(timeout, node._config.propose_timeout)
+        driver = node._log.route.driver
+        if driver is not None:
+            self._lowest_level = driver.lowest_level or self._lowest_level
+        # A member of an earlier release would ignore the marker, and build another R-tree than the others (rule E29).
+        if self._lowest_level >= MARKER_LEVEL:
+            command = marked(command)
         try:
             answer = await node.propose(command, key=key, holding=holding, timeout=timeout)
         except ApplyError as error:

@@ -3,6 +3,9 @@
 A command is `HEADER`, its `Isolation` in one byte, and a `Request` in MessagePack. A query has the same form. The
 answer to either is `HEADER` and a list with one `Table` for each step.
 
+A *marked* command has the same request, whose array begins with a longer header than it needs. Release 0.5.0 decodes
+that like any other. Later ones first reset the state of virtual tables (rule E29).
+
 The limits here, and the rules in `_statement_analysis`, `_schema_rules` and `_execution`, decide the outcome of a
 command, so they are part of the format. A change needs a new version byte, which callers send only with `needs=` for a
 new version of `Database`.
@@ -26,6 +29,13 @@ _PREFIX_BYTES: Final = len(HEADER) + 1
 _PREFIXES: Final = tuple(_ISOLATION_BY_PREFIX)
 _BATCHED: Final = Isolation.BATCHED
 """Python 3.11 is slow to look up the member of an enum."""
+
+_UNMARKED_PREFIX: Final = _PREFIXES[_BATCHED] + b"\x92"
+MARKED_PREFIX: Final = _PREFIXES[_BATCHED] + b"\xdc\x00\x02"
+"""In MessagePack, both endings begin an array of two items."""
+
+MARKER_LEVEL: Final = 9
+"""The level that a release states if it honours the marker."""
 
 MIGRATION_TABLE: Final = "aioraft_migration"
 BACKOFF_TABLE: Final = "aioraft_migration_backoff"
@@ -95,6 +105,16 @@ _decode_tables: Final = msgspec.msgpack.Decoder(list[Table]).decode
 def encode_request(request: Request, isolation: Isolation = Isolation.BATCHED) -> bytes:
     """Return a command or query: the header, the byte for its isolation, and the request."""
     return _PREFIXES[isolation] + _encode(request)
+
+
+def marked(command: bytes) -> bytes:
+    """Return the command with the marker. Send that only if all members have `MARKER_LEVEL`.
+
+    A command with its own transaction needs none, because every release disconnects the virtual tables before it.
+    """
+    if not command.startswith(_UNMARKED_PREFIX):
+        return command
+    return MARKED_PREFIX + command[_PREFIX_BYTES + 1 :]
 
 
 def isolation_of(command: bytes) -> Isolation:

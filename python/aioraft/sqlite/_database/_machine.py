@@ -19,6 +19,7 @@ from ._execution import Writes, run_reads
 from ._format import (
     BACKOFF_TABLE,
     ISOLATION_OFFSET,
+    MARKED_PREFIX,
     MIGRATION_TABLE,
     SCHEMA,
     SQLITE_LIMITS,
@@ -33,6 +34,7 @@ from ._migration_status import MigrationTracker
 from ._read_memory_guard import guarding_memory
 from ._slow_log import SLOW_S, SlowLog
 from ._statement_analysis import ALLOW_RECURSION
+from ._virtual_table_state import VirtualTableState
 
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
 """The supported modules of virtual tables. Others read files, or the state of one node."""
@@ -77,6 +79,7 @@ class Database(
     __writer: Writer
     __writes: Writes
     __index_sizes: IndexSizeMonitor
+    __virtual_tables: VirtualTableState
     __slow_reads: SlowLog
     __slow_writes: SlowLog
     __migrations: MigrationTracker
@@ -118,6 +121,7 @@ class Database(
         self.__writer = writer
         self.__writes = Writes(writer)
         self.__index_sizes = IndexSizeMonitor(writer)
+        self.__virtual_tables = VirtualTableState(writer)
         self.__slow_reads = SlowLog("read")
         self.__slow_writes = SlowLog("write")
         self.__migrations = MigrationTracker()
@@ -142,6 +146,8 @@ class Database(
         now = runtime.monotonic
         times_s = [now()]
         self.__index_sizes.check_if_due()
+        if command.startswith(MARKED_PREFIX):
+            self.__virtual_tables.prepare(request.steps)
         writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, SQLITE_LIMITS[sqlite3.SQLITE_LIMIT_LENGTH])
         try:
             if request.migration is None:

@@ -36,7 +36,7 @@ from ..._binding._runtime import runtime
 from ..._binding._runtime._futures import ignore_failure
 from ..._binding._runtime._tasks import start_task
 from ._errors import MigrationError, SQLError, sql_error_in
-from ._format import decode_answer
+from ._format import MARKER_LEVEL, decode_answer, marked
 from ._migration_backoff import read_backoff, store_backoff
 from ._migration_dry_run import dry_run
 from ._migration_timeout import MigrationTimeout
@@ -289,10 +289,12 @@ class Migrator:
                 message = f"migration {name!r} has failed, and its next attempt waits for a backoff: {last_error}"
                 raise MigrationError(message, name) from sqlite3.DatabaseError(last_error)
         key = f"aioraft migration {command_digest} {self._attempts[name]}"
+        may_mark = self._node._log.running_driver().lowest_level >= MARKER_LEVEL
+        command = marked(migration.command) if may_mark else migration.command
         self._attempts[name] += 1
         self._running = migration
         try:
-            await self._node.propose(migration.command, key=key, timeout=None)
+            await self._node.propose(command, key=key, timeout=None)
             _log.info("migration %r is applied", name)
         except (AppliedWithoutResultError, OutcomeUnknownError, ProposalTimeoutError):
             pass  # the next read shows whether it has run

@@ -73,6 +73,8 @@ class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
                 row_count = len(all_parameters) if isinstance(all_parameters, Sized) else None
                 note_row(error, len(step.bindings), row_count)
                 raise
+        if statement.names_own_column and _has_merge_command(step):
+            self.isolation = max(self.isolation, Isolation.ALONE)
         self.steps.append(step)
         return self
 
@@ -151,6 +153,17 @@ class Script(NamedTuple):
         for statement in self.statements:
             request.add_analyzed(statement, [()], None)
         return request
+
+
+def _has_merge_command(step: Step) -> bool:
+    """Whether a step may be the command 'merge=' or 'automerge=' of FTS3 or FTS4, which needs its own transaction.
+
+    A rollback does not undo that setting in the connection, and FTS3 creates a table for either command.
+    """
+    values: list[object] = [step.sql]
+    for bindings in step.bindings:
+        values += bindings if isinstance(bindings, list) else bindings.values()
+    return any(isinstance(value, str) and "merge=" in value.lower() for value in values)
 
 
 def _pragma_in(statement: Analysis) -> tuple[str, str | None]:

@@ -71,6 +71,8 @@ class Analysis(msgspec.Struct, frozen=True):
     """Whether it is a DELETE without WHERE, which SQLite runs as a single step that cannot be interrupted."""
     index_command: str | None
     """The text in `INSERT INTO t (t) VALUES ('optimize')`, in lower case."""
+    names_own_column: bool
+    """Whether it begins with `INSERT INTO t (t)`, as the commands of a full-text table do."""
     isolation: Isolation
     """Whether it may share a transaction with other commands, and whether foreign keys are enforced meanwhile."""
 
@@ -122,20 +124,21 @@ def _analyze(sql: str) -> Analysis:
         raise sqlite3.OperationalError(f'near "{tokens[0][:40]}": syntax error')
     if verb in SCHEMA_CHANGES:
         check_schema_change(tokens, words)
-    written_tables = tuple(_written_tables(tokens, words))
+    targets = tuple(written_tables(tokens, words))
     # A virtual table keeps its data in tables with these suffixes. Only a node can tell whether this is one.
-    may_be_internal = any(name.endswith(SHADOW_SUFFIXES) for name in written_tables)
+    may_be_internal = any(name.endswith(SHADOW_SUFFIXES) for name in targets)
     return Analysis(
         sql=statements[0],
         executed_sql=_executed_sql(statements[0], verb, words),
         verb=verb,
         placeholders=tuple(dict.fromkeys(token[1:] for token in tokens if token[0] in ":@$#" and token[1:])),
-        written_tables=written_tables,
+        written_tables=targets,
         is_read=_is_read(sql, verb, words),
         is_upsert=("DO", "UPDATE") in itertools.pairwise(words),
-        is_ordinary_change=verb in ROW_CHANGES and bool(written_tables) and not may_be_internal,
+        is_ordinary_change=verb in ROW_CHANGES and bool(targets) and not may_be_internal,
         may_truncate=verb == "DELETE" and "WHERE" not in words,
         index_command=_index_command(words),
+        names_own_column=verb in INSERTS and _names_own_column(words),
         isolation=_isolation(sql, verb, words),
     )
 
@@ -195,6 +198,18 @@ def _index_command(words: list[str]) -> str | None:
             return None
 
 
+def _names_own_column(words: list[str]) -> bool:
+    """Whether the only column of an INSERT has the name of its table."""
+    if "(" not in words:
+        return False
+    parenthesis = words.index("(")
+    match words[parenthesis - 1 : parenthesis + 3]:
+        case [table, "(", column, ")"]:
+            return unquoted(table) == unquoted(column)
+        case _:
+            return False
+
+
 def _is_read(sql: str, verb: str, words: list[str]) -> bool:
     """Whether a statement only reads: a query, an EXPLAIN of a query or row change, or a describing pragma."""
     if verb == "EXPLAIN":  # some pragmas take effect when they are compiled
@@ -206,7 +221,7 @@ def _is_read(sql: str, verb: str, words: list[str]) -> bool:
     return verb in QUERIES
 
 
-def _written_tables(tokens: list[str], words: list[str]) -> Iterator[str]:
+def written_tables(tokens: list[str], words: list[str]) -> Iterator[str]:
     """Yield the names that follow INTO, UPDATE, TABLE and DELETE FROM, without a database, in lower case.
 
     This includes the table of a new index or trigger, and the targets in a trigger's body.

@@ -29,8 +29,12 @@ pub const FENCES: Level = 5;
 pub const OLDEST_PEER: Level = 7;
 /// Adds the upgrade of a state machine's version. Levels 6 and 7 are needed only by a [gate entry](of_gate_entry).
 pub const VERSIONS: Level = 8;
-/// The level of this build.
+/// The highest level that this build's entries can need, and so its newest format.
 pub const OWN: Level = VERSIONS;
+/// The level that this build states. Level 9 adds no entry and no format: such a node honours the marker of a `Database`
+/// write, which earlier releases ignore (rule E29). So the next format is 10.
+pub const STATED: Level = 9;
+const _: () = assert!(STATED >= OWN);
 
 /// The level that a node needs to apply this encoded command. The lowest if it is not a command. A command about groups
 /// that cannot be decoded counts as `OWN`.
@@ -83,6 +87,11 @@ impl KnownLevels {
     /// The level of a node; `None` if it is not known.
     pub fn of(&self, node: NodeId) -> Option<Level> {
         self.nodes.get(&node).map(|(_, level)| *level)
+    }
+
+    /// The known levels of the nodes other than `node`.
+    pub fn of_all_but(&self, node: NodeId) -> impl Iterator<Item = Level> + '_ {
+        self.nodes.iter().filter(move |(id, _)| **id != node).map(|(_, (_, level))| *level)
     }
 
     /// Records the level of a run that has just connected. Returns whether that is new.

@@ -234,6 +234,23 @@ impl Members {
         gone
     }
 
+    /// The lowest level with which a member has last run, even if it is down; 0 while that is not known. A member that
+    /// has never connected is left out. Unless this node `knows_members`, every node that it has learned of counts.
+    pub fn lowest_level(&self, knows_members: bool) -> Level {
+        if !self.bootstrap.is_formed() {
+            return 0;
+        }
+        if !knows_members {
+            return self.record.levels.of_all_but(self.record.id).fold(feature_level::STATED, Level::min);
+        }
+        let others = self.bootstrap.membership().members.iter().filter(|(id, _)| **id != self.record.id);
+        let levels = others.filter_map(|(id, member)| match self.record.levels.of(*id) {
+            None if member.identity != 0 => Some(0),
+            known => known,
+        });
+        levels.fold(feature_level::STATED, Level::min)
+    }
+
     /// From now on, a peer with a lower level is refused. The required level never falls.
     pub fn require_level(&mut self, level: Level) {
         self.level_in_use = self.level_in_use.max(level);
@@ -415,7 +432,7 @@ impl messages::PeerAdmission for PeerAdmission {
         let members = self.members.borrow();
         let record = &members.record;
         let mut levels = record.levels.clone();
-        levels.set(record.id, record.boot, feature_level::OWN);
+        levels.set(record.id, record.boot, feature_level::STATED);
         Hello {
             cluster: record.cluster.clone(),
             lineage: members.lineage(),
@@ -577,15 +594,36 @@ mod tests {
     fn r1_levels_are_passed_on_and_a_release_that_cannot_read_the_log_is_refused() {
         let new = |id| peer_admission(id, 1, id, BootstrapStage::Unformed);
         let (one, two, three) = (new(1), new(2), new(3));
-        let next = feature_level::OWN + 1;
+        let next = feature_level::STATED + 1;
         let newer = Hello { levels: feature_level::KnownLevels::from_words(&[3, 1, next]), ..three.hello(2) };
         two.admit(&newer).unwrap();
         one.admit(&two.hello(1)).unwrap();
         let stored = NodeRecord::read(&one.members.borrow().record.encode()).unwrap();
-        assert_eq!([2, 3].map(|id| stored.levels.of(id)), [Some(feature_level::OWN), Some(next)]);
+        assert_eq!([2, 3].map(|id| stored.levels.of(id)), [Some(feature_level::STATED), Some(next)]);
         [next, feature_level::FIRST].into_iter().for_each(|level| two.members.borrow_mut().require_level(level));
         assert_eq!(refused(&two, &three.hello(2)).0, RefusalCode::Version);
         assert_eq!(two.admit(&newer), Ok(()));
+    }
+
+    #[test]
+    fn e29_the_lowest_level_follows_the_last_run_of_each_member() {
+        let (current, previous) = (feature_level::STATED, feature_level::STATED - 1);
+        let one = formed();
+        let lowest = |knows_members| one.members.borrow().lowest_level(knows_members);
+        let learn = |words: &[u64]| {
+            one.admit(&Hello { levels: feature_level::KnownLevels::from_words(words), ..hello(1, 1) }).unwrap();
+        };
+        learn(&[2, 1, current]);
+        assert_eq!(lowest(true), 0, "nothing is known of node 3");
+        learn(&[2, 1, current, 3, 1, previous]);
+        assert_eq!([lowest(true), lowest(false)], [previous, previous]);
+        learn(&[2, 1, current, 3, 2, current, 1, 1, previous]);
+        assert_eq!([lowest(true), lowest(false)], [current, current], "node 1 has been upgraded since");
+        learn(&[2, 1, current, 4, 1, previous]);
+        assert_eq!([lowest(true), lowest(false)], [current, previous], "node 4 may be a new member");
+        learn(&[2, 1, current, 3, 3, previous]);
+        assert_eq!(lowest(true), previous, "node 3 was rolled back");
+        assert_eq!(peer_admission(1, 1, 1, BootstrapStage::Unformed).members.borrow().lowest_level(false), 0);
     }
 
     /// Both sides of a connection run peer admission, so this holds whichever node has dialled.

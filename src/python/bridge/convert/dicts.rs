@@ -90,7 +90,7 @@ as_dict!(MemoryReport {
 macro_rules! status_as_dict {
     ({ $($fields:tt)* } $($source:ident { $($(#[$meta:meta])* $counter:ident = $tag:tt,)* })*) => {
         as_dict!(Status { $($fields)* $($($counter,)*)* }
-            without running_query without writes without first_command_obstacle);
+            without running_query without writes without first_command_obstacle without lowest_level);
     };
 }
 

@@ -3,16 +3,21 @@
 Each batch adds its number to a journal. Plain `sqlite3` then runs the batches in that order, and must get the same
 results, errors and tables. A read never lacks a batch that was acknowledged or seen before.
 
+Some statements copy from an R-tree or a full-text table without ORDER BY. Plain `sqlite3` may use another order,
+but all replicas must use the same.
+
 The simulation interrupts writes at random points, as if they were slow, so the faults also hit their second run.
 """
 
 import contextlib
+import json
 import sqlite3
 from unittest import mock
 
 import aioraft
 from aioraft.sqlite import Database, RowCountError, Statement, connect
 from aioraft.sqlite._transactions import Transactions
+from aioraft.sqlite._virtual_tables import RTREES_DEPEND_ON_CONNECTION
 from aioraft.testing import World
 
 from . import Outcomes, config_of, despite_faults
@@ -40,12 +45,24 @@ BUGS = {
         "from plain sqlite3",
     ),
 }
+if RTREES_DEPEND_ON_CONNECTION:
+    BUGS["rtree-not-reset"] = (
+        mock.patch("aioraft.sqlite._database._virtual_table_state.VirtualTableState.prepare"),
+        "the copies are equal",
+    )
 
 FIRST = {
     "tables": """
         CREATE TABLE journal (number INTEGER);
         CREATE TABLE account (id INTEGER PRIMARY KEY, name TEXT UNIQUE, cents CHECK (cents >= 0));
         CREATE TABLE note (account INTEGER REFERENCES account ON DELETE CASCADE, value);
+        CREATE VIRTUAL TABLE place USING rtree(id, x0, x1, y0, y1);
+        CREATE VIRTUAL TABLE five USING fts5(text);
+        CREATE VIRTUAL TABLE four USING fts4(text);
+        CREATE TABLE found (id);
+        CREATE TRIGGER clear AFTER DELETE ON note BEGIN
+            DELETE FROM place WHERE y0 BETWEEN old.account * 10 AND old.account * 10 + 5;
+        END;
     """
 }
 SECOND = FIRST | {
@@ -67,14 +84,33 @@ STATEMENTS = [
     "DELETE FROM account WHERE id = :id AND cents < :n",
     "SELECT count(*) AS n, max(value) AS highest FROM note",
 ]
-TABLES = [Statement(f"SELECT * FROM {name} ORDER BY rowid") for name in ("journal", "account", "note")]
+OF_VIRTUAL_TABLES = [
+    *["INSERT INTO place SELECT NULL, value / 99, value / 99 + 1, value % 99, value % 99 + 1 FROM json_each(:points)"]
+    * 3,
+    *["DELETE FROM place WHERE x0 BETWEEN :n * 2 AND :n * 2 + 15"] * 2,
+    "UPDATE place SET y0 = y0 - 1 WHERE x0 BETWEEN :n AND :n + 2",
+    "INSERT INTO found SELECT id FROM place WHERE y0 BETWEEN :n AND :n + 5",
+    "SELECT count(*) AS n, sum(id) AS ids FROM place WHERE x0 > :n",
+    "INSERT INTO five VALUES (:name || ' ' || :n)",
+    "INSERT INTO four VALUES (:name || ' ' || :n)",
+    "DELETE FROM five WHERE five MATCH :n",
+    "DELETE FROM four WHERE four MATCH :n",
+    "INSERT INTO found SELECT rowid FROM five WHERE five MATCH :name UNION ALL SELECT docid FROM four(:name)",
+]
+TABLES = [
+    *(Statement(f"SELECT * FROM {name} ORDER BY rowid") for name in ("journal", "account", "note", "five", "four")),
+    *(Statement(f"SELECT * FROM {name} ORDER BY id") for name in ("place", "found")),
+]
 
 
 def random_statement(rng, migrations):
-    sql = rng.choice(STATEMENTS + ["UPDATE account SET token = :value WHERE id = :id"] * ("rebuild" in migrations))
+    ordinary = STATEMENTS + ["UPDATE account SET token = :value WHERE id = :id"] * ("rebuild" in migrations)
+    sql = rng.choice(rng.choice([ordinary, OF_VIRTUAL_TABLES]))
     value = rng.choice([None, rng.random(), rng.randbytes(3), "ä'\0;", -(2**63)])
     parameters = {"id": rng.randint(1, 6), "name": rng.choice("abcdef"), "n": rng.randrange(50), "value": value}
-    return Statement(sql, parameters, expect=rng.choice([None, None, None, 1]))
+    if ":points" in sql:
+        parameters["points"] = json.dumps(rng.choices(range(99**2), k=60))
+    return Statement(sql, parameters, expect=rng.choice([None, None, None, 1]) if sql in ordinary else None)
 
 
 def run_plainly(db, batch):
@@ -154,4 +190,6 @@ def run(seed):
             assert tables == [rows for rows, *_ in run_plainly(db, TABLES)], "the tables differ from plain sqlite3"
 
     world = World(seed, workers=2, main=build(FIRST))
-    return world.run(seconds=60, deploy=[build(SECOND), build(FIRST), build(SECOND)], check=equals_plain_sqlite3)
+    # With the usual limit, every node would interrupt each write to the R-tree, and so disconnect it at the same entries.
+    with mock.patch("aioraft.sqlite._slow_write_offload._SIMULATED_OPCODES_MAX", 600 if seed % 2 else 20_000):
+        return world.run(seconds=60, deploy=[build(SECOND), build(FIRST), build(SECOND)], check=equals_plain_sqlite3)

@@ -38,6 +38,7 @@ impl AppChannelService<'_> {
             machine: status.machine.map(|report| *report),
             voters_trouble: status.voters_trouble,
             first_command_obstacle: status.first_command_obstacle,
+            lowest_level: Some(status.lowest_level),
             commit: status.commit,
             applied: status.applied,
             application_applied: self.app_channels.main_log.cursor.applied(),

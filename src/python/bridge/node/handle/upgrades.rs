@@ -99,6 +99,13 @@ impl DriverHandle {
         Ok(self.state_machine.versions.has_failed())
     }
 
+    /// The lowest level with which a member has last run; 0 if that is not known. Never waits, and copies no status.
+    #[getter]
+    fn lowest_level(&self) -> PyResult<u64> {
+        self.check_process()?;
+        Ok(self.app_channel.get().map_or(0, |app_channel| app_channel.status.lock().lowest_level))
+    }
+
     /// The peers that are not known to run a release of this level or a higher one.
     #[pyo3(signature = (level: "int"))]
     fn peers_below(&self, level: u64) -> PyResult<Vec<NodeId>> {
