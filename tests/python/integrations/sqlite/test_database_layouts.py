@@ -32,6 +32,10 @@ async def applied(node):
     return [row["name"] for row in await connect(node).fetch("SELECT name FROM aioraft_migration ORDER BY rowid")]
 
 
+def warnings(caplog):
+    return [record.message for record in caplog.records if record.name == "aioraft.sqlite"]
+
+
 # Directories
 
 
@@ -132,7 +136,7 @@ async def test_a_database_that_is_past_a_defect_warns_and_takes_new_migrations(n
         db = connect(old._node, migrations=directory(tmp_path, names))
         await db.migrate()
         await db.migrate()
-        [warning] = [record.message for record in caplog.records if record.name == "aioraft.sqlite"]
+        [warning] = warnings(caplog)
         assert repr(re.split("[ /]", names)[0]) in warning
 
         await connect(old._node, migrations=directory(tmp_path, "V4__c.sql")).migrate()
@@ -162,6 +166,42 @@ async def test_a_lagging_replica_does_not_reject_what_the_cluster_has_run(tmp_pa
             await db.migrate(timeout=1)
         cluster.heal()
         assert await db.fetch("SELECT * FROM t") == []
+
+
+# Prisma's order
+
+
+def prisma_directory(folder, names, lock="migration_lock.toml"):
+    return write_files(folder, {lock: "", **{f"{name}/migration.sql": CREATE for name in names.split()}})
+
+
+@pytest.mark.parametrize("lock", ["migration_lock.toml", "Migration_Lock.TOML"])
+@pytest.mark.parametrize("names", ["20240105_b 20240105093000_a", "9_a 10_b", "0_init 0001_a", "v1_a seed"])
+async def test_folders_that_prisma_orders_differently_are_rejected_only_beside_its_lock_file(names, lock, tmp_path):
+    assert [migration.name for migration in accepted(prisma_directory(tmp_path, names, "other.toml"))] == names.split()
+    with pytest.raises(aioraft.ConfigError, match=".*".join([*names.split(), "Prisma"])):
+        accepted(prisma_directory(tmp_path, names, lock))
+
+
+async def test_folders_in_prismas_order_have_no_defect(tmp_path):
+    names = "0_init 20240105093000_B 20240105093000_a 20240106_c 20240107080000 seed"
+    plan = load_migrations(prisma_directory(tmp_path, names))
+    assert [migration.name for migration in plan.migrations] == names.split()
+    assert plan.defects == ()
+
+
+@pytest.mark.parametrize("history", [["9_a"], ["9_a", "10_b"]])
+async def test_a_database_that_has_left_prismas_order_warns_and_takes_new_migrations(history, tmp_path, caplog):
+    async with connected(dict.fromkeys(history, CREATE)) as old:
+        await old.migrate()
+        await connect(old._node, migrations=prisma_directory(tmp_path, "9_a 10_b 11_c")).migrate()
+        assert await applied(old._node) == ["9_a", "10_b", "11_c"]
+        [warning] = warnings(caplog)
+        assert "Prisma" in warning
+
+        # Neither folder of this pair has run, so they can still be renamed.
+        with pytest.raises(aioraft.ConfigError, match="99_d"):
+            await connect(old._node, migrations=prisma_directory(tmp_path, "99_d 100_e")).migrate()
 
 
 # Scripts

@@ -18,7 +18,16 @@ from typing import Final
 
 from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._system.text import decode_text
-from ._file_names import ScriptFile, defects_in_names, file_order, folder_order, has_undo_word, is_numbered, version_of
+from ._file_names import (
+    ScriptFile,
+    defects_in_names,
+    defects_in_prisma_order,
+    file_order,
+    folder_order,
+    has_undo_word,
+    is_numbered,
+    version_of,
+)
 from ._plan import Defect
 
 _IGNORED_UNDO_SCRIPT: Final = re.compile(r"(?i:.*\.(down|rollback|undo))|U\d[\d._]*__.*")
@@ -27,6 +36,8 @@ files."""
 
 _FOLDER_SCRIPT_NAMES: Final = frozenset({"up.sql", "migration.sql"})
 """The names that diesel and Prisma use."""
+
+_PRISMA_LOCK_NAME: Final = "migration_lock.toml"
 
 _OTHER_SQL_SUFFIXES: Final = frozenset({"", ".sqlite", ".sqlite3", ".ddl"})
 _PROGRAM_SUFFIXES: Final = frozenset(
@@ -44,7 +55,8 @@ def read_directory(directory: pathlib.Path) -> tuple[dict[str, str], list[Defect
         defects = [*defects_in_names(files), *_skipped_folders(folders, files)]
     elif folders:
         files = sorted(map(_read_folder, folders), key=lambda file: folder_order(file.name))
-        defects = []
+        is_prisma = any(path.name.lower() == _PRISMA_LOCK_NAME for path in paths)
+        defects = list(defects_in_prisma_order(files)) if is_prisma else []
     else:
         message = f"migrations: {directory.absolute()} has no .sql files"
         skipped = next(_skipped_files(paths, []), None)

@@ -80,6 +80,23 @@ def defects_in_names(files: Sequence[ScriptFile]) -> Iterator[Defect]:
     yield from _misordered_versions(files)
 
 
+def defects_in_prisma_order(folders: Sequence[ScriptFile]) -> Iterator[Defect]:
+    """Yield a defect wherever `folder_order` differs from Prisma's, which sorts names as text.
+
+    Databases have run their folders in `folder_order`, so that cannot change. Once a database has run the earlier
+    folder of a pair, rejecting the later one would not restore Prisma's order.
+    """
+    for earlier, later in itertools.pairwise(folders):
+        if earlier.name > later.name:
+            yield Defect(
+                earlier.name,
+                f"{earlier.name!r} sorts before {later.name!r} by version, but after it as text, which Prisma uses",
+                "give both versions the same number of digits. Rename only a migration that has not run anywhere, "
+                "and otherwise pass the migrations as a dict",
+                passed_with=(earlier.name,),
+            )
+
+
 def _undo_scripts(files: Sequence[ScriptFile]) -> Iterator[Defect]:
     """Yield a defect for each file that seems to revert a migration, by its name or its SQL, and would run as one."""
     by_version = collections.defaultdict[Version, list[ScriptFile]](list)
