@@ -149,6 +149,8 @@ class Migrator:
         # This raises if the node or client is not running.
         self._node._log.running_driver()
         task = self._task
+        if task is None:
+            self._warn_of_skipped_programs()
         if task is None or (task.done() and runtime.monotonic() >= self._recheck_at_s):
             task = self._task = start_task(self._migrate(), name="aioraft: migrations")
             ignore_failure(task)
@@ -245,6 +247,16 @@ class Migrator:
         if failed is not None:
             migration, failure = failed
             raise self._back_off(migration.name, failure) from failure.for_caller()
+
+    def _warn_of_skipped_programs(self) -> None:
+        """Log each program that does not run. This precedes the migrations, because one may fail for that reason."""
+        for path in self._plan.skipped_programs:
+            _log.warning(
+                "%r in the migration directory is skipped, because it is not plain SQL. If it migrates data, replace "
+                "it with a new SQL migration. Otherwise move it out of the directory: see "
+                "docs/reference/database.md#migration-directories",
+                path,
+            )
 
     def _warn_of_defects(self) -> None:
         """Log once each problem of the migrations that this database is past, but a new one would reject."""

@@ -204,6 +204,68 @@ async def test_a_database_that_has_left_prismas_order_warns_and_takes_new_migrat
             await connect(old._node, migrations=prisma_directory(tmp_path, "99_d 100_e")).migrate()
 
 
+# Programs
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "2_fill.py 2_add.sql",
+        "2_add.PY 2_add.sql",
+        "V2__Fill.java V2__add.sql",
+        "2024-03-02_fill.go 20240302_add.up.sql",
+        "2_fill.sql.j2 2_add.sql",
+        "2_fill_latest.rb 2_add.sql",
+        "3_fill.exs 2_add.sql",
+        "2_fill.ts 2_add/migration.sql",
+        "2_add/data-migration.ts 2_add/migration.sql",
+        "2_fill/main.go 2_add.sql",
+    ],
+)
+async def test_a_program_beside_a_script_is_reported_but_not_rejected(names, tmp_path):
+    plan = load_migrations(directory(tmp_path, names))
+    assert plan.skipped_programs == (names.split()[0],)
+    assert plan.defects == ()
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "1_a.sql README.md 1_a.md atlas.sum 1_a.sql.sha256 1_snapshot.json meta/1_snapshot.json embed.go __init__.py",
+        "1_a.sql 1_a.sql~ 1_a.py~ 1_a.py.bak 1_a.sql.orig .1_a.py.swp #1_a.py# 1_a.pyc __pycache__/1_a.cpython-311.pyc",
+        "1_a.sql 1_a.sql.j2 1_a.tmpl 1_a.sql.gz 1_a_test.go 1_a.spec.ts 1_a.sql.d.ts 1_a.down.js",
+        "1_a/up.sql 1_a/up.sql.j2 1_a/README.md 1_a/metadata.toml 1_a/__init__.py 1_a/test_up.py 1_a/down.ts 1_a/.x.js",
+    ],
+)
+async def test_a_file_that_migrates_nothing_is_not_reported(names, tmp_path):
+    plan = load_migrations(directory(tmp_path, names))
+    assert (plan.skipped_programs, plan.defects) == ((), ())
+
+
+async def test_a_rejected_program_is_not_reported_twice(tmp_path):
+    plan = load_migrations(directory(tmp_path, "1_a.sql 2_fill.py"))
+    assert [defect.name for defect in plan.defects] == ["2_fill.py"]
+    assert plan.skipped_programs == ()
+
+
+@pytest.mark.parametrize("name", ["1_fill.py", "1_a%s_größe.py"])
+async def test_a_skipped_program_is_logged_once(name, tmp_path, caplog):
+    async with connected(directory(tmp_path, f"1_a.sql {name}")) as db:
+        await db.execute(INSERT)
+        await db.migrate()
+        await connect(db._node, migrations=tmp_path).execute(INSERT)
+    [warning] = warnings(caplog)
+    assert name in warning
+
+
+async def test_a_skipped_program_is_logged_even_if_a_migration_fails(tmp_path, caplog):
+    async with connected(directory(tmp_path, "1_a.sql 1_fill.py", INSERT)) as db:
+        for _ in range(2):
+            with pytest.raises(MigrationError, match="no such table"):
+                await db.migrate()
+    assert sum("1_fill.py" in warning for warning in warnings(caplog)) == 1
+
+
 # Scripts
 
 

@@ -14,7 +14,7 @@ import pathlib
 import re
 import unicodedata
 from collections.abc import Generator, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._system.text import decode_text
@@ -40,14 +40,35 @@ _FOLDER_SCRIPT_NAMES: Final = frozenset({"up.sql", "migration.sql"})
 _PRISMA_LOCK_NAME: Final = "migration_lock.toml"
 
 _OTHER_SQL_SUFFIXES: Final = frozenset({"", ".sqlite", ".sqlite3", ".ddl"})
-_PROGRAM_SUFFIXES: Final = frozenset(
+_SQL_SOURCE_SUFFIXES: Final = frozenset({".j2", ".jinja", ".tmpl", ".tpl", ".gz"})
+"""Files that need a program to become SQL."""
+
+_REJECTED_PROGRAM_SUFFIXES: Final = _SQL_SOURCE_SUFFIXES.union(
     {".py", ".go", ".js", ".cjs", ".mjs", ".ts", ".rb", ".rs", ".php", ".java", ".kt", ".sh"}
-    | {".j2", ".jinja", ".tmpl", ".tpl", ".gz"}  # these need a program to become SQL
+)
+"""Such a file is a defect if it has a version of its own. Extending this would reject directories that work today."""
+
+_PROGRAM_SUFFIXES: Final = _REJECTED_PROGRAM_SUFFIXES.union(
+    {".mts", ".cts", ".cs", ".ex", ".exs", ".clj", ".scala", ".groovy", ".kts", ".swift", ".dart", ".lua", ".pl"},
+    {".bash", ".ps1", ".bat", ".cmd"},
 )
 
+_SUPPORT_PROGRAM: Final = re.compile(r"__init__|conftest|test_.*|(.*[._])?test|.*\.(spec|d)|down", re.IGNORECASE)
+"""The stems of programs that migrate nothing: package markers, tests, type declarations, and a folder's undo step."""
 
-def read_directory(directory: pathlib.Path) -> tuple[dict[str, str], list[Defect]]:
-    """Return the scripts by name, in their order, and the directory's defects. Raises `ConfigError`."""
+
+class Directory(NamedTuple):
+    """The contents of a migration directory."""
+
+    scripts: dict[str, str]
+    """The SQL of each migration by name, in the order in which they run."""
+    defects: list[Defect]
+    skipped_programs: list[str]
+    """See `Plan.skipped_programs`."""
+
+
+def read_directory(directory: pathlib.Path) -> Directory:
+    """Read the scripts of a directory, and find what would not run as meant. Raises `ConfigError`."""
     paths = _list_visible(directory)
     folders = list(filter(_is_migration_folder, paths))
     files = _read_files(paths)
@@ -70,7 +91,10 @@ def read_directory(directory: pathlib.Path) -> tuple[dict[str, str], list[Defect
         if file.name in scripts:
             raise _unreadable(file.path, "another file has the same name")
         scripts[file.name] = file.text
-    return scripts, defects
+
+    rejected = {defect.name for defect in defects}
+    programs = [path.relative_to(directory).as_posix() for path in _programs(paths, folders)]
+    return Directory(scripts, defects, [name for name in programs if name not in rejected])
 
 
 def decode_script(data: bytes) -> str:
@@ -138,9 +162,27 @@ def _skipped_files(paths: Sequence[pathlib.Path], files: Sequence[ScriptFile]) -
         has_inner_suffix = path.stem.lower().endswith(".sql")
         if suffix in _OTHER_SQL_SUFFIXES and (has_inner_suffix or is_numbered(path.name)):
             yield _skipped(path, files, "its name does not end in .sql", "rename it, or remove it")
-        # A program with the version of a script generates, loads or tests that script.
-        elif suffix in _PROGRAM_SUFFIXES and is_numbered(path.name) and version_of(path.name) not in versions:
+        # A program with the version of a script may only generate or load that script, so it is no defect.
+        elif suffix in _REJECTED_PROGRAM_SUFFIXES and is_numbered(path.name) and version_of(path.name) not in versions:
             yield _skipped(path, files, "it is not plain SQL", "replace it with a .sql file, or remove it")
+
+
+def _programs(paths: Sequence[pathlib.Path], folders: Sequence[pathlib.Path]) -> Iterator[pathlib.Path]:
+    """Yield the files that may be data migrations: programs with a version, or in a migration's folder."""
+    candidates = [path for path in paths if is_numbered(path.name)]
+    for folder in folders:
+        # A folder beside `.sql` files does not have to be readable.
+        with contextlib.suppress(ConfigError):
+            candidates += _list_visible(folder)
+    scripts = {path.with_suffix("") for path in candidates if _is_sql(path)}
+    for path in candidates:
+        suffix = path.suffix.lower()
+        if suffix not in _PROGRAM_SUFFIXES or not os.path.isfile(path):
+            continue
+        stem = re.sub(r"(?i)\.sql$", "", path.stem)
+        is_source_of_script = suffix in _SQL_SOURCE_SUFFIXES and path.parent / stem in scripts
+        if not (is_source_of_script or _SUPPORT_PROGRAM.fullmatch(stem) or _IGNORED_UNDO_SCRIPT.fullmatch(stem)):
+            yield path
 
 
 def _skipped(path: pathlib.Path, files: Sequence[ScriptFile], reason: str, remedy: str) -> Defect:

@@ -26,8 +26,9 @@ def load_migrations(source: MigrationSource | None) -> Plan:
     if source is None:
         return Plan()
     defects: list[Defect] = []
+    skipped_programs: list[str] = []
     if isinstance(source, str | os.PathLike):
-        source, defects = read_directory(pathlib.Path(source))
+        source, defects, skipped_programs = read_directory(pathlib.Path(source))
     if not isinstance(source, Mapping):
         raise ConfigError(f"migrations = {safe_repr(source)}: it must be a dict of names and SQL, or a directory")
     migrations: list[Migration] = []
@@ -37,7 +38,7 @@ def load_migrations(source: MigrationSource | None) -> Plan:
         sql = up_section(name, text)
         migrations.append(_parse(name, sql))
         defects += defects_in_script(name, sql)
-    return Plan(tuple(migrations), tuple(defects))
+    return Plan(tuple(migrations), tuple(defects), tuple(skipped_programs))
 
 
 def _check_types(name: object, text: object) -> None:

@@ -47,6 +47,8 @@ class Plan(NamedTuple):
 
     migrations: tuple[Migration, ...] = ()
     defects: tuple[Defect, ...] = ()
+    skipped_programs: tuple[str, ...] = ()
+    """The paths, relative to the directory, of programs that may be data migrations. They only cause a warning."""
 
     def is_complete(self, applied: Mapping[str, str]) -> bool:
         return all(migration.name in applied for migration in self.migrations)
