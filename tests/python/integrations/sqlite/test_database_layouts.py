@@ -111,6 +111,59 @@ async def test_only_a_migration_of_its_own_may_undo_another(tmp_path):
         accepted(write_files(tmp_path, {"3_t_down.sql": DROP}))
 
 
+CREATE_OTHER = "CREATE TABLE u (x);"
+INDEX = "CREATE INDEX i ON t (x);"
+REINDEX = f"DROP INDEX i; {INDEX}"
+REBUILD = f"CREATE TABLE new (x); INSERT INTO new SELECT x FROM t; {DROP} ALTER TABLE new RENAME TO t;"
+
+
+@pytest.mark.parametrize(
+    ("partner", "name", "sql"),
+    [
+        ("2024-03-01_sign_up", "2024-03-01_drill_down_reports", CREATE_OTHER),
+        ("20240301_add_sign_up", "20240301_add_cool_down", CREATE_OTHER),
+        ("V20240301__SignUp", "V20240301__CoolDown", CREATE_OTHER),
+        ("20240301_apply_discounts", "20240301_reverse_charge", CREATE_OTHER),
+        ("20240301_to_do_lists", "20240301_undo_history", CREATE_OTHER),
+        ("20240301_users.up", "20240301_rollback_log", CREATE_OTHER),
+        ("20240301_hosts", "20240301_reverse_lookup_index", REINDEX),
+        ("20240301_host_index", "20240301_add_reverse_lookup_index", REINDEX),
+        ("20240301_hosts", "20240301_add_cool_down", REBUILD),
+        ("20240301_follow_up", "20240301_refresh_drop_down_options", f"DELETE FROM t; {INSERT}"),
+        ("20240301_hosts", "20240301_drop_undo_history", "DROP TABLE history"),
+        ("005_sign_up", "005_drill_down_reports", CREATE_OTHER),
+        ("005_to_do_lists", "005_undo_history", CREATE_OTHER),
+        ("sign_up", "drill_down_reports", CREATE_OTHER),
+    ],
+)
+async def test_unrelated_migrations_may_share_a_version(partner, name, sql, tmp_path):
+    assert len(accepted(write_files(tmp_path, {f"{partner}.sql": CREATE + INDEX, f"{name}.sql": sql}))) == 2
+
+
+@pytest.mark.parametrize("version", ["001", "V1_", "20240301", "V2024.03.01_", "20240301120000"])
+@pytest.mark.parametrize(
+    ("partner", "name", "sql"),
+    [
+        ("users", "users_down", INSERT),
+        ("users_up_sqlite", "users_down_sqlite", INSERT),
+        ("drop_users_up", "restore_users_down", CREATE_OTHER),
+        ("up_drop_users", "down_restore_users", CREATE_OTHER),
+        ("init", "schema_rollback_script", DROP),
+        ("seed", "undo_seeding", "DELETE FROM t"),
+        ("speed", "drop_index_rollback", "DROP INDEX i"),
+        ("add_index", "index_rollback_script", "DROP INDEX i"),
+        ("unique_index", "revert_index_change", REINDEX),
+        ("add_email", "remove_email_rollback", REBUILD),
+        ("add_email", "add_email_rollback_script", REBUILD),
+        ("add_email_up", "restore_schema_down", REBUILD),
+    ],
+)
+async def test_an_undo_script_is_rejected_with_any_kind_of_version(version, partner, name, sql, tmp_path):
+    files = {f"{version}_{partner}.sql": CREATE + INDEX, f"{version}_{name}.sql": sql}
+    with pytest.raises(aioraft.ConfigError, match=rf"{name}\.sql' looks like an undo script"):
+        accepted(write_files(tmp_path, files))
+
+
 async def test_nothing_runs_before_a_directory_is_rejected(tmp_path):
     async with connected(directory(tmp_path, "1_a.sql 2_b_down.sql 2_b_up.sql")) as db:
         with pytest.raises(MigrationError, match=r"2_b_down\.sql") as raised:

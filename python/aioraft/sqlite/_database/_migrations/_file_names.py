@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from ._plan import Defect
-from ._undo_detection import removes_data, undoes
+from ._undo_detection import only_removes, removes_data, undoes
 
 Version: TypeAlias = tuple[int, ...]
 
@@ -23,6 +23,8 @@ _DATE_DIGITS: Final = 8
 _WORD: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[^\W\d_A-Z]+")
 _UP_WORDS: Final = frozenset({"up", "upgrade", "do", "forward", "apply"})
 _UNDO_WORDS: Final = frozenset({"down", "downgrade", "undo", "rollback", "revert", "reverse", "backward", "teardown"})
+_FILLER_WORDS: Final = frozenset({"v", "add", "create", "table", "to", "for"})
+"""Words that the names of unrelated migrations share."""
 _UNDO_PREFIX: Final = re.compile(r"^[uU](?=[0-9])")
 _OTHER_DATABASES: Final = frozenset({"postgres", "postgresql", "pg", "mysql", "mariadb", "mssql", "cockroach"})
 
@@ -120,8 +122,7 @@ def _undoes_its_partner(file: ScriptFile, same_version: Sequence[ScriptFile], fi
     elif "down" in _words(file.name):  # 002_tags_up and 003_tags_down
         up_words = (_words(file.name) - {"down"}) | {"up"}
         partners = [other for other in files if _words(other.name) == up_words]
-    elif len(version) == 1 and len(str(version[0])) == _DATE_DIGITS:
-        # The version is a date, which unrelated migrations may share.
+    elif _is_date(version):
         return False
     else:
         partners = same_version
@@ -143,14 +144,36 @@ def _is_named_as_undo_script(file: ScriptFile, same_version: Sequence[ScriptFile
     description = _words(file.name) - _UNDO_WORDS
     if not version_of(file.name) and (not description or removes_data(file.text)):  # down, rollback_all
         return True
-    # Where versions are dates, unrelated migrations share one.
-    for other in same_version:
-        other_words = _words(other.name)
-        if _count_undo_words(other.name) >= _count_undo_words(file.name):
-            continue
-        if description <= other_words or other_words & _UP_WORDS or removes_data(file.text):
-            return True
-    return False
+    partners = [other for other in same_version if _count_undo_words(other.name) < _count_undo_words(file.name)]
+    return any(_is_undo_script_of(file, partner) for partner in partners)
+
+
+def _is_undo_script_of(file: ScriptFile, partner: ScriptFile) -> bool:
+    """Whether `file`, whose name has an undo word, seems to revert `partner`, which has the same version."""
+    description = _words(file.name) - _UNDO_WORDS
+    partner_words = _words(partner.name)
+    if description <= partner_words or undoes(file.text, partner.text):
+        return True
+
+    # A word marks a direction at either end of a name, or as an addition to the partner's name, as in
+    # `tags_rollback_script`. In `drill_down_reports`, it is part of the description.
+    is_marked = not _UNDO_WORDS.isdisjoint(_outer_words(file.name)) or partner_words - _UP_WORDS <= description
+    is_partner_marked = not _UP_WORDS.isdisjoint(_outer_words(partner.name))
+    if not _is_date(version_of(file.name)):
+        return removes_data(file.text) or (is_marked and is_partner_marked)
+
+    # A shared date does not pair the files, so it takes a second sign.
+    shares_subject = bool((description & partner_words) - _FILLER_WORDS)
+    if only_removes(file.text):
+        return is_marked or shares_subject
+    if removes_data(file.text):
+        return is_marked and (is_partner_marked or shares_subject)
+    return is_marked and is_partner_marked and shares_subject
+
+
+def _is_date(version: Version) -> bool:
+    """Whether the version is a date without a time, which unrelated migrations may share."""
+    return len(version) == 1 and len(str(version[0])) == _DATE_DIGITS
 
 
 def _scripts_for_other_databases(files: Sequence[ScriptFile]) -> Iterator[Defect]:
@@ -200,6 +223,12 @@ def _split_words(name: str) -> list[str]:
 
 def _words(name: str) -> set[str]:
     return set(_split_words(name))
+
+
+def _outer_words(name: str) -> set[str]:
+    """Return the first and the last word of a name, apart from the V of its version."""
+    words = _split_words(name.lstrip("vV") if is_numbered(name) else name)
+    return {*words[:1], *words[-1:]}
 
 
 def _count_undo_words(name: str) -> int:

@@ -24,6 +24,12 @@ def removes_data(sql: str) -> bool:
     return _REMOVES.search(_outline(sql)) is not None
 
 
+def only_removes(sql: str) -> bool:
+    """Whether the SQL removes something, and neither creates nor writes anything."""
+    outline = _outline(sql)
+    return _REMOVES.search(outline) is not None and _BUILDS.search(outline) is None
+
+
 def undoes(sql: str, original: str) -> bool:
     """Whether `sql` only removes things, including a table or column that `original` creates but does not read."""
     # This is called for many comments of a script, so it must not read all of a long one each time.
