@@ -144,6 +144,31 @@ def overwrite(folder, old, new):
             file.write(content.replace(old, new))
 
 
+def destroy_page(path, name):
+    """Overwrite the root page of a table or index in a closed database."""
+    with contextlib.closing(sqlite3.connect(path)) as db:
+        db.execute("PRAGMA writable_schema = ON")  # the schema may not load
+        [(page,)] = db.execute("SELECT rootpage FROM sqlite_master WHERE name = ?", [name])
+        [(page_bytes,)] = db.execute("PRAGMA page_size")
+    with path.open("r+b") as file:
+        file.seek((page - 1) * page_bytes)
+        file.write(b"\xff" * page_bytes)
+
+
+FUTURE_VIEW = """
+    PRAGMA writable_schema = ON;
+    INSERT INTO sqlite_master VALUES ('view', 'future', 'future', 0, 'CREATE VIEW future AS FORESEE 1')
+"""
+"""Adds a view whose syntax no release of SQLite accepts yet."""
+
+
+def set_writer_release(path, number):
+    """Make a closed database claim that the SQLite with this `SQLITE_VERSION_NUMBER` has written it."""
+    with path.open("r+b") as file:
+        file.seek(96)
+        file.write(number.to_bytes(4))
+
+
 def write_files(folder, texts):
     for name, text in texts.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)

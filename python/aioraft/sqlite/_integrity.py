@@ -12,6 +12,8 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Final, Literal
 
+from ._sql_tokenizer import quoted
+
 ABOUT_VALUE: Final = re.compile(r"(NULL|NUMERIC|TEXT|non-[A-Z]+) value in ")
 """A NULL or a type that its column does not allow. SQLite 3.40 falsely reports these for a WITHOUT ROWID table whose
 key is not its first column, and for the default values of added columns."""
@@ -22,6 +24,11 @@ to replace a node."""
 
 ABOUT_PAGES: Final = re.compile(r"\*\*\* in database ")
 """Damaged pages. SQLite reports them first, in a single complaint."""
+
+_ABOUT_RECORD: Final = "database disk image is malformed"
+"""A record that cannot be decoded. The check returns this as its last complaint, instead of raising it."""
+
+_TABLES_NAMED_MAX: Final = 10
 
 _FIRST_LIMIT: Final = 100
 _NO_LIMIT: Final = 2**31 - 1
@@ -39,6 +46,69 @@ def complaints(cursor: sqlite3.Cursor, check: Literal["quick_check", "integrity_
 def is_corruption(error: BaseException) -> bool:
     """Whether SQLite has raised this error because the file is damaged, or is no database."""
     return getattr(error, "sqlite_errorcode", None) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
+def damaged_pages(db: sqlite3.Connection) -> str | None:
+    """Describe the damaged pages, and name the tables that they belong to. Return None if there are none.
+
+    Complaints about rows do not count, because they can depend on the application's functions and collations. Raises
+    `sqlite3.Error` if the check cannot run.
+    """
+    complaint = _page_complaint(db, "1")
+    if complaint is None:
+        return None
+    parts = list(_damaged_tables(db))
+    if len(parts) > _TABLES_NAMED_MAX:
+        parts[_TABLES_NAMED_MAX:] = [f"{len(parts) - _TABLES_NAMED_MAX} more tables are affected"]
+    return "; ".join([*parts, complaint])
+
+
+def _page_complaint(db: sqlite3.Connection, argument: str) -> str | None:
+    """Run `quick_check` with a limit or a table's name, and return its complaint about pages or records, if any."""
+    try:
+        [(complaint,), *_] = db.execute(f"PRAGMA quick_check({argument})").fetchall()
+    except sqlite3.Error as error:
+        if not is_corruption(error):
+            raise
+        return str(error)
+    if complaint == _ABOUT_RECORD:
+        return _ABOUT_RECORD
+    if not ABOUT_PAGES.match(complaint):
+        return None
+    _heading, _, details = complaint.partition("\n")
+    return " ".join(details.split())
+
+
+def _damaged_tables(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a description of each table that is damaged or has a damaged index, as far as that can be found out."""
+    tables = "SELECT CAST(name AS TEXT) FROM sqlite_master WHERE type = 'table' AND rootpage AND name NOT NULL"
+    for (name,) in db.execute(tables).fetchall():
+        with contextlib.suppress(sqlite3.Error, UnicodeDecodeError):
+            # The pragma takes a name that begins with a digit for a limit, and then checks all tables.
+            is_checkable = not name[:1].isdigit()
+            if is_checkable and _page_complaint(db, quoted(name)) is None:
+                continue
+            if not _has_readable_rows(db, name):
+                yield f"table {name} has unreadable rows"
+            elif is_checkable:
+                yield f"table {name} or one of its indexes is affected, but a scan of its rows succeeds"
+
+
+def _has_readable_rows(db: sqlite3.Connection, table: str) -> bool:
+    """Whether SQLite can read every value of the table."""
+    # SQLite may scan a WITHOUT ROWID table through a covering index, unless the statement names its primary key.
+    source = f"{quoted(table)} NOT INDEXED"
+    for _, index, _, origin, _ in db.execute(f"PRAGMA index_list({quoted(table)})").fetchall():
+        if origin == "pk" and not db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", [index]).fetchall():
+            source = f"{quoted(table)} INDEXED BY {quoted(index)}"
+    try:
+        for _ in db.execute(f"SELECT * FROM {source}"):  # noqa: S608
+            pass
+    except sqlite3.Error as error:
+        if not is_corruption(error):
+            raise
+        return False
+    return True
 
 
 def _rows(cursor: sqlite3.Cursor, check: str) -> Iterator[str]:
