@@ -19,8 +19,10 @@ from aioraft._binding._errors import RaftError, format_bytes
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
 from .._logged_sql import LoggedSQL, describe_sql, has_sqlite, sql_in
-from .._output import columns, is_confirmed, plural, sections, write_result
+from .._output import columns, is_confirmed, plural, sections, write_notice, write_result
 from .._parser import did_you_mean
+from .._temp_files_and_progress import signals_as_exceptions
+from ._database_check import DatabaseCheck
 from ._file_ownership import keeping_owner
 
 
@@ -40,6 +42,7 @@ def read_report(data_dir: str, group: tuple[str, str] | None) -> Report:
         raise CommandError(str(error), ExitStatus.UNREADABLE) from error
     suspect_command = contents.pop("suspect_command")  # it contains the application's data
     report = cast("Report", contents)
+    report["unchecked"] = []
     _add_sql_to_stops(report, suspect_command)
     if group is not None and report["group"] is None:
         raise CommandError(_unknown_group_message("/".join(group), report), ExitStatus.REFUSED)
@@ -58,10 +61,15 @@ def _add_sql_to_stops(report: Report, suspect_command: bytes | None) -> None:
 
 def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
     report = read_report(arguments.data_dir, arguments.group)
-    if (damage := _database_damage(report, has_peers=True)) is not None:
-        report["damage"].append(damage)
+    database = _check_database(report, has_peers=True)
+    if database.damage is not None:
+        report["damage"].append(database.damage)
+    if database.unchecked is not None:
+        report["unchecked"].append(database.unchecked)
     _drop_finished_stall(report)
     write_result(arguments, report, *sections(_report_sections(report)), indent=2)
+    if database.is_unreadable:
+        raise CommandError(report["unchecked"][0], ExitStatus.UNREADABLE)
     return ExitStatus.PROBLEM_FOUND if report["damage"] else ExitStatus.OK
 
 
@@ -87,23 +95,24 @@ def database_has_applied(report: Report, index: int) -> bool:
     return applied_index(report["data_dir"]) >= index
 
 
-def _database_damage(report: Report, *, has_peers: bool) -> str | None:
+def _check_database(report: Report, *, has_peers: bool) -> DatabaseCheck:
     """Check the SQLite database of a stopped node. `read_report` does not, because `replay --from` is the remedy."""
     data_dir = report["data_dir"]
     may_have_database = report["sqlite"] or os.path.isdir(os.path.join(data_dir, "state-machine"))
     if report["locked"] or not may_have_database or not has_sqlite():
-        return None
-    from ._database_damage import describe_damage  # it loads asyncio and sqlite3
+        return DatabaseCheck()
+    from ._database_damage import check_database  # it loads asyncio and sqlite3
 
     if report["group"] is not None:
         report = read_report(data_dir, None)
     required_index = report["bookmark"] or 0
     if has_peers and any(replay["group"] is None and replay["source"] for replay in report["replays"]):
         required_index = 0
-    damage = describe_damage(data_dir, is_sqlite=report["sqlite"], required_index=required_index)
-    if damage is not None and read_report(data_dir, None)["locked"]:
-        return None  # a node has started, and may have changed the file during the check
-    return damage
+    with signals_as_exceptions():  # the check may have a temporary copy to delete
+        database = check_database(data_dir, is_sqlite=report["sqlite"], required_index=required_index)
+    if database != DatabaseCheck() and read_report(data_dir, None)["locked"]:
+        return DatabaseCheck()  # a node has started, and may have changed the file during the check
+    return database
 
 
 _INSPECT = Subcommand(
@@ -113,7 +122,9 @@ _INSPECT = Subcommand(
 Shows the contents of a data directory: node identity, hard state, log, members, sessions, snapshots, tail guard, and
 any damage. Every byte of the log and of complete snapshots is read and verified, as at node startup. A torn,
 unacknowledged log tail, as after a crash, does not count as damage. If the node is stopped, its SQLite database is
-checked too: it must not be corrupt, nor lack entries that the log no longer has.
+checked too: it must not be corrupt, nor lack entries that the log no longer has. What cannot be checked here, such as
+a schema that needs a newer SQLite, is listed as "unchecked", and is no damage. If the schema needs that, or the
+application's collations or functions, the pages are checked in a copy in TMPDIR.
 
 If a write to a Database has stalled or stopped the node, its SQL is shown without values, as by `aioraft log --sql`.
 
@@ -220,6 +231,7 @@ def _report_sections(report: Report) -> Iterator[tuple[str, list[str]]]:
     in_use = "; a running node has it open" if report["locked"] else ""
     yield "directory", [f"{report['data_dir']}: {format_}{in_use}"]
     yield "damage", report["damage"] or ["none was found"]
+    yield "unchecked", report["unchecked"]
     yield "replay", list(_replay_lines(report))
     if (node := report["node"]) is not None:
         yield "node", [f"{node['id']} of cluster {node['cluster']!r}, {node['stage']}, start {node['boot']}"]
@@ -557,6 +569,9 @@ class Report(TypedDict):
     """Whether a running node has the directory open. Then the report shows a recent state."""
     damage: list[str]
     """The errors that would keep a node from starting with this directory, and damage to its SQLite database."""
+    unchecked: list[str]
+    """Why the SQLite database cannot be fully checked here, such as a schema that needs a newer SQLite. That is no
+    damage."""
     node: StoredNode | None
     group: StoredGroup | None
     """The group that `--group` names. Then `hard_state` and everything after it, except for `guard`, are this group's;
@@ -600,29 +615,55 @@ class Recovery(TypedDict):
     """Kind and name of the groups that continue with an older state or none: this node has no current replica."""
     copy: str | None
     """The path of a copy of the directory as it was before."""
+    damage: list[str]
+    """The damage to the SQLite database that `--force` has accepted."""
+    unchecked: list[str]
+    """Why the SQLite database could not be fully checked."""
 
 
 def _recover_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("data_dir", metavar="DATA_DIR", help="the surviving node's data directory; must not be in use")
     parser.add_argument("--copy", metavar="DIR", help="where to keep the copy (default: next to DATA_DIR)")
     parser.add_argument("--yes", action="store_true", help="do not prompt for confirmation")
+    parser.add_argument(
+        "--force", action="store_true", help="recover even if the SQLite database is corrupt; overrides no other check"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object; needs --yes")
 
 
 def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.json and not arguments.yes:
         raise CommandError("--json does not prompt: add --yes to confirm", ExitStatus.USAGE)
-    if (damage := _database_damage(read_report(arguments.data_dir, None), has_peers=False)) is not None:
-        raise CommandError(damage, ExitStatus.UNREADABLE)
+    report = read_report(arguments.data_dir, None)
+    if report["damage"]:
+        _recover(arguments.data_dir, foresee=True)  # a refusal that --force cannot override comes first
+    database = _check_database(report, has_peers=False)
+    _require_usable(database, is_forced=arguments.force)
     preview = _recover(arguments.data_dir, foresee=True)
+    if database.corruption is not None:
+        write_notice("aioraft recover", f"warning: {database.corruption}: {database.after_force}")
+    if database.unchecked is not None:
+        write_notice("aioraft recover", f"warning: {database.unchecked}")
     if not arguments.yes:
         sys.stdout.write(_recovery_warning(preview))
         sys.stdout.flush()
         if not _is_confirmed(preview["cluster"]):
             raise CommandError("it was not confirmed, and nothing was changed", ExitStatus.REFUSED)
     recovery = _recover(arguments.data_dir, foresee=False, copies=arguments.copy)
+    recovery["damage"] = [] if database.corruption is None else [database.corruption]
+    recovery["unchecked"] = [] if database.unchecked is None else [database.unchecked]
     sys.stdout.write(json.dumps(recovery, indent=2) + "\n" if arguments.json else _report_recovered(recovery))
     return ExitStatus.OK
+
+
+def _require_usable(database: DatabaseCheck, *, is_forced: bool) -> None:
+    """Raise CommandError if the database is damaged, unless it is only corrupt and the operator has accepted that."""
+    if database.damage is None:
+        return
+    if database.corruption is None:
+        raise CommandError(database.damage, ExitStatus.UNREADABLE)
+    if not is_forced:
+        raise CommandError(f"{database.damage}. To recover with the damaged file, add --force", ExitStatus.UNREADABLE)
 
 
 def _recover(data_dir: str, *, foresee: bool, copies: str | None = None) -> Recovery:
@@ -698,9 +739,11 @@ def _is_confirmed(cluster: str) -> bool:
 def _report_recovered(recovery: Recovery) -> str:
     lost = ", ".join(map(str, recovery["lost"]))
     groups = _lost_groups_report(recovery)
+    first_step = "fix the SQLite database as the warning says\n" if recovery["damage"] else ""
     return f"""\
 node {recovery["id"]} is the only member of cluster {recovery["cluster"]!r} now; the nodes {lost} are removed{groups}
 the directory as it was is at {recovery["copy"]}
+{first_step}\
 start the node, and then new members: with seeds they join automatically, otherwise use `aioraft add`, `aioraft promote`
 """
 
@@ -716,6 +759,9 @@ incarnation of the cluster. The command reports what may be lost, prompts for co
 directory.
 
 If a majority of the voters can still be restarted, do that instead: it loses nothing.
+
+A directory with a corrupt SQLite database is rejected. If there is no better one, --force recovers it, and says what is
+damaged. It never accepts a damaged log, or a database that is missing or outdated.
 """,
         add_arguments=_recover_arguments,
         run=_run_recover,

@@ -10,12 +10,19 @@ from aioraft._binding._cluster._state_machine_folder import FOLDER_NAME
 from aioraft.sqlite._inspection import Findings, has_sqlite_layout, inspect_database, read_applied_index
 from aioraft.sqlite._machine import FILE_NAME
 
-from .._command import CommandError, ExitStatus
+from ._database_check import DatabaseCheck
 
 _CANNOT_REBUILD: Final = (
     "the node cannot rebuild it from its log. Put the right file back, or move the directory state-machine away and "
     "run `aioraft replay DATA_DIR --from NODE`. After a quorum loss, recover another node, or restore a backup"
 )
+_CAN_REBUILD: Final = "move the directory state-machine away, and the node rebuilds it"
+_REBUILDING: Final = "rebuild the file as in docs/operations/recovery.md#a-damaged-sqlite-database"
+_SALVAGE: Final = (
+    "the node can serve the readable rows, but a write that reaches the damage stops it, and backups and new members "
+    f"fail until you stop the node and {_REBUILDING}"
+)
+_SALVAGE_BEFORE_START: Final = f"the node cannot start until you {_REBUILDING}"
 
 
 def applied_index(data_dir: str) -> int:
@@ -23,8 +30,8 @@ def applied_index(data_dir: str) -> int:
     return read_applied_index(pathlib.Path(data_dir, FOLDER_NAME, FILE_NAME))
 
 
-def describe_damage(data_dir: str, *, is_sqlite: bool, required_index: int) -> str | None:
-    """Return what is wrong with the database of a stopped node. Raises `CommandError` if it cannot be read.
+def check_database(data_dir: str, *, is_sqlite: bool, required_index: int) -> DatabaseCheck:
+    """Check the database of a stopped node.
 
     `required_index` is the entry that the database must have reached; 0 if the node can rebuild all of it.
     """
@@ -32,24 +39,36 @@ def describe_damage(data_dir: str, *, is_sqlite: bool, required_index: int) -> s
     try:
         # Release 0.3.0 does not record the kind of its state machine.
         if not is_sqlite and not has_sqlite_layout(path.parent):
-            return None
+            return DatabaseCheck()
         findings = inspect_database(path)
     except (OSError, sqlite3.Error) as error:
-        raise CommandError(
-            f"cannot read {path}: {error}; run this as the user that runs the node, and check the disk",
-            ExitStatus.UNREADABLE,
-        ) from error
+        advice = "run this as the user that runs the node, and check the disk"
+        if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY:
+            advice = "stop the program that has it open"
+        return DatabaseCheck(unchecked=f"cannot read {path}: {error}; {advice}", is_unreadable=True)
     if findings is None:
         if not is_sqlite:  # a custom state machine uses the same file names
-            return None
+            return DatabaseCheck()
         findings = Findings()
 
-    if findings.corruption is not None:
-        remedy = (
-            _CANNOT_REBUILD if required_index else "move the directory state-machine away, and the node rebuilds it"
+    # This comes first, because `recover --force` must not accept an outdated file for being corrupt as well.
+    if findings.applied_index is not None and findings.applied_index < required_index:
+        found = f"ends at entry {findings.applied_index}" if findings.applied_index else "is missing or empty"
+        if findings.corruption is not None:
+            found = f"is damaged ({findings.corruption}) and {found}"
+        return DatabaseCheck(
+            damage=f"{path} {found}, but must have the state up to entry {required_index}: {_CANNOT_REBUILD}"
         )
-        return f"{path} is damaged ({findings.corruption}): {remedy}"
-    if findings.applied_index >= required_index:
-        return None
-    found = f"ends at entry {findings.applied_index}" if findings.applied_index else "is missing or empty"
-    return f"{path} {found}, but must have the state up to entry {required_index}: {_CANNOT_REBUILD}"
+    if findings.corruption is not None:
+        corruption = f"{path} is damaged ({findings.corruption})"
+        if required_index:
+            can_start = findings.can_be_opened and findings.applied_index is not None
+            return DatabaseCheck(
+                damage=f"{corruption}: {_CANNOT_REBUILD}",
+                corruption=corruption,
+                after_force=_SALVAGE if can_start else _SALVAGE_BEFORE_START,
+            )
+        return DatabaseCheck(damage=f"{corruption}: {_CAN_REBUILD}", corruption=corruption, after_force=_CAN_REBUILD)
+    if findings.unchecked is not None:
+        return DatabaseCheck(unchecked=f"{path} cannot be fully checked here: {findings.unchecked}")
+    return DatabaseCheck()

@@ -2,9 +2,12 @@
 
 import asyncio
 import contextlib
+import json
 import pathlib
 import shutil
 import sqlite3
+import subprocess
+import sys
 import tarfile
 
 import pytest
@@ -12,11 +15,23 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft._cli._command import ExitStatus
-from aioraft.sqlite import Database, connect
+from aioraft.sqlite import Database, _inspection, connect
 from aioraft.testing import Cluster
-from tests.support.databases import Ledger, Statements, configured, fill, sql, tamper
+from tests.support.databases import (
+    FUTURE_VIEW,
+    Ledger,
+    Statements,
+    configured,
+    destroy_page,
+    fill,
+    set_writer_release,
+    sql,
+    tamper,
+)
+from tests.support.documents import blocks
 from tests.support.machines import Kept
 from tests.support.moments import compact_all, restored_node
+from tests.support.processes import reserved_addresses
 
 pytestmark = pytest.mark.slow
 
@@ -154,3 +169,159 @@ def test_the_database_of_release_0_3_0_is_checked(tmp_path):
     assert inspect(tmp_path / "data/1") == ExitStatus.OK
     (tmp_path / "data/1" / FILE).unlink()
     assert inspect(tmp_path / "data/1") == ExitStatus.PROBLEM_FOUND
+
+
+def test_force_accepts_a_corrupt_database_and_says_what_is_damaged(data_dir, capsys):
+    destroy_page(data_dir / FILE, "by_day")
+    assert tool("recover", data_dir, "--yes") == ExitStatus.UNREADABLE
+    assert "--force" in capsys.readouterr().err
+    assert tool("recover", data_dir, "--yes", "--force", "--json") == ExitStatus.OK
+    output, warning = capsys.readouterr()
+    [damage] = json.loads(output)["damage"]
+    assert "table item or one of its indexes" in damage
+    assert damage in warning
+
+
+@pytest.mark.parametrize("loss", ["header", "schema", "truncated"])
+def test_force_warns_before_the_prompt_that_the_node_cannot_start(loss, data_dir, capsys, monkeypatch):
+    LOSSES[loss](data_dir / FILE)
+    warnings = []
+    monkeypatch.setattr("builtins.input", lambda _prompt: warnings.append(capsys.readouterr().err))
+    assert tool("recover", data_dir, "--force") == ExitStatus.REFUSED
+    assert "cannot start" in warnings[0]
+
+
+def test_force_changes_nothing_for_a_sound_database(data_dir, capsys):
+    assert tool("recover", data_dir, "--yes", "--force", "--json") == ExitStatus.OK
+    output, warning = capsys.readouterr()
+    assert (json.loads(output)["damage"], json.loads(output)["unchecked"], warning) == ([], [], "")
+
+
+def lose_an_entry_and_a_page(file):
+    LOSSES["outdated"](file)
+    destroy_page(file, "by_day")
+
+
+def damage_the_log_and_a_page(file):
+    destroy_page(file, "by_day")
+    for log_file in file.parents[1].rglob("*.raftlog"):
+        log_file.write_bytes(b"\xff" * log_file.stat().st_size)
+
+
+@pytest.mark.parametrize(
+    "lose", [LOSSES["missing"], LOSSES["outdated"], lose_an_entry_and_a_page, damage_the_log_and_a_page]
+)
+def test_force_overrides_nothing_but_corruption(lose, data_dir, capsys):
+    lose(data_dir / FILE)
+    for options in ([], ["--force"]):
+        assert tool("recover", data_dir, "--yes", *options) == ExitStatus.UNREADABLE
+        assert "--force" not in capsys.readouterr().err
+    assert list(data_dir.parent.iterdir()) == [data_dir]
+
+
+def test_a_schema_of_a_newer_sqlite_is_unchecked_and_does_not_block_recovery(data_dir, capsys):
+    tamper(data_dir, FUTURE_VIEW)
+    set_writer_release(data_dir / FILE, 3_999_000)
+    assert inspect(data_dir, "--json") == ExitStatus.OK
+    report = json.loads(capsys.readouterr().out)
+    assert report["damage"] == []
+    assert "SQLite 3.999.0" in report["unchecked"][0]
+    assert inspect(data_dir) == ExitStatus.OK
+    assert "\nunchecked " in capsys.readouterr().out
+    assert tool("recover", data_dir, "--yes", "--json") == ExitStatus.OK
+    assert json.loads(capsys.readouterr().out)["unchecked"] == report["unchecked"]
+
+
+def test_an_outdated_database_of_a_newer_sqlite_is_rejected(data_dir, capsys):
+    LOSSES["outdated"](data_dir / FILE)
+    tamper(data_dir, FUTURE_VIEW)
+    set_writer_release(data_dir / FILE, 3_999_000)
+    assert tool("recover", data_dir, "--yes", "--force") == ExitStatus.UNREADABLE
+    assert "ends at entry" in capsys.readouterr().err
+
+
+HOLD_LOCK = """
+import sqlite3, sys
+db = sqlite3.connect(sys.argv[1])
+db.executescript("PRAGMA locking_mode = EXCLUSIVE; CREATE TABLE other (x)")
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+def test_a_locked_database_is_unchecked_and_does_not_block_recovery(data_dir, capsys, monkeypatch):
+    open_database = sqlite3.connect
+    monkeypatch.setattr(sqlite3, "connect", lambda *args, **kwargs: open_database(*args, **kwargs, timeout=0))
+    command = [sys.executable, "-c", HOLD_LOCK, data_dir / FILE]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        holder.stdout.readline()
+        (data_dir / f"{FILE}-shm").touch()
+        assert tool("inspect", data_dir, "--json") == ExitStatus.UNREADABLE
+        report = json.loads(capsys.readouterr().out)
+        assert report["damage"] == []
+        assert "locked" in report["unchecked"][0]
+        assert tool("recover", data_dir, "--yes") == ExitStatus.OK
+        assert "locked" in capsys.readouterr().err
+
+
+def test_an_unreadable_database_is_unchecked(data_dir, capsys, monkeypatch):
+    def deny(_path):
+        raise PermissionError("Permission denied")
+
+    monkeypatch.setattr(_inspection, "_size_bytes", deny)  # the mode of a file does not stop root
+    assert inspect(data_dir, "--json") == ExitStatus.UNREADABLE
+    output, error = capsys.readouterr()
+    assert json.loads(output)["damage"] == []
+    assert json.loads(output)["unchecked"][0] in error
+
+
+SALVAGE = "docs/operations/recovery.md#a-damaged-sqlite-database"
+NOTES = {
+    "notes": """
+        CREATE TABLE note (text TEXT UNIQUE);
+        CREATE TABLE tag (name TEXT);
+        CREATE INDEX by_name ON tag (name);
+        CREATE VIRTUAL TABLE search USING fts5 (text);
+        INSERT INTO note (rowid, text) VALUES (7, 'kept');
+        INSERT INTO tag VALUES ('red');
+        INSERT INTO search VALUES ('kept');
+    """
+}
+
+
+@pytest.mark.asyncio
+@pytest.mark.skipif(shutil.which("sqlite3") is None, reason="the page uses SQLite's shell")
+@pytest.mark.parametrize(("damaged", "tags"), [("by_name", 1), ("sqlite_autoindex_note_1", 1), ("tag", 0)])
+async def test_the_documented_salvage_allows_writes_backups_and_new_members(damaged, tags, tmp_path):
+    async with Cluster(3, Database, data_dir=tmp_path / "lost") as cluster:
+        await connect(cluster.nodes[0], migrations=NOTES).migrate()
+        await compact_all(cluster)
+    data_dir = shutil.copytree(tmp_path / "lost/node-3", tmp_path / "data/3")
+    destroy_page(data_dir / FILE, damaged)
+
+    [script] = blocks(SALVAGE, "sh")
+    # The shell must get its own release of the library, whichever this process has.
+    prelude = (
+        f'aioraft() {{ "{sys.executable}" -m aioraft "$@"; }}\nsqlite3() {{ LD_LIBRARY_PATH= command sqlite3 "$@"; }}\n'
+    )
+    await asyncio.to_thread(subprocess.run, ["sh", "-ec", prelude + script], cwd=tmp_path, check=True, timeout=60)
+
+    with reserved_addresses(4) as addresses:
+
+        def node(number):
+            members = {3: addresses[3], number: addresses[number]}
+            folder = tmp_path / f"data/{number}"
+            return aioraft.Node(
+                id=number, members=members, data_dir=folder, cluster="aioraft.testing", state_machine=Database
+            )
+
+        async with node(3) as survivor, node(4) as newcomer:
+            await connect(survivor, migrations=NOTES).execute("INSERT INTO tag VALUES ('new')")
+            options = ("--node", addresses[3], "--cluster", "aioraft.testing")
+            assert await asyncio.to_thread(tool, "backup", tmp_path / "backup", *options) == ExitStatus.OK
+            assert await asyncio.to_thread(tool, "add", addresses[4], "--id", 4, *options) == ExitStatus.OK
+            db = connect(newcomer)
+            assert len(await db.fetch("SELECT name FROM tag")) == tags + 1
+            assert await db.fetch("SELECT rowid, text FROM note") == [{"rowid": 7, "text": "kept"}]
+            assert await db.fetch("SELECT text FROM search('kept')")
+    assert tool("export-sqlite", tmp_path / "backup", tmp_path / "exported") == ExitStatus.OK
