@@ -383,6 +383,69 @@ async def test_any_other_down_section_is_rejected(script):
         accepted({"1": script})
 
 
+ASSERTIONS = [
+    "CREATE TABLE a (holds CHECK (holds)); INSERT INTO a SELECT count(*) = 0 FROM t;",
+    'CREATE TABLE "A" (n CHECK (n = 0)); INSERT OR ABORT INTO "A"(n) VALUES ((SELECT count(*) FROM t));',
+    "CREATE TABLE a (x UNIQUE NOT NULL); WITH known AS (SELECT x FROM t) INSERT INTO a SELECT x FROM known;",
+]
+
+
+@pytest.mark.parametrize("assertion", ASSERTIONS)
+@pytest.mark.parametrize(
+    "remark",
+    [
+        "-- If an account has no email, the CHECK has made the whole migration roll back by now.",
+        "-- no rollback so far, so the rows are fine",
+        "-- Tear down the scratch table",
+        "/* A violation would undo\n   the whole migration. */",
+        "-- A violation makes the migration\n-- roll back before this line.",
+        "-- A violation has already caused a\n-- rollback.",
+    ],
+)
+async def test_a_remark_may_precede_the_drop_of_an_assertion_table(remark, assertion):
+    assert b"DROP TABLE a" in accepted({"1": f"{assertion}\n{remark}\nDROP TABLE a;"})[0].command
+
+
+@pytest.mark.parametrize(
+    "marker",
+    [
+        "-- === ROLLBACK ===",
+        "-- name: down",
+        "-- Manual rollback steps",
+        "-- Revert the changes of this migration.",
+        "-- Roll back this migration",
+        "-- Run this to undo the migration.",
+        "-- The statements below revert this migration.",
+        "-- This file should undo anything in `up.sql`",
+        "-- Add down migration script here",
+        "-- If the release fails, roll back with:",
+    ],
+)
+async def test_a_down_section_may_not_drop_a_table_that_was_filled_from_a_query(marker):
+    with pytest.raises(aioraft.ConfigError, match="down section"):
+        accepted({"1": f"{ASSERTIONS[0]}\n{marker}\nDROP TABLE a;"})
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        *(
+            f"CREATE TABLE t ({columns}); INSERT INTO t {rows};\n-- A rollback only needs a drop.\n{DROP}"
+            for columns, rows in [
+                ("x CHECK (x)", "VALUES (1)"),
+                ("x", "SELECT x FROM u"),
+                ("x PRIMARY KEY CHECK (x)", "SELECT x FROM u"),
+            ]
+        ),
+        f"{CREATE}{ASSERTIONS[0]} CREATE TABLE u (x);\n-- These will undo it all.\nDROP TABLE a; DROP TABLE u;",
+        f"{INSERT}\n-- that is all\n-- Rollback.\nDELETE FROM t;",
+    ],
+)
+async def test_a_sentence_does_not_hide_a_down_section(script):
+    with pytest.raises(aioraft.ConfigError, match="down section"):
+        accepted({"1": script})
+
+
 async def test_variables_are_not_stored_as_text():
     with pytest.raises(aioraft.ConfigError, match="ENVSUB"):
         accepted({"1": "-- +goose Up\n-- +goose ENVSUB ON\nINSERT INTO t VALUES ('${REGION}')"})

@@ -34,6 +34,13 @@ _HEADING: Final = re.compile(
 
 _UNDO_WORD: Final = re.compile(r"\b(down|downgrade|roll ?back|undo|revert|reverse)\b", re.IGNORECASE)
 
+_ANNOUNCEMENT: Final = re.compile(
+    rf"\bto {_UNDO_WORD.pattern}|\b(below|following|this (file|part|section)|script here)\b|:\W*$", re.IGNORECASE
+)
+"""Shows that a sentence introduces the SQL after it, as in `-- Run this to roll back`."""
+
+_HEADING_WORDS_MAX: Final = 3
+
 _STATEMENT_NEXT: Final = re.compile(r"\W*^[ \t]*\w", re.MULTILINE)
 """Matches unless another comment with words comes first, such as an undo statement that is commented out."""
 
@@ -123,15 +130,27 @@ def _is_informal_marker(comment: _Comment, sql: str) -> bool:
         return False
     rest = sql[comment.end :]
     # The comment is a marker if the SQL after it only drops what the SQL before it has created.
-    if undoes(rest, sql[: comment.start]):
+    is_remark = _is_remark(comment)
+    if undoes(rest, sql[: comment.start], allow_assertions=is_remark):
         return True
     # Otherwise it must be a heading: the counterpart of an up heading, or one between SQL and its removal.
     word = _heading_word(comment)
-    if not _UNDO_WORD.fullmatch(word):
+    if is_remark or not _UNDO_WORD.fullmatch(word):
         return False
     if word.startswith("down") and not comment.continues_prose and _has_up_heading(sql):
         return has_sql(rest)
     return has_sql(sql[: comment.start]) and _STATEMENT_NEXT.match(sql, comment.end) is not None and removes_data(rest)
+
+
+def _is_remark(comment: _Comment) -> bool:
+    """Whether a comment only mentions its undo word in a sentence, as in `-- A failed CHECK causes a rollback`."""
+    if _ANNOUNCEMENT.search(comment.text):
+        return False
+    words = re.findall(r"\w+", comment.text)
+    if comment.continues_prose and words[0].islower() and comment.text.rstrip().endswith("."):
+        return True  # the last line of a wrapped sentence
+    is_heading = len(words) <= _HEADING_WORDS_MAX or _HEADING.fullmatch(comment.text) is not None
+    return not is_heading and _UNDO_WORD.match(" ".join(words)) is None
 
 
 def _has_up_heading(sql: str) -> bool:

@@ -15,6 +15,7 @@ _CREATES_TABLE: Final = re.compile(r"; create (?:virtual )?table (?:if not exist
 _ADDS_COLUMN: Final = re.compile(r"; alter table (\S+) add (?:column )?(\S+)")
 _DROPS_TABLE: Final = re.compile(r"; drop table (?:if exists )?(\S+)()")
 _DROPS_COLUMN: Final = re.compile(r"; alter table (\S+) drop (?:column )?(\S+)")
+_CONSTRAINT: Final = re.compile(r" (check|unique|not null|references) ")
 _REMOVES: Final = re.compile(r"; (drop|delete|alter table \S+ drop) ")
 _BUILDS: Final = re.compile(r"; (create|insert|replace|update|with|alter table \S+ (add|rename)) ")
 
@@ -30,8 +31,11 @@ def only_removes(sql: str) -> bool:
     return _REMOVES.search(outline) is not None and _BUILDS.search(outline) is None
 
 
-def undoes(sql: str, original: str) -> bool:
-    """Whether `sql` only removes things, including a table or column that `original` creates but does not read."""
+def undoes(sql: str, original: str, *, allow_assertions: bool = False) -> bool:
+    """Whether `sql` only removes things, including a table or column that `original` creates but does not read.
+
+    With `allow_assertions`, a table that only seems to check a query's rows does not count.
+    """
     # This is called for many comments of a script, so it must not read all of a long one each time.
     first_word = next((token[1].lower() for token in TOKEN.finditer(sql) if token[1]), "")
     if first_word not in ("drop", "delete", "alter", "begin", "pragma"):
@@ -42,6 +46,8 @@ def undoes(sql: str, original: str) -> bool:
         return False
     original = _outline(original)
     created = {*_CREATES_TABLE.findall(original), *_ADDS_COLUMN.findall(original)}
+    if allow_assertions:
+        dropped = {(table, column) for table, column in dropped if column or not _is_assertion(table, original)}
     return any(not _is_read(table, column, original) for table, column in dropped & created)
 
 
@@ -50,6 +56,15 @@ def _is_read(table: str, column: str, outline: str) -> bool:
     if column:
         return outline.count(f" {column} ") > 1
     return f" from {table} " in outline or f" join {table} " in outline
+
+
+def _is_assertion(table: str, outline: str) -> bool:
+    """Whether the outline fills the table from a query, and the table has a constraint but no primary key."""
+    name = re.escape(table)
+    definition = re.search(rf"; create table (if not exists )?{name} [^;]*", outline)
+    if definition is None or " primary key " in definition[0] or not _CONSTRAINT.search(definition[0]):
+        return False
+    return re.search(rf" into {name} ([^;]* )?select ", outline) is not None
 
 
 def _outline(sql: str) -> str:
