@@ -100,7 +100,8 @@ class FileCopies:
         if corruption is not None:
             raise sqlite3.DatabaseError(
                 "the database is corrupt: stop this node, move its directory state-machine away, and run "
-                f"`aioraft replay DATA_DIR --from NODE`. quick_check of {self._path}: "
+                "`aioraft replay DATA_DIR --from NODE`. Without another node, see "
+                f"docs/operations/recovery.md#a-damaged-sqlite-database. quick_check of {self._path}: "
                 f"{' '.join(corruption.split())[:200]}"
             )
 

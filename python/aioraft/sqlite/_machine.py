@@ -137,7 +137,8 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
                 raise
             raise FatalError(
                 f"{path} is damaged ({error}): move it away with the other files in its directory, and adopt another "
-                "node's state with `aioraft replay DATA_DIR --from NODE`, or restore a backup"
+                "node's state with `aioraft replay DATA_DIR --from NODE`, or restore a backup. Without either, see "
+                "docs/operations/recovery.md#a-damaged-sqlite-database"
             ) from error
         _log.info("the state is in %s, with SQLite %s", path, sqlite3.sqlite_version)
 

@@ -123,7 +123,7 @@ Shows the contents of a data directory: node identity, hard state, log, members,
 any damage. Every byte of the log and of complete snapshots is read and verified, as at node startup. A torn,
 unacknowledged log tail, as after a crash, does not count as damage. If the node is stopped, its SQLite database is
 checked too: it must not be corrupt, nor lack entries that the log no longer has. What cannot be checked here, such as
-a schema that needs a newer SQLite, is listed as "unchecked", and is no damage. If the schema needs that, or the
+a schema that needs a newer SQLite, is listed as "unchecked", and is not damage. If the schema needs that, or the
 application's collations or functions, the pages are checked in a copy in TMPDIR.
 
 If a write to a Database has stalled or stopped the node, its SQL is shown without values, as by `aioraft log --sql`.

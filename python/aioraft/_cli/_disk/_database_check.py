@@ -15,6 +15,6 @@ class DatabaseCheck(NamedTuple):
     after_force: str | None = None
     """With `corruption`: what the operator must expect and do after `recover --force`."""
     unchecked: str | None = None
-    """Why it cannot be fully checked here. That is no damage."""
+    """Why it cannot be fully checked here. That is not damage."""
     is_unreadable: bool = False
     """Whether it is `unchecked` because the file cannot be read at all."""
