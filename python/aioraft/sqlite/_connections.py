@@ -369,7 +369,7 @@ class Reader(_Connection):
             self._shared_read.close()
             self._shared_read = None
 
-    def reload_schema(self, epoch: int | None = None) -> None:
+    def reload_schema(self, epoch: int) -> None:
         """Make the following statements use the current schema, and record that the writer had this `epoch` before.
 
         SQLite notices another connection's schema change only when a statement reads a table. Until then, it compiles

@@ -166,7 +166,7 @@ class Readers:
         reader = self._idle.pop() if self._idle else self._open(self._path)
         reader.thread_id = None
         with closed_on_error(reader):
-            read = PinnedRead(self, reader, query)
+            read = PinnedRead(self, reader, query, self._writer.schema_epoch)
         with self._lock:
             self._pinned[read] = reader
         return read
@@ -222,11 +222,13 @@ class PinnedRead:
     This implements the protocol of the same name in `_embedded_database`.
     """
 
-    def __init__(self, readers: Readers, reader: Reader, query: Callable[[bytes], object]) -> None:
+    def __init__(self, readers: Readers, reader: Reader, query: Callable[[bytes], object], schema_epoch: int) -> None:
         self.has_outgrown_wal = False
         self._readers = readers
         self._reader = reader
         self._query = query
+        self._schema_epoch = schema_epoch
+        """That of the pinned state. The writer's may be a later one when the query runs."""
         self._pin = reader.pin_state()
 
     def run(self, question: bytes) -> object:
@@ -241,7 +243,8 @@ class PinnedRead:
             with self._readers.lending(self._reader):
                 if fork_gate.has_interrupted:  # frequent forks would keep a long query from ever finishing
                     self._reader.pause_for_forks(_QUERY_OPCODES_PER_PAUSE)
-                self._reader.reload_schema()  # the pinned state may be from another epoch than the last one
+                if self._reader.schema_epoch != self._schema_epoch:
+                    self._reader.reload_schema(self._schema_epoch)
                 # This retries the query if it may have failed only for lack of file descriptors.
                 answer = run_retryable(functools.partial(self._query, question))
         except Exception:
