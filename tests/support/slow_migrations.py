@@ -25,3 +25,5 @@ def delay_writes(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
         asyncio.get_running_loop().call_later(seconds if name == "aioraft-write" else 0, start_now, thread, name, work)
 
     monkeypatch.setattr(WriterThread, "start", start_later)
+    # A simulated interruption could otherwise move the migration to its thread before it has begun.
+    monkeypatch.setattr("aioraft.sqlite._slow_write_offload._SIMULATED_OPCODES_MAX", 10**9)
