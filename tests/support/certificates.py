@@ -41,15 +41,20 @@ class Authority:
         self,
         name: str,
         *,
-        host: str = "127.0.0.1",
+        host: str | None = "127.0.0.1",
         role: str | None = None,
+        dns_role: str | None = None,
         life: datetime.timedelta = DEFAULT_LIFETIME,
         age: datetime.timedelta = DEFAULT_AGE,
         key: ec.EllipticCurvePrivateKey | None = None,
         usage: x509.ObjectIdentifier | None = None,
     ) -> aioraft.TLS:
         """Write a new certificate to `name`.pem, and its key (`key`, or a new one) to `name`.key."""
-        names: list[x509.GeneralName] = [x509.IPAddress(ipaddress.ip_address(host))]
+        names: list[x509.GeneralName] = []
+        if dns_role is not None:
+            names.append(x509.DNSName(f"aioraft:role:{dns_role}"))
+        if host is not None:
+            names.append(x509.IPAddress(ipaddress.ip_address(host)))
         if role is not None:
             names.append(x509.UniformResourceIdentifier(f"aioraft:role:{role}"))
         key = key or ec.generate_private_key(ec.SECP256R1())

@@ -9,7 +9,7 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use crate::messages::handshake::{Refusal, RefusalCode, Role};
 use crate::messages::wire::printable;
-use crate::transport::tls::provider;
+use crate::transport::tls::{dns_roles, provider};
 
 /// A URI name with this prefix limits a certificate to the role that follows.
 pub const ROLE_URI_PREFIX: &str = "aioraft:role:";
@@ -33,14 +33,14 @@ impl Rights {
     /// The default rights of a connection without a certificate.
     pub const NONE: Self = Self { peer: false, read: false, write: false, admin: false };
     /// The rights of a certificate without roles. It does not allow operators' commands, which need the role `admin`.
-    const WITHOUT_ROLES: Self = Self { admin: false, ..Self::ALL };
+    pub(super) const WITHOUT_ROLES: Self = Self { admin: false, ..Self::ALL };
     /// The rights of a client.
     pub const CLIENT: Self = Self { read: true, write: true, ..Self::NONE };
     /// The rights of a client that only reads.
     pub const READ_ONLY: Self = Self { read: true, ..Self::NONE };
 
     /// The rights of a certificate with these roles. Unknown roles give no rights.
-    fn from_roles<'a>(roles: impl Iterator<Item = &'a str>) -> Self {
+    pub(super) fn from_roles<'a>(roles: impl Iterator<Item = &'a str>) -> Self {
         let mut rights = None;
         for role in roles {
             let more = match role {
@@ -80,11 +80,14 @@ impl Rights {
         }
         let reason = match role_name {
             "admin" => {
-                format!("{certificate} is not an operator's: commands need one that names {ROLE_URI_PREFIX}{role_name}")
+                format!(
+                    "{certificate} is not an operator's: commands need one that names {ROLE_URI_PREFIX}{role_name} as \
+                     a URI"
+                )
             }
             _ => format!(
-                "{certificate} is limited to other roles: this needs one that names {ROLE_URI_PREFIX}{role_name}, or \
-                 no role"
+                "{certificate} is limited to other roles: this needs one that names {ROLE_URI_PREFIX}{role_name} as a \
+                 URI, or no role"
             ),
         };
         Err(Refusal::new(RefusalCode::Role, reason))
@@ -93,8 +96,12 @@ impl Rights {
 
 /// The rights that a certificate gives; none if it cannot be read.
 pub fn rights_of(certificate: &CertificateDer<'_>) -> Rights {
-    let Ok(certificate) = EndEntityCert::try_from(certificate) else { return Rights::NONE };
-    Rights::from_roles(certificate.valid_uri_names().filter_map(|name| name.strip_prefix(ROLE_URI_PREFIX)))
+    let Ok(parsed) = EndEntityCert::try_from(certificate) else { return Rights::NONE };
+    let mut roles = parsed.valid_uri_names().filter_map(|name| name.strip_prefix(ROLE_URI_PREFIX)).peekable();
+    if roles.peek().is_none() {
+        return dns_roles::rights_of(certificate);
+    }
+    Rights::from_roles(roles)
 }
 
 /// Checks that the certificate `presented` by the node at `address` is not only for clients or tools.

@@ -10,7 +10,7 @@ use webpki::{anchor_from_trusted_cert, KeyUsage};
 
 use crate::messages::handshake::Role;
 use crate::transport::tls::certificate::{check_name, rights_of, validity_s, verify_chain};
-use crate::transport::tls::{TlsError, TlsFiles};
+use crate::transport::tls::{dns_roles, TlsError, TlsFiles};
 
 /// Warnings start this long before a certificate expires, but not before the last 30% of its lifetime.
 const WARN_BEFORE_EXPIRY_S: u64 = 30 * DAY_S;
@@ -24,6 +24,8 @@ pub(super) struct Health {
     defect: Option<String>,
     /// Set if the certificate lacks the node's host name, which an earlier one had.
     name_mismatch: Option<String>,
+    /// See [`dns_roles::warning`]. `None` once it was logged.
+    pub role_warning: Option<String>,
     chain_expiry: Option<Expiry>,
     ca_expiry: Option<Expiry>,
 }
@@ -42,6 +44,7 @@ impl Health {
             valid_from_s,
             defect: role_defect(certificate).or_else(|| chain_defect(chain, roots, valid_from_s)),
             name_mismatch: None,
+            role_warning: dns_roles::warning(certificate),
             chain_expiry: intermediates.chain([certificate]).filter_map(Expiry::new).min(),
             // Of several CAs, only the last to expire counts: an old one may expire while it is being replaced.
             ca_expiry: ca.iter().filter_map(Expiry::new).max(),

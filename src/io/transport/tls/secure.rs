@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use tokio::net::TcpStream;
-use tokio::time::sleep;
+use tokio::time::{sleep, Instant};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::messages::handshake::{Refusal, RefusalCode};
@@ -16,7 +16,7 @@ use crate::transport::handshake::io::linger;
 use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::{self, name_mismatch_reason, Rights};
 use crate::transport::tls::stream::MaybeTlsStream;
-use crate::transport::tls::{Configs, Tls};
+use crate::transport::tls::{dns_roles, Configs, Tls};
 
 /// How often the certificate files are checked while there are no new connections.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -139,6 +139,9 @@ async fn refresh_configs(peers: &Peers, tls: &Tls) -> Configs {
             }
         }
     }
+    if let Some(warning) = tls.take_role_warning() {
+        tracing::warn!(node = peers.me, "{warning}");
+    }
     log_trouble(peers, tls);
     tls.configs()
 }
@@ -215,7 +218,7 @@ async fn close(socket: TcpStream, error: io::Error) -> TlsHandshakeError {
     error.into()
 }
 
-/// The rights of the other side. Without TLS it has all.
+/// The rights of the other side. Without TLS it has all. Logs a warning if its certificate has misplaced roles.
 ///
 /// # Errors
 /// This node uses TLS, and the connection does not.
@@ -227,7 +230,18 @@ pub(in crate::transport) fn rights(peers: &Peers, stream: &MaybeTlsStream) -> Re
                 format!("node {} accepts connections with TLS only: start the other side with tls=, too", peers.me);
             Err(Refusal::new(RefusalCode::Certificate, reason))
         }
-        (Some(_), MaybeTlsStream::Tls(_), Some(certificate)) => Ok(certificate::rights_of(certificate)),
+        (Some(tls), MaybeTlsStream::Tls(_), Some(certificate)) => {
+            log_misplaced_roles(peers, tls, stream, certificate);
+            Ok(certificate::rights_of(certificate))
+        }
         (Some(tls), MaybeTlsStream::Tls(_), None) => Ok(tls.anonymous()),
+    }
+}
+
+fn log_misplaced_roles(peers: &Peers, tls: &Tls, stream: &MaybeTlsStream, certificate: &CertificateDer<'_>) {
+    let Some(warning) = dns_roles::warning(certificate) else { return };
+    let Ok(from) = stream.socket().peer_addr() else { return };
+    if tls.role_warnings.borrow_mut().may_log(certificate.as_ref(), Instant::now()) {
+        tracing::warn!(node = peers.me, %from, "the certificate presented by {} {warning}", from.ip().to_canonical());
     }
 }
