@@ -1,5 +1,6 @@
 //! Reads the other side's certificate: its names, its dates, and the rights that it gives.
 
+use std::net::IpAddr;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -13,6 +14,11 @@ use crate::transport::tls::{dns_roles, provider};
 
 /// A URI name with this prefix limits a certificate to the role that follows.
 pub const ROLE_URI_PREFIX: &str = "aioraft:role:";
+
+/// Explains webpki's `UnsupportedCertVersion`. It continues a sentence whose subject is a certificate.
+pub(super) const NOT_VERSION_3: &str =
+    "is X.509 version 1 or 2, and only version 3 is supported: issue it again with extensions, such as a \
+     subjectAltName; `openssl x509 -req` needs -extfile or -copy_extensions for that";
 
 /// What the other side of a connection may do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -178,16 +184,38 @@ pub fn server_name_of(address: &str) -> Result<ServerName<'static>, Refusal> {
 
 /// The error for a certificate with other names. `presented` are its names in rustls' form, `DnsName("app-1")`.
 pub fn name_mismatch_reason(owner: &str, expected: &ServerName<'_>, presented: &[String]) -> String {
-    let bare = |name: &String| {
-        let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
-        printable(inner.trim_matches('"'))
-    };
-    let names = match presented {
-        [] => "no name at all".to_owned(),
-        names => names.iter().map(bare).collect::<Vec<_>>().join(", "),
-    };
-    let expected = expected.to_str();
-    format!("{owner} is for {names}, and the node is known at {expected}: make one that is for {expected}, too")
+    let host = expected.to_str();
+    let required = if matches!(expected, ServerName::IpAddress(_)) { "IP" } else { "DNS" };
+    let mut names = Vec::new();
+    for name in presented {
+        let (kind, text) = name.strip_suffix(')').and_then(|name| name.split_once('(')).unwrap_or(("", name));
+        let text = text.trim_matches('"');
+        let wrong_kind = match kind {
+            "DnsName" if required == "IP" => Some("DNS name"),
+            "UniformResourceIdentifier" => Some("URI"),
+            _ => None,
+        };
+        if let Some(kind) = wrong_kind.filter(|_| is_same_host(text, &host)) {
+            return format!(
+                "{owner} has {host} as a {kind}, which does not match that host: issue one whose subjectAltName has \
+                 {required}:{host}"
+            );
+        }
+        names.push(printable(text));
+    }
+    if names.is_empty() {
+        names.push("no name at all (only the subjectAltName counts, not the common name)".to_owned());
+    }
+    let names = names.join(", ");
+    format!("{owner} is for {names}, and the node is known at {host}: make one that is for {host}, too")
+}
+
+/// Whether `text` is a spelling of `host`.
+fn is_same_host(text: &str, host: &str) -> bool {
+    match (text.trim_matches(['[', ']']).parse::<IpAddr>(), host.parse::<IpAddr>()) {
+        (Ok(address), Ok(host)) => address == host,
+        _ => text.eq_ignore_ascii_case(host),
+    }
 }
 
 #[cfg(test)]
@@ -246,6 +274,25 @@ mod tests {
         assert_eq!(may(Rights::READ_ONLY), [false, false, false, true, false]);
         assert_eq!(may(Rights { admin: true, ..Rights::NONE }), [false, false, false, false, true]);
         assert_eq!(may(Rights::NONE), [false; 5]);
+    }
+
+    #[test]
+    fn a_host_in_the_wrong_kind_of_name_is_reported_as_such() {
+        let dns = |name: &str| SanType::DnsName(name.try_into().unwrap());
+        for (name, address, cause) in [
+            (dns("10.0.0.1"), "10.0.0.1:1", "10.0.0.1 as a DNS name"),
+            (dns("FD00:0::1"), "[fd00::1]:1", "has IP:fd00::1"),
+            (dns("[fd00::1]"), "[fd00::1]:1", "fd00::1 as a DNS name"),
+            (SanType::URI("App-1".try_into().unwrap()), "app-1:1", "app-1 as a URI"),
+            (dns("10.0.0.2"), "10.0.0.1:1", "is for 10.0.0.2, and"),
+        ] {
+            let mut params = CertificateParams::default();
+            params.subject_alt_names.push(name);
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let refusal = check_name(certificate.der(), address, "it").unwrap_err();
+            assert!(refusal.reason.contains(cause), "{refusal}");
+        }
+        assert!(check_name(&certificate(&[], &[]), "app-1:1", "it").unwrap_err().reason.contains("common name"));
     }
 
     #[test]

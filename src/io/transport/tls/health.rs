@@ -9,8 +9,9 @@ use rustls::RootCertStore;
 use webpki::{anchor_from_trusted_cert, KeyUsage};
 
 use crate::messages::handshake::Role;
-use crate::transport::tls::certificate::{check_name, rights_of, validity_s, verify_chain};
-use crate::transport::tls::{dns_roles, TlsError, TlsFiles};
+use crate::transport::tls::certificate::{check_name, rights_of, validity_s, verify_chain, NOT_VERSION_3};
+use crate::transport::tls::der::Fields;
+use crate::transport::tls::{algorithms, dns_roles, TlsError, TlsFiles};
 
 /// Warnings start this long before a certificate expires, but not before the last 30% of its lifetime.
 const WARN_BEFORE_EXPIRY_S: u64 = 30 * DAY_S;
@@ -102,10 +103,20 @@ fn chain_defect(chain: &[CertificateDer<'_>], roots: &RootCertStore, valid_from_
     let time = UnixTime::since_unix_epoch(Duration::from_secs(valid_from_s.max(UnixTime::now().as_secs())));
     let usages = [KeyUsage::server_auth(), KeyUsage::client_auth()];
     let error = usages.into_iter().find_map(|usage| verify_chain(chain, roots, usage, time).err())?;
+    if let Some(problem) = algorithm_defect(&error, chain, roots) {
+        let subject = if chain.len() == 1 { "the certificate" } else { "a certificate in it" };
+        return Some(format!("{subject} {problem}"));
+    }
     let defect = match error {
         Error::CertExpired { .. } | Error::CertNotValidYet { .. } => return None,
-        // The signature is invalid if the issuer is not the trusted CA, but has the same name.
-        Error::UnknownIssuer | Error::InvalidSignatureForPublicKey => {
+        // The node's own certificate was parsed when the files were loaded.
+        Error::UnsupportedCertVersion => {
+            return Some(format!("an intermediate CA's certificate in it {NOT_VERSION_3}"))
+        }
+        // The signature does not fit the key if the issuer is not the trusted CA, but has the same name.
+        Error::UnknownIssuer
+        | Error::InvalidSignatureForPublicKey
+        | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
             "the CA that signed it is neither in ca= nor after it in this file: append the certificate of the \
              intermediate CA, or correct ca="
         }
@@ -117,6 +128,28 @@ fn chain_defect(chain: &[CertificateDer<'_>], roots: &RootCertStore, valid_from_
         other => return Some(format!("the certificate cannot be verified ({other}): issue a new one")),
     };
     Some(defect.to_owned())
+}
+
+/// Explains `error` if an unsupported algorithm or key size has caused it.
+fn algorithm_defect(error: &webpki::Error, chain: &[CertificateDer<'_>], roots: &RootCertStore) -> Option<String> {
+    match error {
+        webpki::Error::UnsupportedSignatureAlgorithmContext(context) => {
+            Some(algorithms::explain_signature(&context.signature_algorithm_id))
+        }
+        webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(context) => {
+            algorithms::explain_ca_algorithm(&context.public_key_algorithm_id)
+        }
+        webpki::Error::InvalidSignatureForPublicKey => {
+            let chain = chain.iter().filter_map(|certificate| Fields::read(certificate)).collect::<Vec<_>>();
+            let trusted = roots.roots.iter().map(|root| (&*root.subject, &*root.subject_public_key_info));
+            let intermediates = chain.iter().skip(1).map(|fields| (fields.subject, fields.public_key));
+            trusted
+                .chain(intermediates)
+                .filter(|(subject, _)| chain.iter().any(|fields| fields.issuer == *subject))
+                .find_map(|(_, public_key)| algorithms::explain_ca_key_size(public_key))
+        }
+        _ => None,
+    }
 }
 
 /// When a certificate expires.

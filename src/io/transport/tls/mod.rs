@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `pem` | reads certificate and key files |
 //! | [`certificate`] | the names, roles and dates in a certificate |
+//! | `algorithms` | the names of unsupported algorithms, for error messages |
 //! | `dns_roles` | roles that are stored as DNS names |
 //! | `der` | the fields of a certificate that webpki does not expose |
 //! | `health` | checks a node's own certificate |
@@ -14,6 +15,7 @@
 //! | `secure` | TLS handshakes, and readable messages for their errors |
 //! | `session`, `stream` | encrypted connections |
 
+mod algorithms;
 pub mod certificate;
 mod der;
 mod dns_roles;
@@ -38,8 +40,10 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::sync::watch;
 use tokio::time::Instant;
+use webpki::EndEntityCert;
 
-use crate::transport::tls::certificate::Rights;
+use crate::transport::tls::certificate::{Rights, NOT_VERSION_3};
+use crate::transport::tls::der::Fields;
 use crate::transport::tls::health::Health;
 use crate::transport::LogLimiter;
 
@@ -124,7 +128,9 @@ impl TlsFiles {
             .map_err(|error| self.file_error("ca", error.to_string()))?
             .with_root_certificates(self.roots(contents)?);
         let mut config = match self.chain_and_key(contents)? {
-            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(|error| self.key_error(&error))?,
+            Some((chain, key)) => builder
+                .with_client_auth_cert(chain.clone(), key)
+                .map_err(|error| self.identity_error(&chain, &error))?,
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
@@ -143,8 +149,8 @@ impl TlsFiles {
             .with_protocol_versions(&[&TLS13])
             .map_err(|error| self.file_error("cert", error.to_string()))?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, key)
-            .map_err(|error| self.key_error(&error))?;
+            .with_single_cert(chain.clone(), key)
+            .map_err(|error| self.identity_error(&chain, &error))?;
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }
@@ -169,14 +175,29 @@ impl TlsFiles {
         Ok(Some((chain, pem::private_key(key).map_err(|problem| self.file_error("key", problem))?)))
     }
 
-    fn key_error(&self, error: &rustls::Error) -> TlsError {
-        match error {
-            rustls::Error::InconsistentKeys(_) => self.file_error(
-                "key",
-                "it is not the key of the certificate in cert=, where this node's own must be the first",
-            ),
-            other => self.file_error("key", format!("it cannot be used: {other}")),
+    /// Explains why rustls has rejected `chain` with its key, and names the file at fault.
+    fn identity_error(&self, chain: &[CertificateDer<'_>], error: &rustls::Error) -> TlsError {
+        let certificate = chain.first();
+        if let Some(unreadable) = certificate.and_then(|certificate| EndEntityCert::try_from(certificate).err()) {
+            let problem = match unreadable {
+                webpki::Error::UnsupportedCertVersion => NOT_VERSION_3.to_owned(),
+                webpki::Error::UnsupportedCriticalExtension => {
+                    "has a critical extension that is not supported: issue one in which it is not critical".to_owned()
+                }
+                other => format!("cannot be read ({other}): issue a new one"),
+            };
+            return self.file_error("cert", format!("the certificate {problem}"));
         }
+        if matches!(error, rustls::Error::InconsistentKeys(_)) {
+            let problem = "it is not the key of the certificate in cert=, where this node's own must be the first";
+            return self.file_error("key", problem);
+        }
+        let fields = certificate.and_then(|certificate| Fields::read(certificate));
+        let cause = match fields.and_then(|fields| algorithms::unsupported_own_key(fields.public_key)) {
+            Some(key) => format!("the certificate's key is not supported ({key})"),
+            None => format!("it cannot be used ({error})"),
+        };
+        self.file_error("key", format!("{cause}: issue a certificate for a new key that is {}", algorithms::OWN_KEYS))
     }
 }
 

@@ -14,9 +14,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::messages::handshake::{Refusal, RefusalCode};
 use crate::transport::handshake::io::linger;
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::certificate::{self, name_mismatch_reason, Rights};
+use crate::transport::tls::certificate::{self, name_mismatch_reason, Rights, NOT_VERSION_3};
 use crate::transport::tls::stream::MaybeTlsStream;
-use crate::transport::tls::{dns_roles, Configs, Tls};
+use crate::transport::tls::{algorithms, dns_roles, Configs, Tls};
 
 /// How often the certificate files are checked while there are no new connections.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -69,13 +69,26 @@ impl From<io::Error> for TlsHandshakeError {
 /// Explains what is wrong with the other side's certificate.
 fn explain_certificate(problem: &CertificateError) -> String {
     use CertificateError as CertError;
+    const CHAIN: &str = "its certificate, or an intermediate CA's,";
+    const UNTRUSTED: &str =
+        "its certificate is not from a CA that is trusted here, or an intermediate CA's is missing: all certificates \
+         must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's into cert=, after \
+         the node's own";
     match problem {
-        // `BadSignature` occurs if the issuer is not the trusted CA, but has the same name.
-        CertError::UnknownIssuer | CertError::BadSignature => {
-            "its certificate is not from a CA that is trusted here, or an intermediate CA's is missing: all \
-             certificates must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's \
-             into cert=, after the node's own"
-                .to_owned()
+        CertError::UnknownIssuer => UNTRUSTED.to_owned(),
+        // This occurs if the issuer is not the trusted CA, but has the same name, or if its key has the wrong size.
+        CertError::BadSignature => format!("{UNTRUSTED}. If the CA has an RSA key, that must have 2048 to 8192 bits"),
+        CertError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id, .. } => {
+            format!("{CHAIN} {}", algorithms::explain_signature(signature_algorithm_id))
+        }
+        CertError::UnsupportedSignatureAlgorithmForPublicKeyContext { public_key_algorithm_id, .. } => {
+            match algorithms::explain_ca_algorithm(public_key_algorithm_id) {
+                Some(problem) => format!("{CHAIN} {problem}"),
+                None => UNTRUSTED.to_owned(),
+            }
+        }
+        CertError::Other(other) if other.0.downcast_ref() == Some(&webpki::Error::UnsupportedCertVersion) => {
+            format!("{CHAIN} {NOT_VERSION_3}")
         }
         CertError::Expired | CertError::ExpiredContext { .. } => {
             "its certificate has expired: renew it there".to_owned()
@@ -97,17 +110,25 @@ fn explain_certificate(problem: &CertificateError) -> String {
 /// Explains the other side's alert about this side.
 fn explain_alert(alert: AlertDescription) -> String {
     match alert {
-        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+        AlertDescription::UnknownCA => {
             "the certificate in cert= is not from a CA that it trusts, or an intermediate CA's is missing: all \
              certificates must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's \
              into cert=, after this side's own"
                 .to_owned()
         }
+        // rustls sends this alert both for a wrong signature and for an unsupported algorithm.
+        AlertDescription::DecryptError => format!(
+            "the certificate in cert= is signed with an unsupported algorithm, or is not from a CA that it trusts, and \
+             its log says which: {}, and must be in ca= everywhere",
+            algorithms::SIGNATURES
+        ),
         AlertDescription::CertificateExpired => {
             "the certificate in cert= has expired, or is not valid yet: renew it, or compare the clocks".to_owned()
         }
         AlertDescription::BadCertificate => {
-            "the certificate in cert= lacks the name that the other side dials: issue one with that name".to_owned()
+            "the certificate in cert= lacks the name that the other side dials: issue one with that name in its \
+             subjectAltName, where an IP address must be of type IP, not DNS"
+                .to_owned()
         }
         AlertDescription::UnsupportedCertificate => {
             "the certificate in cert= is not for this use: a node's extendedKeyUsage must allow server and client, \
@@ -115,8 +136,8 @@ fn explain_alert(alert: AlertDescription) -> String {
                 .to_owned()
         }
         AlertDescription::CertificateUnknown => {
-            "it cannot verify the certificate in cert=, and its log says why: the certificate must be X.509 version 3, \
-             and not that of a CA"
+            "it cannot verify the certificate in cert=, and its log says why: the certificate must not be that of a \
+             CA, and it and its intermediates must be X.509 version 3"
                 .to_owned()
         }
         AlertDescription::CertificateRequired => "it asks for a certificate: give cert= and key=".to_owned(),
