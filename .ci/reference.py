@@ -9,7 +9,7 @@ import re
 from typing import Any
 
 import aioraft
-from aioraft._binding._cluster._env_settings import SECTIONS, SHORT_NAMES, VARIABLE_PREFIX
+from aioraft._binding._cluster._env_names import SECTIONS, SHORT_NAMES, VARIABLE_PREFIX
 from aioraft._binding._wire import _metrics
 from aioraft._cli._server._settings import OBJECTS, Http, Logging
 from aioraft._field_docs import field_docs

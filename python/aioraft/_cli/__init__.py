@@ -145,4 +145,9 @@ def _parser(arguments: Sequence[str] = ()) -> Parser:
         subparser.typed = arguments[1:]
         command.add_arguments(subparser)
         subparser.set_defaults(command=command, parser=subparser)
+        # The commands with the option --cluster take defaults from the environment.
+        if command.name in arguments[:1] and subparser.get_default("cluster") is not None:
+            from ._connect import warn_of_variables  # that command has already imported it
+
+            warn_of_variables(subparser)
     return parser

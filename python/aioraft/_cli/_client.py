@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from aioraft._binding._cluster._calls import Calls
 from aioraft._binding._cluster._client import Client, _check_addresses, connect
+from aioraft._binding._cluster._env_settings import split_list
 from aioraft._binding._config import Config
 from aioraft._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError
 from aioraft._binding._wire._host_info_queries import HasGroup
@@ -41,7 +42,7 @@ def exit_status_of(error: Exception) -> ExitStatus:
 
 def client_addresses(text: str) -> list[str]:
     """Parse the addresses of nodes, with commas between them."""
-    return check_argument(lambda: _check_addresses([part.strip() for part in text.split(",")]))
+    return check_argument(lambda: _check_addresses(split_list(text) or [text]))
 
 
 @contextlib.asynccontextmanager

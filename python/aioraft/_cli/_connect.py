@@ -9,11 +9,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from aioraft import _core
+from aioraft._binding._cluster._env_names import misspelled_command_variables
+from aioraft._binding._cluster._env_settings import cluster_variable_warning, command_variable, split_list
 from aioraft._binding._config import TLS, check_cluster
 from aioraft._binding._errors import ConfigError
 from aioraft._binding._wire._admin import AdminError
 
 from ._command import CommandError, ExitStatus
+from ._output import write_notice
 from ._parser import Parser, check_argument, node_address, seconds
 
 T = TypeVar("T")
@@ -47,7 +50,7 @@ class _ExtendAction(argparse.Action):
 def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, addresses: Callable[[str], list[str]]) -> None:
     """Add the options for the nodes, the cluster and TLS. `role` is the role that the TLS certificate must name."""
     needs_node = not (isinstance(parser, Parser) and parser.reads_file)
-    nodes = (os.environ.get("AIORAFT_NODE") or None) if needs_node else None
+    nodes = command_variable(os.environ, "AIORAFT_NODE") if needs_node else None
     cluster = "default"
     if needs_node and nodes is None and isinstance(parser, Parser) and not parser.is_given("--node"):
         from ._local_discovery import find_local_node  # most calls name their node
@@ -71,7 +74,7 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
         "--cluster",
         metavar="NAME",
         type=parse_cluster,
-        default=os.environ.get("AIORAFT_CLUSTER") or cluster,
+        default=command_variable(os.environ, "AIORAFT_CLUSTER") or cluster,
         help="the cluster's name (default: AIORAFT_CLUSTER, or 'default')",
     )
     for option, what in (
@@ -80,8 +83,16 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
         ("ca", "the CA that issued the nodes' certificates; all three options are required if the nodes use TLS"),
     ):
         variable = f"AIORAFT_TLS_{option.upper()}"
-        default = os.environ.get(variable) or None
+        default = command_variable(os.environ, variable)
         parser.add_argument(f"--tls-{option}", metavar="FILE", default=default, help=f"{what} (default: {variable})")
+
+
+def warn_of_variables(parser: Parser) -> None:
+    """Print a warning for each probable mistake in the variables that the command of `parser` reads."""
+    for warning in misspelled_command_variables(os.environ):
+        write_notice(parser.prog, warning)
+    if not parser.is_given("--cluster") and (problem := cluster_variable_warning(os.environ)):
+        write_notice(parser.prog, problem)
 
 
 def add_timeout_argument(parser: argparse.ArgumentParser, default: float, what: str) -> None:
@@ -178,7 +189,7 @@ def tls_from_arguments(arguments: argparse.Namespace) -> TLS | None:
 
 
 def _parse_addresses(text: str) -> list[str]:
-    return [node_address(part.strip()) for part in text.split(",")]
+    return [node_address(part) for part in split_list(text) or [text]]
 
 
 def parse_cluster(text: str) -> str:

@@ -8,14 +8,17 @@ import os
 from collections.abc import Iterable, Iterator
 
 from aioraft._binding._cluster._endpoint_file import DEFAULT_DIR, LOCK_FILE, EndpointFile
-from aioraft._binding._cluster._env_settings import node_variable, unquote
+from aioraft._binding._cluster._env_settings import local_data_dir
+from aioraft._binding._errors import ConfigError
 
 
 def find_local_node() -> EndpointFile | None:
     """Return the endpoint of the local node. None unless exactly one runs: a command must not guess."""
-    if given := unquote(node_variable(os.environ, "data_dir") or ""):
-        for key in ("id", "name"):
-            given = given.replace(f"{{{key}}}", unquote(node_variable(os.environ, key) or ""))
+    try:
+        given = local_data_dir(os.environ)
+    except ConfigError:  # no node starts with these variables
+        return None
+    if given is not None:
         return _only_running([given])
     return _only_running([DEFAULT_DIR, *glob.glob(f"*{os.sep}"), *_data_dirs_of_local_workers()])
 

@@ -11,7 +11,8 @@ import pytest
 
 import aioraft
 import reference
-from aioraft._binding._cluster._env_settings import SECTIONS, parse_environment
+from aioraft._binding._cluster._env_names import SECTIONS
+from aioraft._binding._cluster._env_settings import parse_environment
 from aioraft._field_docs import explain_fields
 
 

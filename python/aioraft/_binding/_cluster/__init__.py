@@ -8,7 +8,8 @@
 | `_workers` | implements `Node.from_env`: one node for all processes of an application on a machine |
 | `_calls` | has the methods that `Node`, `Client` and `Group` share |
 | `_changes` | has the methods and classes for membership changes |
-| `_env_settings` | parses the environment variables of `Node.from_env` and `aioraft serve` |
+| `_env_names` | lists the environment variables, and finds misspelled ones |
+| `_env_settings` | parses their values for `Node.from_env`, `aioraft serve` and the other commands |
 | `_endpoint_file` | publishes the addresses of a worker's node in its data directory |
 | `_startup` | binds a node's address, and gets its ID from the seed nodes |
 | `_split_brain_guard` | asks other nodes whether they have a cluster, so that no second one forms |

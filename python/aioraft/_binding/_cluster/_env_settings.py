@@ -1,7 +1,7 @@
-"""Parses the environment variables of `aioraft serve` and `Node.from_env` into settings.
+"""Parses the values of environment variables for `Node.from_env`, `aioraft serve` and the other commands.
 
-Settings have the sections and keys of the TOML file of `aioraft serve`. Each has a *long* variable, such as
-AIORAFT_SERVE_NODE_SEEDS, and most also have a *short* one, such as AIORAFT_SEEDS.
+`_env_names` has their names. A value with which a released version starts must keep its meaning, even if it was a
+mistake: a node would otherwise get another name, directory or token. Such a value only causes a warning.
 """
 
 from __future__ import annotations
@@ -16,43 +16,7 @@ from .._config import TLS, Config
 from .._durations import UNITS, parse_duration
 from .._errors import ConfigError, safe_repr
 from .._usage_warnings import warn_of_usage
-
-VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"
-"""The prefix of environment variables, before the section and the key."""
-
-
-def _field_names(kind: type[Any]) -> tuple[str, ...]:
-    """Return the names of a dataclass's fields, which are the keys of its section."""
-    return tuple(field.name for field in dataclasses.fields(kind))
-
-
-SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
-    "node": (
-        *("members", "id", "name", "seeds", "bootstrap_expect"),
-        *("data_dir", "cluster", "listen", "advertise", "client_socket"),
-        *("voters", "zone", "priority", "forget_after"),
-    ),
-    "http": ("listen", "url", "token", "insecure"),
-    "log": ("level",),
-    "tls": _field_names(TLS),
-    "config": tuple(name for name in _field_names(Config) if name != "tls"),
-}
-"""The keys that each section of the file may have. The section `objects` is left out: users choose its keys."""
-
-ALL_SECTIONS: Final = (*SECTIONS, "objects")
-
-SHORT_NAMES: Final = {
-    f"{VARIABLE_PREFIX}{section}_{key}".upper(): f"AIORAFT_{prefix}{key}".upper()
-    for section, prefix in (("node", ""), ("config", ""), ("tls", "node_"))
-    for key in SECTIONS[section]
-} | {f"{VARIABLE_PREFIX}NODE_CLUSTER": "AIORAFT_NODE_CLUSTER", f"{VARIABLE_PREFIX}HTTP_URL": "AIORAFT_HTTP_URL"}
-"""The short name of each variable that `from_env` reads. None may be a variable of the command line, as AIORAFT_CLUSTER
-and AIORAFT_TLS_CERT are: an operator's shell must not configure a node."""
-
-LONG_NAMES: Final = {short: long for long, short in SHORT_NAMES.items()}
-
-_KUBERNETES_VARIABLE: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_(TCP|UDP|SCTP)(_.+)?)?)")
-"""Kubernetes sets such variables in pods, for a Service whose name begins with "aioraft-serve". They are ignored."""
+from ._env_names import LONG_NAMES, check_names, node_variable, setting_of
 
 _COMMENT: Final = re.compile(r"\s#|#\s")
 """After a value in quotes, systemd drops the space before the "#"."""
@@ -75,51 +39,19 @@ _USUAL_RETENTION_MIN_S: Final = 600
 """A shorter history is over before a mistake is noticed, so such a number was probably meant in hours or days."""
 
 
-def node_variable(environment: Mapping[str, str], key: str) -> str | None:
-    """Return the value of the long or else the short variable for a key of the section `node`; None if
-    neither is set.
+def parse_environment(environment: Mapping[str, str], *, is_strict: bool = False) -> dict[str, dict[str, Any]]:
+    """Return the settings from the environment, by section. Raises `ConfigError`.
+
+    `is_strict` makes a misspelled short name an error instead of a warning.
     """
-    long = f"{VARIABLE_PREFIX}NODE_{key.upper()}"
-    return environment.get(long, environment.get(SHORT_NAMES[long]))
-
-
-def variable_name(environment: Mapping[str, str], key: str, section: str = "node") -> str:
-    """Return the variable that a message should name: the short one, unless the environment uses long names.
-
-    A long name wins over a short one, and a short one would prevent a rollback to an earlier release.
-    """
-    long = f"{VARIABLE_PREFIX}{section}_{key}".upper()
-    return long if any(name in SHORT_NAMES for name in environment) else SHORT_NAMES[long]
-
-
-def lists_members_or_seeds(environment: Mapping[str, str]) -> bool:
-    """Whether environment variables list the members or the seeds. Then no settings file is needed."""
-    return any(node_variable(environment, key) is not None for key in ("members", "seeds"))
-
-
-def parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
-    """Return the settings from the environment, by section. Raises `ConfigError` for unknown variables."""
+    check_names(environment, is_strict=is_strict)
     sections: dict[str, dict[str, Any]] = {}
     for variable, text in environment.items():
+        setting = setting_of(variable)
         # If a setting has both its short and its long variable, the long one wins.
-        if (long := LONG_NAMES.get(variable, variable)) != variable and long in environment:
+        if setting is None or (variable in LONG_NAMES and LONG_NAMES[variable] in environment):
             continue
-        section, _, key = long.removeprefix(VARIABLE_PREFIX).lower().partition("_")
-        if not long.startswith(VARIABLE_PREFIX) or _KUBERNETES_VARIABLE.fullmatch(variable):
-            continue
-        if section not in ALL_SECTIONS or not key or (section in SECTIONS and key not in SECTIONS[section]):
-            import difflib
-
-            known = [
-                f"{VARIABLE_PREFIX}{section_name}_{key}".upper()
-                for section_name, keys in SECTIONS.items()
-                for key in keys
-            ]
-            near = difflib.get_close_matches(variable, known, 1, 0.85)
-            hint = (
-                f"did you mean {near[0]}?" if near else f"it must be {VARIABLE_PREFIX}, a section and a key of the file"
-            )
-            raise ConfigError(f"the environment has {variable}: {hint}")
+        section, key = setting
         value = _read_variable(variable, section, key, text)
         # The comment after a number, a duration or a flag has been dropped.
         if isinstance(value, str | list | dict):
@@ -128,23 +60,62 @@ def parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any
     return sections
 
 
+def local_data_dir(environment: Mapping[str, str]) -> str | None:
+    """Return the data directory that `Node.from_env` takes from these variables; None if they name none.
+
+    Other variables are not checked, because they do not concern a command. Raises `ConfigError`.
+    """
+    node: dict[str, Any] = {}
+    for key in ("id", "name", "data_dir"):
+        typed = node_variable(environment, key) or ""
+        if unquote(typed):
+            node[key] = _read_variable(key, "node", key, typed)
+    if "data_dir" not in node:
+        return None
+    return str(_fill_placeholders({"data_dir": node["data_dir"]}, node)["data_dir"])
+
+
+def command_variable(environment: Mapping[str, str], variable: str) -> str | None:
+    """Return the value of one of `COMMAND_VARIABLES`; None if it is unset or empty."""
+    typed = environment.get(variable, "")
+    # A cluster or a file may really have quotes or whitespace in its name.
+    if variable == "AIORAFT_CLUSTER" or (variable.startswith("AIORAFT_TLS_") and os.path.exists(typed)):
+        return typed or None
+    return unquote(typed) or None
+
+
+def cluster_variable_warning(environment: Mapping[str, str]) -> str | None:
+    """Return a warning if AIORAFT_CLUSTER probably has more than the cluster's name; otherwise None."""
+    variable = "AIORAFT_CLUSTER"
+    typed = environment.get(variable, "")
+    if unquote(typed) != typed:
+        return (
+            f"{variable} = {safe_repr(typed)}: its quotes or whitespace are treated as part of the cluster's name, "
+            "whereas a node removes them from its variables: write the plain name"
+        )
+    return _describe_unprocessed(variable, typed, is_secret=False)
+
+
 def warn_if_unprocessed(variable: str, text: str, *, is_secret: bool = False) -> None:
     """Warn of what a shell would have removed or replaced. systemd and `docker run --env-file` do neither.
 
     The value stays as it is: a node that has run with it would get another name, or another directory.
     """
+    if problem := _describe_unprocessed(variable, text, is_secret=is_secret):
+        warn_of_usage(problem + _IF_IN_USE, UserWarning)
+
+
+def _describe_unprocessed(variable: str, text: str, *, is_secret: bool) -> str | None:
+    """Describe the comment or the substitution in a value; None if it has neither."""
     if _COMMENT.search(text):
-        warn_of_usage(
-            f"{variable} has a comment, which is treated as part of its value: put it on its own line{_IF_IN_USE}",
-            UserWarning,
-        )
+        return f"{variable} has a comment, which is treated as part of its value: put it on its own line"
     # A random secret may contain a "$". `strip_token` warns of one that is nothing but a variable.
-    elif not is_secret and (found := _SUBSTITUTION.search(text)):
-        warn_of_usage(
+    if not is_secret and (found := _SUBSTITUTION.search(text)):
+        return (
             f"{variable} has {found[0]}, which was not expanded by a shell, so it is used literally: write the plain "
-            f"value{_IF_IN_USE}",
-            UserWarning,
+            "value"
         )
+    return None
 
 
 def unquote(text: str) -> str:
@@ -154,9 +125,14 @@ def unquote(text: str) -> str:
     return text[1:-1].strip() if is_quoted else text
 
 
-def split_list(variable: str, text: str) -> list[str]:
-    """Return the comma-separated items in the value of `variable`, unquoted. Raises `ConfigError` if there is none."""
-    if parts := [part for item in unquote(text).split(",") if (part := unquote(item))]:
+def split_list(text: str) -> list[str]:
+    """Return the comma-separated items of `text`, unquoted, without the empty ones."""
+    return [part for item in unquote(text).split(",") if (part := unquote(item))]
+
+
+def read_list(variable: str, text: str) -> list[str]:
+    """Return the items in the value of `variable`. Raises `ConfigError` if there is none."""
+    if parts := split_list(text):
         return parts
     raise _empty_error(variable)
 
@@ -169,7 +145,7 @@ def _empty_error(variable: str) -> ConfigError:
 def _read_members(variable: str, text: str) -> dict[str, str]:
     """Parse "1=host:port,2=host:port" into addresses by ID, with the IDs as text, as a TOML file has them."""
     members: dict[str, str] = {}
-    for number, _, address in (item.partition("=") for item in split_list(variable, text)):
+    for number, _, address in (item.partition("=") for item in read_list(variable, text)):
         if (key := unquote(number).lstrip("0") or "0") in members:
             raise ConfigError(f"{variable} has the ID {safe_repr(key)} twice: each member needs a unique ID")
         members[key] = unquote(address)
@@ -198,7 +174,7 @@ def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
     if not text and section in ("node", "tls", "config"):
         raise _empty_error(variable)
     if key == "seeds":
-        return split_list(variable, text)
+        return read_list(variable, text)
     if key == "members":
         return _read_members(variable, text)
     if (section, key) == ("node", "data_dir"):
@@ -218,11 +194,26 @@ def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
     return text
 
 
-def fill_placeholders(section: dict[str, Any], placeholders: Mapping[str, object]) -> dict[str, Any]:
-    """Replace `{id}` and `{name}` in the strings of a section by the node's id and name."""
+def complete_sections(sections: Mapping[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+    """Return the merged settings of a node with their placeholders filled, and with the default of `bootstrap_expect`.
+
+    Raises `ConfigError`.
+    """
+    from ._startup import bootstrap_expect_or_default  # commands that run no node start faster without it
+
+    completed = {name: _fill_placeholders(section, sections["node"]) for name, section in sections.items()}
+    node = completed["node"]
+    if "seeds" in node:
+        node["bootstrap_expect"] = bootstrap_expect_or_default(node["seeds"], node.get("bootstrap_expect"))
+    return completed
+
+
+def _fill_placeholders(section: dict[str, Any], node: Mapping[str, object]) -> dict[str, Any]:
+    """Replace `{id}` and `{name}` in the strings of a section by the values in the section `node`."""
     filled = dict(section)
     for key, value in section.items():
-        for name, replacement in placeholders.items():
+        for name in ("id", "name"):
+            replacement = node.get(name)
             if isinstance(value, str) and f"{{{name}}}" in value:
                 if replacement is None:
                     text = f"{key} = {safe_repr(value)}" if key != "token" else key

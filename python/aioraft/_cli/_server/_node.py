@@ -18,9 +18,9 @@ from typing import Any, Never
 from aiohttp import web
 
 import aioraft
-from aioraft._binding._cluster._env_settings import LONG_NAMES
+from aioraft._binding._cluster._env_names import CONNECT, LONG_NAMES
 from aioraft._binding._cluster._startup import bind
-from aioraft._binding._cluster._workers._settings_from_env import CONNECT, own_variables
+from aioraft._binding._cluster._workers._settings_from_env import own_variables
 from aioraft._binding._cluster._workers._socket import NOWHERE
 from aioraft._binding._system import signals
 from aioraft._binding._system.text import decode_text

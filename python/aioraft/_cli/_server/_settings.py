@@ -11,17 +11,15 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, Literal, cast
 
 import aioraft
-from aioraft._binding._cluster._env_settings import (
+from aioraft._binding._cluster._env_names import (
     ALL_SECTIONS,
     LONG_NAMES,
     SECTIONS,
     VARIABLE_PREFIX,
-    fill_placeholders,
     lists_members_or_seeds,
-    make_config,
-    node_arguments,
-    parse_environment,
+    setting_of,
 )
+from aioraft._binding._cluster._env_settings import complete_sections, make_config, node_arguments, parse_environment
 from aioraft._binding._config import is_loopback, parse_address
 from aioraft._binding._errors import safe_repr
 
@@ -126,7 +124,8 @@ def usable_variables(environment: Mapping[str, str], *, has_file_or_id: bool) ->
     Earlier releases ignored them. So beside other settings they may have another purpose, and would move a running node
     to an empty directory or another cluster.
     """
-    if has_file_or_id or any(it.startswith(f"{VARIABLE_PREFIX}NODE_") for it in environment):
+    has_long_names = any(name.startswith(f"{VARIABLE_PREFIX}NODE_") and setting_of(name) for name in environment)
+    if has_file_or_id or has_long_names:
         return {name: text for name, text in environment.items() if name not in LONG_NAMES}
     return environment
 
@@ -144,8 +143,7 @@ def read_settings(
         raise aioraft.ConfigError("[node] has no data_dir: name a directory for this node only")
     if "id" not in node and "name" not in node:
         raise aioraft.ConfigError("it does not specify which node this is: add --id or --name, or set one in [node]")
-    placeholders = {key: node.get(key) for key in ("id", "name")}
-    filled = {section: fill_placeholders(values, placeholders) for section, values in sections.items()}
+    filled = complete_sections(sections)
     return ServeSettings(
         node=node_arguments(filled["node"]),
         config=make_config(filled["config"], filled["tls"]),

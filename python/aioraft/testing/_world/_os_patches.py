@@ -26,10 +26,9 @@ from types import BuiltinFunctionType
 from typing import Any, Final
 from unittest import mock
 
-from ..._binding._cluster._env_settings import VARIABLE_PREFIX
+from ..._binding._cluster._env_names import CONNECT, VARIABLE_PREFIX
 from ..._binding._cluster._node import Node
 from ..._binding._cluster._state_machine_folder import StateFolder
-from ..._binding._cluster._workers._settings_from_env import CONNECT
 from ..._binding._errors import ConfigError
 from ..._binding._runtime import runtime
 from ..._binding._system import files

@@ -15,7 +15,7 @@ from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._system import files
 from .._endpoint_file import DEFAULT_DIR, FOLDER, LOCK_FILE, EndpointFile
-from .._env_settings import variable_name
+from .._env_names import variable_name
 from ._lock_file import try_lock
 from ._settings_from_env import Environment
 

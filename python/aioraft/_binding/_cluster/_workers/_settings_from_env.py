@@ -6,36 +6,25 @@ import dataclasses
 import functools
 import os
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 from ..._config import Config, check_data_dir, check_socket_path
 from ..._errors import ConfigError, safe_repr
 from ..._runtime import runtime
 from .._client import _check_addresses
 from .._endpoint_file import DEFAULT_DIR
+from .._env_names import CONNECT, PREFIX, SECTIONS, variable_name
 from .._env_settings import (
-    LONG_NAMES,
-    SECTIONS,
-    SHORT_NAMES,
-    VARIABLE_PREFIX,
-    fill_placeholders,
+    complete_sections,
     make_config,
     node_arguments,
     parse_environment,
-    split_list,
-    variable_name,
+    read_list,
     warn_if_unprocessed,
 )
-from .._startup import bootstrap_expect_or_default, is_initial_member
+from .._startup import is_initial_member
 from .._voter_policy import PolicySettings
 from ._socket import socket_path
-
-CONNECT: Final = "AIORAFT_CONNECT"
-"""The variable with the addresses of nodes that run separately from the application."""
-
-_PREFIX: Final = "AIORAFT_"
-_OF_COMMAND_LINE: Final = ("NODE", "CLUSTER", "TLS_CA", "TLS_CERT", "TLS_KEY", "LOCK", "TOKEN")
-"""Variables of the command `aioraft`, without the prefix. They resemble settings, but are no mistakes."""
 
 
 class Defaults(PolicySettings, total=False):
@@ -98,7 +87,7 @@ def member_of(settings: Mapping[str, Any]) -> str:
 
 def own_variables() -> dict[str, str]:
     """Return this process's environment variables that begin with AIORAFT_."""
-    return {name: text for name, text in runtime.environment().items() if name.startswith(_PREFIX)}
+    return {name: text for name, text in runtime.environment().items() if name.startswith(PREFIX)}
 
 
 def read_environment(defaults: Defaults) -> Environment:
@@ -107,8 +96,7 @@ def read_environment(defaults: Defaults) -> Environment:
     Without members or seeds, they describe a single-node cluster on loopback. Raises `ConfigError`.
     """
     variables = own_variables()
-    _refuse_near_misses(variables)
-    given = parse_environment(variables)
+    given = parse_environment(variables, is_strict=True)
     is_client_only = CONNECT in variables
     from_variables = node_arguments(given.get("node", {}))
     node = _applicable_defaults(defaults, from_variables) | from_variables
@@ -121,20 +109,17 @@ def read_environment(defaults: Defaults) -> Environment:
         address = node.get("advertise") or node.get("listen", "127.0.0.1:0")
         node = {"id": 1, "members": {1: address}, "data_dir": DEFAULT_DIR} | node
     given["node"] = node
-    placeholders = {key: node.get(key) for key in ("id", "name")}
-    sections = {section: fill_placeholders(given.get(section, {}), placeholders) for section in SECTIONS}
+    sections = complete_sections({section: given.get(section, {}) for section in SECTIONS})
     node = sections["node"]
     no_ca = f"the environment has no {variable_name(variables, 'ca', 'tls')}"
     node["config"] = make_config(sections["config"], sections["tls"], node.get("config"), no_ca=no_ca)
     node["data_dir"] = check_data_dir(node["data_dir"])
     client_socket = node.get("client_socket") or socket_path(str(node["data_dir"]))
     if is_client_only:
-        addresses = _check_addresses(split_list(CONNECT, variables[CONNECT]))
+        addresses = _check_addresses(read_list(CONNECT, variables[CONNECT]))
     else:
         node["client_socket"] = check_socket_path("client_socket", client_socket)
         addresses = [f"unix:{node['client_socket']}"]
-    if "seeds" in node:
-        node["bootstrap_expect"] = bootstrap_expect_or_default(node["seeds"], node.get("bootstrap_expect"))
     if "url" in sections["http"]:
         node["metadata"] = {**node.get("metadata", {}), "http": sections["http"]["url"]}
     return Environment(
@@ -182,27 +167,3 @@ def _check_identity(node: Mapping[str, Any], variables: Mapping[str, str], *, ha
         raise ConfigError(f"the environment has no {named('data_dir')}: specify a dedicated directory for this node")
     if identifying and not has_peers:  # each machine would bootstrap a cluster of its own
         raise ConfigError(f"this node's {identifying[0]} is set: set {named('seeds')} or {named('members')} as well")
-
-
-def _refuse_near_misses(variables: Mapping[str, str]) -> None:
-    """Raise `ConfigError` for a variable that looks like a misspelled setting, such as AIORAFT_SEED.
-
-    `parse_environment` checks only those with the long prefix AIORAFT_SERVE_.
-    """
-    # Map each plausible spelling of a setting, without the prefix, to the variable that was probably meant.
-    meant = {CONNECT.removeprefix(_PREFIX): CONNECT}
-    for section, keys in SECTIONS.items():
-        for key in keys:
-            name = f"{VARIABLE_PREFIX}{section}_{key}".upper()
-            for form in (key.upper(), name.removeprefix(VARIABLE_PREFIX), name.removeprefix(_PREFIX)):
-                meant.setdefault(form, name)
-    for variable in variables:
-        short = variable.removeprefix(_PREFIX)
-        if variable.startswith(VARIABLE_PREFIX) or variable in (CONNECT, *LONG_NAMES) or short in _OF_COMMAND_LINE:
-            continue
-        import difflib
-
-        if near := difflib.get_close_matches(short.upper(), meant, 1, 0.85):
-            name = meant[near[0]]
-            hint = name if short.startswith("SERV") else SHORT_NAMES.get(name, name)
-            raise ConfigError(f"the environment has {variable}: did you mean {hint}?")

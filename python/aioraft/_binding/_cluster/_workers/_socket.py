@@ -11,7 +11,7 @@ import sys
 from ..._config import _SOCKET_PATH_BYTES_MAX, WORKERS_PIPE_PREFIX
 from ..._errors import ConfigError
 from ..._runtime import runtime
-from .._env_settings import variable_name
+from .._env_names import variable_name
 
 NOWHERE = f"unix:{WORKERS_PIPE_PREFIX if sys.platform == 'win32' else os.devnull}"
 """An address at which no node listens."""
