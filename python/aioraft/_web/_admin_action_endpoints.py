@@ -135,11 +135,19 @@ def _encoded(text: str) -> bytes:
 
 def strip_token(what: str, token: str) -> str:
     """Return `token` without white space around it, and warn if there was any: files and secrets often end with a
-    newline. Also warn of a variable's name in its place.
+    newline. Also warn of a variable's name in its place, and of quotes around it.
+
+    The quotes stay, because existing clients may send them.
     """
     if re.fullmatch(r"\$(\{.+\}|\(.+\)|[A-Z_][A-Z0-9_]*)", token.strip().strip("'\"")):
         warn_of_usage(
             f"{what} looks like an unexpanded shell variable, so it can be guessed: give the secret itself",
+            UserWarning,
+        )
+    elif re.fullmatch(r"""(['"]).*\1""", token.strip()):
+        warn_of_usage(
+            f"{what} is enclosed in quotes, which are treated as part of it, so clients must send them too: remove "
+            "them here and in the clients, unless they are intended",
             UserWarning,
         )
     if token.strip() != token:
