@@ -29,7 +29,7 @@ from aioraft.objects import Replicated
 from aioraft.objects._replica._object_factory import ObjectFactory
 
 from .._command import CommandError, ExitStatus
-from .._output import printable
+from .._output import printable, write_notice
 from ._app import make_app
 from ._objects import make_objects
 from ._settings import (
@@ -77,22 +77,29 @@ def run(path: str | None, *, id: int | None, name: str | None, imported: str | N
     text = _read_file(path) if path else "" if lists_members_or_seeds(variables) else example()
     if imported is not None and not path:
         text = text.partition("\n[objects]")[0]  # the later sections of the example set nothing
-    try:
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always")
+    ignored = [
+        f"{short} is ignored when combined with --config, --id or long names: use {LONG_NAMES[short]}"
+        for short in sorted(LONG_NAMES.keys() & os.environ.keys() - variables.keys())
+    ]
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        try:
             settings = read_settings(text, id=id, name=name, environment=variables)
             objects = make_objects(settings.objects)
             hosted = objects if imported is None else objects | _import_objects(imported, objects)
             metadata = None if settings.http.url is None else {"http": settings.http.url}
             node = aioraft.Node[Never](**settings.node, objects=hosted, metadata=metadata, config=settings.config)
-    except aioraft.ConfigError as error:
-        raise CommandError(f"{source}: {with_toml_names(error)}", ExitStatus.USAGE) from error
+        except aioraft.ConfigError as error:
+            # An ignored or misspelled variable is often the reason why a setting is missing.
+            for notice in (*ignored, *(with_toml_names(warning.message) for warning in caught)):
+                write_notice("aioraft serve", notice)
+            raise CommandError(f"{source}: {with_toml_names(error)}", ExitStatus.USAGE) from error
     signals.on_broken_pipe(signal.SIG_IGN)  # SIGPIPE ends other `aioraft` commands, but must not end a server
     handler = logging.StreamHandler()
     handler.setFormatter(_PrintableFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=settings.log.level.upper(), handlers=[handler])
-    for short in sorted(LONG_NAMES.keys() & os.environ.keys() - variables.keys()):
-        _log.warning("%s is ignored when combined with --config, --id or long names: use %s", short, LONG_NAMES[short])
+    for notice in ignored:
+        _log.warning("%s", notice)
     for warning in caught:
         _log.warning("%s: %s", source, with_toml_names(warning.message))
     app = make_app(node, objects, settings.http.token, is_local=settings.http.is_local)

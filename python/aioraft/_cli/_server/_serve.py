@@ -6,6 +6,8 @@ import argparse
 import os
 import sys
 
+from aioraft._binding._cluster._env_names import check_names
+
 from .._command import CommandError, ExitStatus, Subcommand, require_modules
 from .._parser import node_id
 from ._settings import VARIABLE_PREFIX, example, lists_members_or_seeds
@@ -31,6 +33,7 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
         and not lists_members_or_seeds(os.environ)
         and not any(it.startswith(VARIABLE_PREFIX) for it in os.environ)
     ):
+        check_names(os.environ, is_strict=False)  # a misspelled variable may be why there are no members or seeds
         raise CommandError("add --id 1, and start 2 and 3 in separate terminals; or add a --config", ExitStatus.USAGE)
     require_modules("aiohttp")
     from ._node import run  # it imports aiohttp and msgspec
