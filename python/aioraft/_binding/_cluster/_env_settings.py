@@ -168,9 +168,11 @@ def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
     """Parse the raw text `typed` of a variable into the type that its key has in a TOML file. Strings need
     no quotes.
     """
-    if key == "token":
+    if (section, key) == ("http", "token"):
         return typed
     text = unquote(typed)
+    if section == "objects":  # the key is the object's name, which may equal that of a setting
+        return text
     if not text and section in ("node", "tls", "config"):
         raise _empty_error(variable)
     if key == "seeds":
@@ -179,7 +181,7 @@ def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
         return _read_members(variable, text)
     if (section, key) == ("node", "data_dir"):
         return _read_data_dir(variable, typed.strip())
-    if section != "objects" and key in _DURATION_KEYS:
+    if key in _DURATION_KEYS:
         duration = parse_duration(unquote(text.partition("#")[0]))
         if duration is not None:
             return duration
