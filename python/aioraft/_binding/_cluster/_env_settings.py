@@ -25,10 +25,10 @@ _SUBSTITUTION: Final = re.compile(r"\$(\{[^}]*\}|\([^)]*\)|[A-Za-z_]\w*)|`[^`]+`
 
 _IF_IN_USE: Final = ". If a node has run with this value, its name and its data directory path must stay the same"
 
-_OPTIONAL_CONFIG_KEYS: Final = frozenset(
-    field.name for field in dataclasses.fields(Config) if "None" in str(field.type)
+_OPTIONAL_KEYS: Final = frozenset(
+    {"anonymous", *(field.name for field in dataclasses.fields(Config) if "None" in str(field.type))}
 )
-"""The keys of `Config` that may be None. TOML has no null, so `false` stands for None there."""
+"""The keys of the sections `tls` and `config` that may be None. TOML has no null, so `false` stands for None there."""
 
 _DURATION_KEYS: Final = frozenset(
     {"forget_after", *(field.name for field in dataclasses.fields(Config) if "float" in str(field.type))}
@@ -175,6 +175,9 @@ def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
         return text
     if not text and section in ("node", "tls", "config"):
         raise _empty_error(variable)
+    # The errors of `from_env` recommend None for these keys, and those of `aioraft serve` recommend false.
+    if key in _OPTIONAL_KEYS and text.lower() in ("none", "false"):
+        return False
     if key == "seeds":
         return read_list(variable, text)
     if key == "members":
@@ -256,6 +259,7 @@ def make_config(
     `base` supplies the fields that they omit. `no_ca` begins the error message for a missing CA.
     """
     base = base or Config()
+    tls = _false_as_none(tls)
     # The TLS settings override the base's field by field. If they turn TLS on, the base's `insecure` is dropped,
     # because `Config` rejects the two together.
     if base.tls is not None:
@@ -264,13 +268,14 @@ def make_config(
         config = {"insecure": False} | config
     if tls and "ca" not in tls:
         raise ConfigError(f"{no_ca}: specify the CA certificate file")
-    given: dict[str, Any] = {
-        key: None if value is False and key in _OPTIONAL_CONFIG_KEYS else value
-        for key, value in _with_durations(config, "Config.").items()
-    }
+    given = _false_as_none(_with_durations(config, "Config."))
     made = dataclasses.replace(base, **given, tls=TLS(**tls) if tls else None)
     _warn_if_retention_lacks_unit(given.get("log_retention"))
     return made
+
+
+def _false_as_none(section: dict[str, Any]) -> dict[str, Any]:
+    return {key: None if value is False and key in _OPTIONAL_KEYS else value for key, value in section.items()}
 
 
 def _warn_if_retention_lacks_unit(retention: object) -> None:

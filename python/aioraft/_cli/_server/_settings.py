@@ -163,10 +163,13 @@ def with_toml_names(error: Exception | str) -> str:
         ("Config(insecure=True)", "insecure = true in [config]"),
         ("Config.", "config."),
         ("TLS.", "tls."),
+        (", or None for an in-memory log", ""),  # a server always has a directory
     ):
         text = text.replace(python, toml)
     text = re.sub(r"TLS\((\w+)=(\"[^\"]*\")\)", r"tls.\1 = \2", text)
-    return re.sub(r"\b(True|False|None)\b", lambda found: "true" if found[0] == "True" else "false", text)
+    # A word beside a quote or a slash is part of a value.
+    constant = r"(?<!['/])\b(True|False|None)\b(?!['/])"
+    return re.sub(constant, lambda found: "true" if found[0] == "True" else "false", text)
 
 
 # Parsing
