@@ -130,10 +130,11 @@ def check_names(environment: Mapping[str, str], *, is_strict: bool) -> None:
 
 def misspelled_command_variables(environment: Mapping[str, str]) -> Iterator[str]:
     """Yield a warning for each variable that looks like one of `COMMAND_VARIABLES`, such as AIORAFT_NODES."""
-    known = [variable.removeprefix(PREFIX) for variable in COMMAND_VARIABLES]
+    spellings = {variable.removeprefix(PREFIX): variable for variable in COMMAND_VARIABLES}
+    spellings["TLS_CACERT"] = "AIORAFT_TLS_CA"  # as etcdctl and Consul call it; it is closer to TLS_CERT
     for variable in _unknown_variables(environment):
-        if near := _nearest(variable.removeprefix(PREFIX).upper(), known):
-            yield _ignored(variable, f"did you mean {PREFIX}{near}?")
+        if near := _nearest(variable.removeprefix(PREFIX).upper(), spellings):
+            yield _ignored(variable, f"did you mean {spellings[near]}?")
 
 
 def _unknown_variables(environment: Mapping[str, str]) -> Iterator[str]:
