@@ -95,7 +95,26 @@ the units `ms`, `s`, `min`, `h` and `d`: `AIORAFT_LOG_RETENTION=2d`, or `log_ret
 minutes without a unit causes a warning there, because days or hours were probably meant.
 
 In a variable or a file, write `false` to set a field of `Config` to None. There you can also write `{{id}}` and
-`{{name}}`, which expand to the node's ID and name.
+`{{name}}`, which expand to the node's ID and name. In a variable, `None` works too.
+
+## How variables are read
+
+`Node.from_env`, `aioraft serve` and the other commands use one parser. It removes whitespace and enclosing quotes,
+which `docker run --env-file` keeps. Lists are separated by commas, and their empty items are skipped. These cases need
+your attention:
+
+| case | result |
+|---|---|
+| quotes around `{VARIABLE_PREFIX}HTTP_TOKEN` | A warning. They are part of the token, so clients must send them. |
+| quotes or whitespace around `AIORAFT_CLUSTER` | A warning. They are part of the cluster's name. |
+| a trailing comment or a `${{VARIABLE}}` in a name or a node's path | A warning. It is part of the value. |
+| an empty variable for a setting of `Node`, `Config` or `TLS` | An error: it is often a failed substitution. |
+| an empty variable of the command line | It counts as unset. |
+| an unknown name that begins with `{VARIABLE_PREFIX}` | An error for a node. |
+| another name that resembles a setting | An error in `Node.from_env`, and a warning in `aioraft serve`. |
+| a name that resembles a variable of the command line | A warning from the command. |
+| a variable for a port alone | A warning. It is ignored: the port is part of the `listen` address. |
+| Kubernetes' service links, for a Service whose name begins with `aioraft` | They are ignored without a warning. |
 
 ## Node
 

@@ -370,10 +370,11 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `seeds`: the addresses that a starting node contacts to discover its cluster. Use the same seeds on all nodes,
           in the same order. Use stable host names, such as pod names, not IP addresses that change.
         - `bootstrap_expect`: the number of initial members that bootstrap a new cluster. If there is no cluster yet,
-          the first `bootstrap_expect` seeds form it once they are all connected. `Node.join` and `Node.from_env` use 3
-          by default. Use 1 only for experiments: a node that has lost its disk and cannot reach any other node would
-          bootstrap a second cluster (split brain). With a single seed and no `bootstrap_expect`, the node only joins,
-          and the seed may be a DNS name for all members. `Config.join_only` disables bootstrapping.
+          the first `bootstrap_expect` seeds form it once they are all connected. `Node.join`, `Node.from_env` and
+          `aioraft serve` use 3 by default. Use 1 only for experiments: a node that has lost its disk and cannot reach
+          any other node would bootstrap a second cluster (split brain). With a single seed and no `bootstrap_expect`,
+          the node only joins, and the seed may be a DNS name for all members. `Config.join_only` disables
+          bootstrapping.
         - `advertise`: the address at which other nodes reach this one. By default it is the seed whose host name, or
           its first label, is `name`.
 
