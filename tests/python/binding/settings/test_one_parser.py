@@ -16,8 +16,8 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft._binding._cluster._env_names import SECTIONS, check_names, misspelled_command_variables
-from aioraft._binding._cluster._env_settings import local_data_dir
 from aioraft._binding._cluster._workers._settings_from_env import read_environment
+from aioraft._cli import _local_discovery
 from aioraft._cli._server._settings import read_settings, usable_variables, with_toml_names
 from aioraft._web._admin_action_endpoints import check_token
 
@@ -154,11 +154,13 @@ def test_both_nodes_have_the_default_of_bootstrap_expect(use, read_node, variabl
 
 @pytest.mark.parametrize("id_text", ["1", '"1"\r', "1 # the first"])
 @pytest.mark.parametrize("directory", ["data/{id}", '"data/{id}"\r', '"old"'])
-def test_a_command_looks_for_the_local_node_in_the_nodes_directory(use, directory, id_text):
+def test_a_command_looks_for_the_local_node_in_the_nodes_directory(use, monkeypatch, directory, id_text):
+    monkeypatch.setattr(_local_discovery, "_only_running", list)
     os.mkdir('"old"')  # a release that kept the quotes has put its data there
     use(BY_ID | {"ID": id_text, "DATA_DIR": directory})
     expected = '"old"' if "old" in directory else "data/1"
-    assert local_data_dir(os.environ) == serve()["data_dir"] == expected
+    assert _local_discovery.find_local_node() == [expected]
+    assert serve()["data_dir"] == expected
     assert from_env()["data_dir"] == os.path.abspath(expected)
 
 
