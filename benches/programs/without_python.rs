@@ -53,6 +53,7 @@ async fn run(Arguments { id, members, data_dir }: Arguments) {
         dispatch: tracing::Dispatch::none(),
         metadata: None,
         joins: None,
+        seeds: Vec::new(),
         faults: None,
     };
     let spawned = driver::spawn(options, Box::new(Waker(wake.clone()))).expect("a thread");

@@ -242,6 +242,8 @@ pub enum Mutant {
     KeepSilentConnections,
     /// After a restart, a node dials its peers only at the addresses in its log, though its options have newer ones.
     DialLoggedOnly,
+    /// A member without a leader does not ask its seeds again (rule M10).
+    SeedsOnlyAtStart,
     /// The result of a lock command is not reported again if the command is retried through another node, or if an
     /// installed snapshot contains it.
     LoseClaimAnswers,
@@ -320,7 +322,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 145] = [
+    pub const ALL: [Self; 146] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -423,6 +425,7 @@ impl Mutant {
         Self::SnapshotWithoutKeys,
         Self::KeepSilentConnections,
         Self::DialLoggedOnly,
+        Self::SeedsOnlyAtStart,
         Self::LoseClaimAnswers,
         Self::ForgetLostLeader,
         Self::NeverAskToDialBack,

@@ -215,6 +215,19 @@ fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
 }
 
 #[test]
+fn m10_members_find_each_other_through_their_seed_after_their_addresses_have_changed() {
+    let plans = || (1..).map(Plan::new).filter(|plan| plan.has_shared_seed);
+    on_all_processors(plans().take(rounds(4, 500)), |plan| {
+        let violation = run(&plan, false).violation;
+        assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
+    });
+    set_mutant(Some(Mutant::SeedsOnlyAtStart));
+    let is_found = plans().take(20).any(|plan| run(&plan, false).violation.is_some());
+    set_mutant(None);
+    assert!(is_found);
+}
+
+#[test]
 fn a_shorter_schedule_fails_as_well() {
     set_mutant(Some(Mutant::SkipSessionTable));
     let plan = (1..).map(Plan::new).find(|plan| run(plan, false).violation.is_some()).unwrap();

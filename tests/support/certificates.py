@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import ipaddress
 import pathlib
+from collections.abc import Sequence
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -42,6 +43,7 @@ class Authority:
         name: str,
         *,
         host: str | None = "127.0.0.1",
+        other_hosts: Sequence[str] = (),
         role: str | None = None,
         dns_role: str | None = None,
         life: datetime.timedelta = DEFAULT_LIFETIME,
@@ -55,6 +57,10 @@ class Authority:
             names.append(x509.DNSName(f"aioraft:role:{dns_role}"))
         if host is not None:
             names.append(x509.IPAddress(ipaddress.ip_address(host)))
+        names += (
+            x509.IPAddress(ipaddress.ip_address(other)) if other[0].isdigit() else x509.DNSName(other)
+            for other in other_hosts
+        )
         if role is not None:
             names.append(x509.UniformResourceIdentifier(f"aioraft:role:{role}"))
         key = key or ec.generate_private_key(ec.SECP256R1())

@@ -5,13 +5,15 @@ from __future__ import annotations
 import argparse
 import functools
 import os
+import socket
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from aioraft import _core
 from aioraft._binding._cluster._env_names import misspelled_command_variables
 from aioraft._binding._cluster._env_settings import cluster_variable_warning, command_variable, split_list
-from aioraft._binding._config import TLS, check_cluster
+from aioraft._binding._cluster._targets import endpoints_in
+from aioraft._binding._config import TLS, check_cluster, parse_address
 from aioraft._binding._errors import ConfigError
 from aioraft._binding._wire._admin import AdminError
 
@@ -23,6 +25,9 @@ T = TypeVar("T")
 
 _REDIRECTS_MAX = 3
 """How many redirections to another node a command follows."""
+
+_CHOICE_TIMEOUT_S = 2.0
+"""How long one of the nodes behind a name may take to report its status."""
 
 _STATUS_BY_ERROR_KIND = {
     "unreachable": ExitStatus.UNREACHABLE,
@@ -113,14 +118,20 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, timeout: float, json:
         )
 
 
-def call_cluster(arguments: argparse.Namespace, call: Callable[[_core.AdminClient, float], T], *, changes: bool) -> T:
+def call_cluster(
+    arguments: argparse.Namespace,
+    call: Callable[[_core.AdminClient, float], T],
+    *,
+    changes: bool,
+    is_for_one_node: bool = False,
+) -> T:
     """Call the first node that can be reached, or the leader that it names. Raises CommandError.
 
     `changes` is true if the call changes something. Such a call is not retried on another node if the first node may
-    have carried it out.
+    have carried it out. `is_for_one_node` is as for `admin_client_factory`.
     """
     failures: list[str] = []
-    connect = admin_client_factory(arguments)
+    connect = admin_client_factory(arguments, is_for_one_node=is_for_one_node)
     for address in arguments.nodes:
         try:
             return _call_following_redirects(connect, address, arguments.timeout, call)
@@ -139,9 +150,53 @@ def exit_status_of_admin(error: AdminError) -> ExitStatus:
     return _STATUS_BY_ERROR_KIND.get(error.kind, ExitStatus.REFUSED)
 
 
-def admin_client_factory(arguments: argparse.Namespace) -> Callable[[str], _core.AdminClient]:
-    """Return a function that makes a client for the node at an address. Raises CommandError."""
-    return functools.partial(_core.AdminClient, cluster=arguments.cluster, tls=tls_from_arguments(arguments))
+def admin_client_factory(
+    arguments: argparse.Namespace, *, is_for_one_node: bool = False
+) -> Callable[[str], _core.AdminClient]:
+    """Return a function that makes a client for the node at an address. Raises CommandError.
+
+    If that name stands for several nodes, the function chooses one that works. With `is_for_one_node` it does not,
+    because the command must not act on another node while the intended one is unwell.
+    """
+    new_client = functools.partial(_core.AdminClient, cluster=arguments.cluster, tls=tls_from_arguments(arguments))
+    if is_for_one_node:
+        return new_client
+
+    def connect(address: str) -> _core.AdminClient:
+        clients = [new_client(address, endpoint=endpoint) for endpoint in _machines_of(address)]
+        return _choose(clients) or new_client(address)
+
+    return connect
+
+
+def _machines_of(address: str) -> list[str]:
+    """Return the IP addresses of a name that stands for several machines, with the port; otherwise none."""
+    try:
+        found = socket.getaddrinfo(*parse_address("a node", address), type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError, ConfigError):  # the request to that address reports it
+        return []
+    endpoints = endpoints_in(found)
+    # One address of each IP version is usually a single machine, as with "localhost".
+    families = {family for family, *_ in found}
+    return endpoints if len(endpoints) > len(families) else []
+
+
+def _choose(clients: Sequence[_core.AdminClient]) -> _core.AdminClient | None:
+    """Return the first client whose node has a leader and works, or else the first that answers; None if none does.
+
+    The command's own request could not find that out: after a timeout, a change must not be sent to another node.
+    """
+    answering: _core.AdminClient | None = None
+    for client in clients:
+        try:
+            status = client.status(_CHOICE_TIMEOUT_S)
+        except AdminError:
+            continue
+        reachable = {status["id"], *(peer["id"] for peer in status["peers"] if peer["connected"])}
+        if status["leader"] in reachable and status["impairment"] is None:
+            return client
+        answering = answering or client
+    return answering
 
 
 def _call_following_redirects(

@@ -69,6 +69,8 @@ pub struct ReachedNode {
     pub host: NodeId,
     /// The node's socket address; a placeholder for a Unix socket.
     pub endpoint: SocketAddr,
+    /// Whether the dialled name stands for several nodes, so that dialling it again may reach another one.
+    pub has_alternatives: bool,
     /// Identifies the node's current run.
     pub nonce: u64,
     /// How often the node's cluster was recovered.
@@ -87,6 +89,7 @@ impl ReachedNode {
         Self {
             host: hello.from,
             endpoint: endpoint.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()),
+            has_alternatives: false,
             nonce: hello.nonce,
             lineage: hello.lineage,
             // A node that has just started may not have applied its recovery yet. Its term shows that at once.
@@ -139,6 +142,8 @@ pub struct Host {
     pub address: Address,
     /// Its resolved socket address; a placeholder for a Unix socket.
     pub endpoint: SocketAddr,
+    /// See [`ReachedNode::has_alternatives`].
+    pub has_alternatives: bool,
     /// When the connection was established, or a session was last requested.
     pub since: Duration,
     /// Whether the host has opened the session on this connection, or has attached the hibernating client.
@@ -254,7 +259,7 @@ impl<C: Connection> Link<C> {
         silence_timeout: Duration,
         now: Duration,
     ) -> Self {
-        let ReachedNode { host: id, endpoint, keepalive_interval, machine, .. } = reached;
+        let ReachedNode { host: id, endpoint, has_alternatives, keepalive_interval, machine, .. } = reached;
         let hang_timeout = match keepalive_interval.is_zero() {
             true => silence_timeout,
             false => silence_timeout.min(HANG_KEEPALIVE_INTERVALS * keepalive_interval),
@@ -263,6 +268,7 @@ impl<C: Connection> Link<C> {
             id,
             address,
             endpoint,
+            has_alternatives,
             since: now,
             is_open: false,
             is_on_trial: false,

@@ -529,7 +529,7 @@ impl<C: Connection> Client<C> {
         let host = self.links.host.as_ref().map(|link| &link.host);
         let address = match host {
             Some(host) if !host.needs_replacement() => self.hosts.leader_to_dial(now),
-            host => self.hosts.next_address(host.map(|host| &host.address)),
+            host => self.hosts.next_address(host.filter(|host| !host.has_alternatives).map(|host| &host.address)),
         };
         let Some(address) = address else {
             // The client needs another host, but knows no other address.
@@ -561,7 +561,13 @@ impl<C: Connection> Client<C> {
             return self.handle_dial_failure(&address, reason, now);
         }
         let hung_host = self.links.host.as_ref().filter(|link| link.host.health.is_hung).map(|link| link.host.id);
+        let host_at_address = self.links.host.as_ref().map(|link| &link.host).filter(|host| host.address == address);
+        let host_to_replace = host_at_address.filter(|host| host.has_alternatives).map(|host| host.id);
         match dialled {
+            Ok((reached, _)) if Some(reached.host) == host_to_replace => {
+                self.add_member_addresses(host_to_replace);
+                self.handle_dial_failure(&address, "no other node of this name can be reached", now);
+            }
             Ok((reached, _)) if Some(reached.host) == hung_host => {
                 self.handle_dial_failure(&address, "it is the node whose application is stalled", now);
             }

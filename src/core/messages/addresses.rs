@@ -17,6 +17,15 @@ pub enum Source {
     Persisted,
 }
 
+/// Where a search through the seeds has found a node (rule M10).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Discovered {
+    /// The seed, for which the node's certificate is valid.
+    pub seed: String,
+    /// The IP address and port, among those to which the seed has resolved.
+    pub endpoint: String,
+}
+
 /// The addresses of one peer, in the order in which they are tried. A wrong address does no harm: the handshake checks
 /// which node answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +33,8 @@ pub struct Addresses {
     known: Vec<(Source, String)>,
     /// Configured addresses whose node is not known: the peer may be at any of them.
     guesses: Vec<String>,
+    /// It is not among the `known` addresses, because those decide which certificates may stand for the peer.
+    discovered: Option<Discovered>,
 }
 
 impl Addresses {
@@ -45,6 +56,37 @@ impl Addresses {
         self.guesses = addresses;
     }
 
+    /// Adds an address that this node has only configured. Unlike with [`Self::learn`], it is tried last.
+    pub fn add_fallback(&mut self, address: &str) {
+        self.known.push((Source::Configured, address.to_owned()));
+    }
+
+    /// Sets where a seed has led to the peer. Returns `true` if that address would not have been tried so far.
+    pub fn set_discovered(&mut self, at: Discovered) -> bool {
+        let is_new = !self.all().contains(&at.endpoint);
+        self.discovered = Some(at);
+        is_new
+    }
+
+    /// The seed that has led to `address`, unless that address is known anyway.
+    pub fn seed_of(&self, address: &str) -> Option<&str> {
+        let Discovered { seed, endpoint } = self.discovered.as_ref()?;
+        (endpoint == address && !self.known().any(|known| known == address)).then_some(seed)
+    }
+
+    /// Records that the peer was reached at one of [`Self::all`]. A discovered address is kept only while it is needed.
+    pub fn record_reached(&mut self, address: &str) {
+        if self.seed_of(address).is_none() {
+            self.learn(Source::Dialled, address);
+            self.discovered = None;
+        }
+    }
+
+    /// Whether there is no address at which the peer has been found or is expected.
+    pub fn is_empty(&self) -> bool {
+        self.known.is_empty() && self.discovered.is_none()
+    }
+
     /// The address to try first.
     pub fn first(&self) -> Option<&str> {
         self.known.first().map(|(_, address)| address.as_str())
@@ -62,18 +104,22 @@ impl Addresses {
         known.filter_map(move |(at, (_, address))| is_first(at, address).then_some(address.as_str()))
     }
 
-    /// All known addresses, followed by the guesses.
+    /// All known addresses, followed by the discovered one and the guesses, without duplicates.
     pub fn all(&self) -> Vec<String> {
-        let guesses =
-            self.guesses.iter().map(String::as_str).filter(|guess| !self.known().any(|known| known == *guess));
-        self.known().chain(guesses).map(str::to_owned).collect()
+        let mut all = self.known().map(str::to_owned).collect::<Vec<_>>();
+        for address in self.discovered.iter().map(|at| &at.endpoint).chain(&self.guesses) {
+            if !all.contains(address) {
+                all.push(address.clone());
+            }
+        }
+        all
     }
 }
 
 /// One configured address.
 impl<T: AsRef<str> + ?Sized> From<&T> for Addresses {
     fn from(address: &T) -> Self {
-        Self { known: vec![(Source::Configured, address.as_ref().to_owned())], guesses: Vec::new() }
+        Self { known: vec![(Source::Configured, address.as_ref().to_owned())], ..Self::default() }
     }
 }
 
@@ -99,6 +145,20 @@ mod tests {
         assert!(addresses.learn(Source::RaftLog, "moved:1"));
         assert_eq!(addresses.first(), Some("moved:1"));
         assert_eq!(addresses.by_source(Source::Dialled), Some("new:1"));
+    }
+
+    #[test]
+    fn m10_a_discovered_address_never_becomes_a_known_one_by_being_dialled() {
+        let mut addresses = Addresses::default();
+        let at = Discovered { seed: "all:1".into(), endpoint: "10.0.0.2:1".into() };
+        assert!(addresses.set_discovered(at.clone()) && !addresses.set_discovered(at) && !addresses.is_empty());
+        addresses.learn(Source::RaftLog, "old:1");
+        addresses.record_reached("10.0.0.2:1");
+        assert_eq!(addresses.all(), ["old:1", "10.0.0.2:1"]);
+        assert_eq!(addresses.known().collect::<Vec<_>>(), ["old:1"]);
+        assert_eq!(["old:1", "10.0.0.2:1"].map(|address| addresses.seed_of(address)), [None, Some("all:1")]);
+        addresses.record_reached("old:1");
+        assert_eq!(addresses.all(), ["old:1"]);
     }
 
     #[test]

@@ -27,6 +27,13 @@ pub enum NetworkEvent {
         /// The connection's number, unique among this node's connections to peers.
         connection: u64,
     },
+    /// A node has answered at an address of a seed, with this Hello. Nothing in it is checked.
+    SeedAnswered {
+        /// The seed, and that address.
+        at: super::Discovered,
+        /// The node's Hello.
+        hello: Rc<Hello>,
+    },
     /// From now on, another connection carries what is sent to `peer`, or one that did so earlier has ended. The peer
     /// has not restarted. Frames on an old connection may arrive after frames on the new one.
     Rerouted {

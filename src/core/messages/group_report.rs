@@ -58,6 +58,9 @@ pub struct GroupReport {
     /// Set while the sender lacks the disk space for a snapshot of its database.
     #[prost(string, optional, tag = "15")]
     pub snapshot_trouble: Option<String>,
+    /// For each running member whose name a new node claims at the sender: the address of that node.
+    #[prost(btree_map = "uint64, string", tag = "16")]
+    pub name_claims: BTreeMap<NodeId, String>,
 }
 
 /// One run of a member.

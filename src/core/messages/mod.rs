@@ -21,7 +21,7 @@ mod memory;
 mod state_machine;
 pub mod wire;
 
-pub use self::addresses::{Addresses, Source};
+pub use self::addresses::{Addresses, Discovered, Source};
 pub use self::client::Address;
 pub use self::events::NetworkEvent;
 pub use self::group_report::{AdmittedStart, GroupReport, Inquiry, LogEnd, ReplicaHealth};

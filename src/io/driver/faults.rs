@@ -220,6 +220,7 @@ fn sender(event: &NetworkEvent) -> Option<NodeId> {
         | NetworkEvent::ClientRequests { .. }
         | NetworkEvent::ClientDisconnected { .. }
         | NetworkEvent::ClientExited { .. }
+        | NetworkEvent::SeedAnswered { .. }
         | NetworkEvent::Refused { .. } => None,
     }
 }

@@ -235,7 +235,7 @@ impl Driver {
         if let Some(socket) = client_socket {
             network.serve_clients(socket);
         }
-        for (peer, addresses) in members.borrow().peers_to_dial(&options.members) {
+        for (peer, addresses) in members.borrow().peers_to_dial(&options.members, !options.seeds.is_empty()) {
             network.set_peer(peer, addresses);
         }
         let mut app_channels = AppChannels::new(app_channel.clone());

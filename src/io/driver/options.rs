@@ -63,6 +63,8 @@ pub struct NodeOptions {
     pub metadata: Option<Metadata>,
     /// Set for a node that joins by name; `None` if an operator adds and promotes it.
     pub joins: Option<JoinOptions>,
+    /// See [`NodeSettings::seeds`].
+    pub seeds: Vec<String>,
     /// Simulated faults, for tests.
     pub faults: Option<InjectedFaults>,
 }
@@ -94,6 +96,7 @@ impl NodeOptions {
             cluster: self.cluster.clone(),
             listed_members: self.members.clone(),
             name: self.joins.as_ref().map(|joins| joins.name.clone()),
+            seeds: self.seeds.clone(),
             metadata: self.metadata.clone(),
             tuning: self.tuning.clone(),
             checks_replays: self.checks_replays,

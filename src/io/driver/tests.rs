@@ -234,6 +234,7 @@ pub(super) fn options(
         dispatch: tracing::Dispatch::none(),
         metadata: None,
         joins: None,
+        seeds: Vec::new(),
         faults: None,
     }
 }
@@ -459,7 +460,7 @@ fn join(members: &BTreeMap<u64, String>, name: &str, identity: u128, address: &s
     while Instant::now() < deadline {
         for address in members.values() {
             let (address, cluster, ask) = (address.clone(), "test".to_owned(), ask.clone());
-            let call = ToolCall { address, cluster, ask, timeout: Duration::from_secs(5), tls: None };
+            let call = ToolCall { endpoint: None, address, cluster, ask, timeout: Duration::from_secs(5), tls: None };
             if let Ok(Answer::Joined(joined)) = call.run(&AtomicBool::new(false)) {
                 return joined;
             }
@@ -512,6 +513,7 @@ fn a_node_that_joins_by_name_becomes_a_voter_and_replaces_the_stopped_member_of_
             restarted.propose(10, b"y");
             restarted.until("resolved", |host| host.resolved.contains_key(&10));
             let call = ToolCall {
+                endpoint: None,
                 address: members[&1].clone(),
                 cluster: "test".into(),
                 ask: refused,

@@ -15,7 +15,7 @@ use super::listener;
 use super::options::NetworkOptions;
 use super::peer::batch::FrameBatch;
 use super::peer::peers::Peers;
-use super::peer::{dialer, idle};
+use super::peer::{dialer, idle, seeds};
 use super::tls::{secure, untrusted_peers};
 use crate::app_channel::measures::LimitCounters;
 use crate::app_channel::PeerTraffic;
@@ -23,7 +23,7 @@ use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::{Answer, Response};
 use crate::messages::client::Reply;
 use crate::messages::wire::WireError;
-use crate::messages::{Addresses, MemoryReport, PeerAdmission, Refusal, Source};
+use crate::messages::{Addresses, Discovered, MemoryReport, PeerAdmission, Refusal, Source};
 use crate::storage::snapshot::{SnapshotFile, SnapshotStore};
 use crate::transport::admin::download::send_piece;
 use crate::transport::client::socket::{self, ClientSocket};
@@ -46,6 +46,8 @@ pub struct Network {
     listener: Option<AbortHandle>,
     /// Accepts clients on this machine, over a Unix socket.
     client_listener: Option<AbortHandle>,
+    /// The last search through the seeds.
+    search: Option<AbortHandle>,
     /// Peers whose batch is not empty.
     unflushed: Vec<NodeId>,
 }
@@ -77,7 +79,7 @@ impl Network {
         peers.tasks.spawn(idle::run(Rc::clone(&peers)));
         peers.tasks.spawn(secure::watch_certificates(Rc::clone(&peers)));
         peers.tasks.spawn(untrusted_peers::run(Rc::clone(&peers)));
-        Ok(Self { peers, address, listener, client_listener: None, unflushed: Vec::new() })
+        Ok(Self { peers, address, listener, client_listener: None, search: None, unflushed: Vec::new() })
     }
 
     /// The address on which this node listens.
@@ -95,6 +97,22 @@ impl Network {
     /// connection stays, whatever its address. Does nothing for this node itself.
     pub fn learn_address(&mut self, peer: NodeId, source: Source, address: &str) {
         let dial_now = self.peers.learn_address(peer, source, address);
+        self.spawn_dialer(peer, dial_now);
+    }
+
+    /// Reports the nodes that answer at the addresses of these seeds, with
+    /// [`NetworkEvent::SeedAnswered`](crate::messages::NetworkEvent::SeedAnswered). Does nothing while the previous
+    /// search is running.
+    pub fn ask_seeds(&mut self, seeds: Vec<String>) {
+        if self.search.as_ref().is_none_or(AbortHandle::is_finished) {
+            let peers = Rc::clone(&self.peers);
+            self.search = self.peers.tasks.spawn(async move { seeds::ask(&peers, &seeds).await });
+        }
+    }
+
+    /// Adds the address at which a seed has led to `peer`. Otherwise as [`Self::learn_address`].
+    pub fn learn_discovered(&mut self, peer: NodeId, at: Discovered) {
+        let dial_now = self.peers.learn_discovered(peer, at);
         self.spawn_dialer(peer, dial_now);
     }
 
@@ -282,8 +300,8 @@ impl Network {
     /// Stops listening and dialling, sends Goodbye on all connections, and waits until the peers have closed them. Data
     /// that arrives meanwhile is ignored. Call [`shutdown`](Self::shutdown) afterwards, even if this is cancelled.
     pub async fn disconnect(&mut self) {
-        for listener in [self.listener.take(), self.client_listener.take()].into_iter().flatten() {
-            listener.abort();
+        for task in [self.listener.take(), self.client_listener.take(), self.search.take()].into_iter().flatten() {
+            task.abort();
         }
         self.peers.disconnect().await;
     }

@@ -22,13 +22,30 @@ impl World {
     pub(crate) fn address(&self, machine: MachineId) -> String {
         match &self.hosting {
             Some(hosting) => hosting.address(machine).to_string(),
-            None => address(machine, self.machines[machine].launch.port),
+            None => address(self.host_of(machine), self.machines[machine].launch.port),
         }
+    }
+
+    /// The machine whose original host name this one has now.
+    pub(crate) fn host_of(&self, machine: MachineId) -> MachineId {
+        self.machines[machine].launch.host.unwrap_or(machine)
+    }
+
+    /// The current address of each node. If two machines have the same id, the one that has not lost its disk counts.
+    pub(crate) fn addresses_by_node(&self) -> BTreeMap<NodeId, String> {
+        let machines = 0..self.plan.machines();
+        let (lost, kept) = machines.partition::<Vec<_>, _>(|machine| self.machines[*machine].is_written_off);
+        lost.into_iter().chain(kept).map(|machine| (self.machines[machine].node, self.address(machine))).collect()
     }
 
     /// Adds an address at which `peer` is dialled (`transport::Network::learn_address`).
     pub(crate) fn learn_address(&mut self, process: &mut Process, peer: NodeId, source: Source, address: &str) {
         process.network.addresses.entry(peer).or_default().learn(source, address);
+        self.begin_dialling(process, peer);
+    }
+
+    /// Dials `peer`, unless that is in progress or has succeeded.
+    pub(crate) fn begin_dialling(&mut self, process: &mut Process, peer: NodeId) {
         let entry = process.network.peers.entry(peer).or_default();
         if entry.dialled.is_none() && !std::mem::replace(&mut entry.is_dialling, true) {
             self.schedule(self.now, ScheduledEvent::Dial(process.pid, peer));

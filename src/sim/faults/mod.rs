@@ -5,10 +5,12 @@
 //! | `inject` | crashes, partitions, slow disks and the other common faults |
 //! | `gray_failures` | machines that work in part, and an operator who trusts the status |
 //! | `membership` | the members as the simulator knows them, and the faults that come with their changes |
+//! | `addresses` | nodes that get other addresses, and find each other through their seed |
 //! | `quorum_loss` | a majority that is lost permanently, and `aioraft recover` |
 //! | `clones` | two clones of one node that different peers admit |
 //! | `slow_moves` | groups that are slow to move while machines are shut down |
 
+pub(super) mod addresses;
 pub(super) mod clones;
 pub(super) mod gray_failures;
 mod inject;

@@ -491,11 +491,7 @@ impl World {
     pub(crate) fn move_all(&mut self, down: Time) {
         let machines = 0..self.plan.machines();
         machines.clone().for_each(|machine| self.machines[machine].launch.port += 1);
-        // If two machines have the same id, the list gets the address of the machine that has not lost its disk.
-        let (lost, kept) = machines.clone().partition::<Vec<_>, _>(|machine| self.machines[*machine].is_written_off);
-        let addresses =
-            lost.into_iter().chain(kept).map(|machine| (self.machines[machine].node, self.address(machine)));
-        let addresses = addresses.collect::<BTreeMap<_, _>>();
+        let addresses = self.addresses_by_node();
         let members = self.newest_members().membership.members;
         let members = members.into_keys().filter_map(|id| Some((id, addresses.get(&id)?.clone())));
         let members = members.collect::<BTreeMap<_, _>>();

@@ -12,7 +12,7 @@ use crate::world::clock::{Time, MS, SECOND};
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 44;
+pub const EDITION: u32 = 45;
 
 /// In most runs, all clients together make about this many calls per second, because more calls would leave less time
 /// for other seeds.
@@ -191,6 +191,9 @@ impl Plan {
         if let Some(mut rng) = rare(43, 0xc6, 3).filter(|_| !plan.has_install_faults) {
             plan.tuning.catch_up_entries = *pick(&mut rng, &[100, 1000]);
         }
+        if let Some(mut rng) = rare(45, 0xd1, 4).filter(|_| is_simple && !plan.keeps_leader && !loses_groups) {
+            plan.draw_changing_addresses(&mut rng);
+        }
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
         if let Some(mut rng) = rare(31, 0x43, 20) {
@@ -310,6 +313,7 @@ mod tests {
         assert_eq!(drawn(42), 0xe7e8199012119909);
         assert_eq!(drawn(43), drawn(42));
         assert_eq!(drawn(44), 0x088675108043840d);
-        assert_eq!(EDITION, 44, "a new edition needs a line of its own here");
+        assert_eq!(drawn(45), 0xef4be83db4164294);
+        assert_eq!(EDITION, 45, "a new edition needs a line of its own here");
     }
 }

@@ -153,6 +153,8 @@ pub enum Fault {
     Move { machine: usize, down: Time },
     /// All nodes are started again at other addresses, with lists of the new ones.
     MoveAll { down: Time },
+    /// Most nodes are started again at new addresses, or at each other's. Only their shared seed leads to them.
+    Readdress { swaps: bool, down: Time },
 }
 
 impl Fault {

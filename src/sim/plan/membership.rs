@@ -50,6 +50,17 @@ impl Plan {
         }
     }
 
+    /// Gives all nodes one seed, and changes their addresses a few times. A node with seeds always has a name, with
+    /// which it writes its address to the log.
+    pub(super) fn draw_changing_addresses(&mut self, rng: &mut Rng) {
+        (self.has_shared_seed, self.has_names) = (true, true);
+        for _ in 0..rng.usize(1..=3) {
+            let at = rng.u64(SECOND..FAULTS_END_AT - 6 * SECOND);
+            let fault = Fault::Readdress { swaps: rng.bool(), down: *pick(rng, &[100 * MS, SECOND, 6 * SECOND]) };
+            self.faults.push(scheduled(at, fault));
+        }
+    }
+
     /// Gives the nodes names. Disks are lost, and their machines join again by name.
     pub(super) fn draw_names(&mut self, rng: &mut Rng) {
         self.has_names = true;

@@ -112,6 +112,8 @@ pub struct Plan {
     pub has_change_faults: bool,
     /// Whether the initial members have names, and other nodes join by name ([`PlannedChange::JoinByName`]).
     pub has_names: bool,
+    /// Whether all nodes have one seed, which resolves to all machines.
+    pub has_shared_seed: bool,
     /// Whether many reads have deadlines that are too short for an answer.
     pub has_short_read_deadlines: bool,
     /// The time to live of a lock that is not renewed. `None` if applications use no locks.

@@ -86,6 +86,7 @@ fn fault_name(fault: Fault) -> &'static str {
         Fault::Change { .. }
         | Fault::Move { .. }
         | Fault::MoveAll { .. }
+        | Fault::Readdress { .. }
         | Fault::LoseQuorum { .. }
         | Fault::SeedReturns { .. }
         | Fault::ScaleIn { .. } => "changed members",

@@ -21,7 +21,7 @@ use super::{ScheduledEvent, World};
 use crate::checkers::event::MachineEvent;
 use crate::engine::NodeId;
 use crate::messages::handshake::{check_peer, HandshakeOffer};
-use crate::messages::{Addresses, Hello, NetworkEvent, PeerAdmission as _, Refusal, Source};
+use crate::messages::{Addresses, Hello, NetworkEvent, PeerAdmission as _, Refusal};
 use crate::mutants::{self, Mutant};
 
 /// How often a handshake checks whether the node has durably recorded the peer's *start*: the current run of the peer's
@@ -269,7 +269,7 @@ impl World {
             entry.is_dialling = false;
             entry.backoff = 0;
             if let Some(addresses) = process.network.addresses.get_mut(&peer) {
-                addresses.learn(Source::Dialled, &peer_address);
+                addresses.record_reached(&peer_address);
             }
         } else {
             entry.inbound.push(id);

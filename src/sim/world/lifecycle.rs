@@ -20,6 +20,7 @@ use crate::driver::start::{resume, Resumed};
 use crate::driver::{Listen, NodeOptions};
 use crate::engine::membership::bootstrap::BootstrapStage;
 use crate::engine::{Origin, BOOTSTRAP, MAIN_LOG};
+use crate::faults::addresses::SHARED_SEED;
 use crate::faults::membership::KnownVoters;
 use crate::messages::handshake::EXIT_WAIT;
 use crate::messages::{Hello, NetworkEvent, PeerAdmission as _};
@@ -41,7 +42,7 @@ impl Process {
         cursor: Arc<Cursor>,
         results: Arc<Results>,
     ) -> Self {
-        let addresses = node.members.borrow().peers_to_dial(&options.members);
+        let addresses = node.members.borrow().peers_to_dial(&options.members, !options.seeds.is_empty());
         let peer_admission = PeerAdmission::new(node.members.clone(), || (), AdminFrom::Localhost);
         Self {
             pid,
@@ -184,6 +185,7 @@ impl World {
             dispatch: tracing::Dispatch::none(),
             metadata: self.plan.scaling.as_ref().map(|scaling| scaling.metadata(machine)),
             joins,
+            seeds: self.plan.has_shared_seed.then(|| SHARED_SEED.into()).into_iter().collect(),
             faults: None,
         };
         let group = opened.groups.get(&MAIN_LOG);

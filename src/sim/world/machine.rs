@@ -90,6 +90,8 @@ pub struct Launch {
     pub joins: Option<JoinOptions>,
     /// Its port, which changes when the node moves to another address.
     pub port: u16,
+    /// The machine whose original host name it has taken, if any.
+    pub host: Option<MachineId>,
 }
 
 impl Machine {
@@ -115,6 +117,7 @@ impl Machine {
                 wrong_members: None,
                 joins: None,
                 port: PORT,
+                host: None,
             },
             should_run: true,
             is_written_off: false,

@@ -383,6 +383,8 @@ impl World {
                     self.machines[machine].storage.snapshots.retain(&keep).expect("a simulated disk can remove files");
                 }
                 Output::LearnAddress { peer, source, address } => self.learn_address(process, peer, source, &address),
+                Output::AskSeeds(seeds) => self.ask_seeds(process.pid, &seeds),
+                Output::LearnDiscovered { peer, at } => self.learn_discovered(process, peer, at),
                 Output::StopDialling(peer) => {
                     process.network.addresses.remove(&peer);
                 }

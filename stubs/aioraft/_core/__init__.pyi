@@ -14,14 +14,14 @@ __all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Cla
 class AdminClient:
     """
     Sends an operator's requests to the node at `address` ("host:port"), in the cluster with the name `cluster`. Each
-    request has its own connection. `tls` is an `aioraft.TLS`, for nodes with TLS. Private: the command `aioraft` uses
-    this.
+    request has its own connection. `tls` is an `aioraft.TLS`, for nodes with TLS. `endpoint` chooses one of the IP
+    addresses of that host, as "ip:port". Private: the command `aioraft` uses this.
 
     Its methods but `join` and `identify` release the GIL and block for little more than `timeout` seconds. They raise
     `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call promptly, but
     the node completes a request that it has begun. May be used from any thread.
     """
-    def __new__(cls, /, address: "str", *, cluster: "str", tls: Any | None = None) -> AdminClient: ...
+    def __new__(cls, /, address: "str", *, cluster: "str", tls: Any | None = None, endpoint: "str | None" = None) -> AdminClient: ...
     def backup(self, /, file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[int, int, int, int, list[tuple[str, str]]]:
         """
         Write a backup to `file`. It contains everything that was committed before this call or, with `stale`, only what
@@ -354,7 +354,7 @@ class DriverHandle:
     calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._restart_replay_check.ReplayCheck`.
     `metadata_snapshots` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
     """
-    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, metadata_snapshots: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0, is_machine_unused: "bool" = False) -> DriverHandle: ...
+    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, metadata_snapshots: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0, is_machine_unused: "bool" = False, seeds: "list[str] | None" = None) -> DriverHandle: ...
     def _dispatch(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.

@@ -12,6 +12,7 @@
 | `_env_settings` | parses their values for `Node.from_env`, `aioraft serve` and the other commands |
 | `_endpoint_file` | publishes the addresses of a worker's node in its data directory |
 | `_startup` | binds a node's address, and gets its ID from the seed nodes |
+| `_targets` | names one of the nodes behind a DNS name |
 | `_split_brain_guard` | asks other nodes whether they have a cluster, so that no second one forms |
 | `_restored_directory` | checks the first start of a directory that was restored from a backup |
 | `_copied_directory_guard` | detects a data directory that was copied or moved |

@@ -368,7 +368,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
           has caught up. The cluster then removes any previous member with the same name, assuming that its disk is
           lost.
         - `seeds`: the addresses that a starting node contacts to discover its cluster. Use the same seeds on all nodes,
-          in the same order. Use stable host names, such as pod names, not IP addresses that change.
+          in the same order. A member without a leader contacts them again, to find members that have moved. So use host
+          names that follow the nodes, such as pod names, not IP addresses that change.
         - `bootstrap_expect`: the number of initial members that bootstrap a new cluster. If there is no cluster yet,
           the first `bootstrap_expect` seeds form it once they are all connected. `Node.join`, `Node.from_env` and
           `aioraft serve` use 3 by default. Use 1 only for experiments: a node that has lost its disk and cannot reach
@@ -702,6 +703,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 listen=bound.fileno(),
                 advertise=self._advertise or members[self._id],
                 joins=joins,
+                seeds=None if self._seeds is None else self._seeds.all,
                 config=fit_to_memory(self._config),
                 state_machine=machine,
                 batch=has_batch,

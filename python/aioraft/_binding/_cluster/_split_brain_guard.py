@@ -16,6 +16,7 @@ from ..._core import AdminClient
 from .._config import TLS
 from .._errors import ConfigError
 from .._wire._admin import AdminError
+from ._targets import Target
 
 _log: Final = logging.getLogger("aioraft.node")
 
@@ -37,7 +38,7 @@ class SplitBrainGuard:
 
         Return the address of the member that did, or None.
         """
-        answer = await self._send(initial_member, {})
+        answer = await self._send(Target(initial_member), {})
         # The reply carries the announcing member's address in the field that normally names the leader.
         return None if answer is None else answer.leader_address
 
@@ -45,7 +46,7 @@ class SplitBrainGuard:
         """Return whether a member of any cluster of this name answers there, within two seconds."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_TIMEOUT_S):
-                answer = await self._send(address, {})
+                answer = await self._send(Target(address), {})
                 return answer is not None and answer.kind == "refused"
         return False
 
@@ -53,10 +54,11 @@ class SplitBrainGuard:
         """Notify the initial members that may run at these addresses of this node's cluster, so that they bootstrap no
         other.
         """
-        await asyncio.gather(*(self._send(address, {"member_id": str(node_id)}) for address in initial_members))
+        metadata = {"member_id": str(node_id)}
+        await asyncio.gather(*(self._send(Target(address), metadata) for address in initial_members))
 
     async def admit_lone_directory(
-        self, data_dir: str, seeds: Callable[[], Awaitable[list[str]]], must_be_empty: Sequence[str]
+        self, data_dir: str, seeds: Callable[[], Awaitable[list[Target]]], must_be_empty: Sequence[str]
     ) -> None:
         """Wait until a cluster that has never had a second node may serve, and grow by the other `seeds`.
 
@@ -66,12 +68,12 @@ class SplitBrainGuard:
         clock = asyncio.get_running_loop().time
         warn_at = clock() + _RETRY_S
         while True:
-            addresses = await seeds()
-            answers = await asyncio.gather(*(self._send(address, {}) for address in addresses))
-            kinds = {seed: answer.kind for seed, answer in zip(addresses, answers, strict=True) if answer is not None}
+            targets = await seeds()
+            answers = await asyncio.gather(*(self._send(target, {}) for target in targets))
+            kinds = {seed: answer.kind for seed, answer in zip(targets, answers, strict=True) if answer is not None}
             if formed := [seed for seed, kind in kinds.items() if kind == "refused"]:
                 raise lone_directory_error(data_dir, f"the seed {formed[0]} belongs to another cluster")
-            if not (silent := [address for address in must_be_empty if kinds.get(address) != "forming"]):
+            if not (silent := [address for address in must_be_empty if kinds.get(Target(address)) != "forming"]):
                 return
             if clock() >= warn_at:
                 warn_at = clock() + _WARN_EVERY_S
@@ -82,13 +84,13 @@ class SplitBrainGuard:
                 )
             await asyncio.sleep(_RETRY_S)
 
-    async def _send(self, address: str, metadata: dict[str, str]) -> AdminError | None:
+    async def _send(self, target: Target, metadata: dict[str, str]) -> AdminError | None:
         """Send one request, and return the error that is its reply.
 
         Its kind is "refused" from a node with a cluster, and "forming" from one without. Other kinds mean that there
         was no such answer.
         """
-        client = AdminClient(address, cluster=self._cluster, tls=self._tls)
+        client = AdminClient(target.address, cluster=self._cluster, tls=self._tls, endpoint=target.endpoint)
         try:
             await client.join(self._advertise, 0, "", metadata, _TIMEOUT_S)
         except AdminError as answer:

@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import dataclasses
 import errno
+import ipaddress
 import itertools
 import logging
 import os
@@ -31,6 +32,7 @@ from .._wire._admin import AdminError, Kind
 from .._wire._status import Status
 from ._removed_node_archive import archive_files, finish_archiving, is_retired
 from ._split_brain_guard import SplitBrainGuard, lone_directory_error
+from ._targets import Target, endpoints_in
 
 _log = logging.getLogger("aioraft.node")
 
@@ -248,6 +250,8 @@ class Seeds:
         """The first `expect` of `seeds` are the initial members. `advertise` is this node's own address."""
         self.name = name
         self.advertise = advertise
+        self.all = seeds
+        """The driver asks them again while it has no leader (rule M10)."""
         self._cluster = cluster
         self._config = config
         self._tls = config.tls
@@ -262,8 +266,8 @@ class Seeds:
         """Addresses of members, which are asked too: the cluster may have lost all its seeds."""
         self._cluster_exists = False
         """Whether some seed belongs to a formed cluster, which has not given this node a place yet."""
-        self._last_errors: dict[str, str] = {}
-        self._logged: set[tuple[str, str]] = set()
+        self._last_errors: dict[Target, str] = {}
+        self._logged: set[tuple[Target, str]] = set()
 
     async def find(self, data_dir: str | None, *, rejoins: bool = False) -> InitialMembership:
         """Return this node's place: from its data directory, from a cluster, or as an initial member.
@@ -349,7 +353,7 @@ class Seeds:
             return
         # The identity of an initial member keeps another cluster with the same name from answering.
         initial_member = int(found["founders"][0]["identity"], 16)
-        seeds = [AdminClient(seed, cluster=self._cluster, tls=self._tls) for seed in await self._addresses()]
+        seeds = [self._client(seed) for seed in await self._targets()]
         if any(await asyncio.gather(*(is_retired(seed, self.name, found["id"], initial_member) for seed in seeds))):
             await self.give_up_place(data_dir)
 
@@ -359,26 +363,23 @@ class Seeds:
         if data_dir is not None and (found := await runtime.to_thread(recorded, data_dir)) is not None:
             await runtime.to_thread(archive_files, data_dir, f"forgotten-{found['id']}-{found['identity'][:8]}")
 
-    async def _addresses(self) -> list[str]:
-        """Return the addresses to ask for a place: the other seeds, resolved by `_resolve`, and the known members."""
-        resolved = await asyncio.gather(*map(self._resolve, self._other_seeds))
-        addresses = dict.fromkeys(itertools.chain(*resolved, self._members))
-        return [address for address in addresses if not is_same_address(address, self.advertise)]
+    async def _targets(self) -> list[Target]:
+        """Return the nodes to ask for a place: those behind the other seeds, and the known members."""
+        resolved = await asyncio.gather(*map(self._targets_of, self._other_seeds))
+        return list(dict.fromkeys(itertools.chain(*resolved, map(Target, self._members))))
 
-    async def _resolve(self, seed: str) -> list[str]:
-        """Return all addresses of a seed whose DNS name stands for several nodes; otherwise only the seed itself.
+    async def _targets_of(self, seed: str) -> list[Target]:
+        """Return each node but this one for a seed whose DNS name stands for several; otherwise only the seed itself.
 
         The name of an initial member always stands for one node.
         """
-        if self._tls is not None or seed in self._initial_members.values():  # a certificate is checked against the name
-            return [seed]
-        try:
-            async with asyncio.timeout(_JOIN_TIMEOUT_S):
-                found = await runtime.resolve(*parse_address("a seed", seed))
-        except (OSError, UnicodeError):  # the request to this seed reports it
-            return [seed]
-        addresses = [f"[{at[0]}]:{at[1]!s}" if ":" in str(at[0]) else f"{at[0]}:{at[1]!s}" for *_, at in found]
-        return addresses if len(addresses) > 1 else [seed]
+        endpoints = [] if seed in self._initial_members.values() else await _endpoints_of(seed)
+        if len(endpoints) < 2:
+            return [Target(seed)]
+        return [Target(seed, endpoint) for endpoint in endpoints if not is_same_address(endpoint, self.advertise)]
+
+    def _client(self, target: Target) -> AdminClient:
+        return AdminClient(target.address, cluster=self._cluster, tls=self._tls, endpoint=target.endpoint)
 
     def _initial_member_place(self, identity: int) -> InitialMembership | None:
         """Return this node's place as an initial member of a new cluster; None if it is not an initial member."""
@@ -412,7 +413,7 @@ class Seeds:
             for node_id, address in self._initial_members.items()
             if node_id < own or (node_id > own and self._config.join_only)
         ]
-        await self._split_brain_guard.admit_lone_directory(data_dir, self._addresses, before)
+        await self._split_brain_guard.admit_lone_directory(data_dir, self._targets, before)
 
     async def _recorded_place(self, data_dir: str) -> InitialMembership | None:
         """Return the place that `data_dir` records; None if it has no record.
@@ -460,6 +461,8 @@ class Seeds:
                     "; ".join(self._last_errors.values())
                     or "there is no other node to contact: the seeds list only this node"
                 )
+                if (cause := await self._why_no_bootstrap()) is not None:
+                    answers = f"{cause}. The seeds have answered: {answers}"
                 _log.warning(
                     "%s", f"{self.name!r} has not joined cluster {self._cluster!r} yet, still retrying: {answers}"
                 )
@@ -468,11 +471,30 @@ class Seeds:
                 self.also_ask([await self._split_brain_guard.member_that_reached(self.advertise)])
         return place
 
+    async def _why_no_bootstrap(self) -> str | None:
+        """Explain why this node does not bootstrap the cluster, if no seed has one, and it may be meant to."""
+        if self._cluster_exists or self._config.join_only or self._initial_member_id() is not None:
+            return None
+        initial_members = list(self._initial_members.values())
+        if not initial_members:
+            return "no cluster has answered, and a node with a single seed and no bootstrap_expect never bootstraps one"
+        own_endpoints, *of_seeds = await asyncio.gather(*map(_endpoints_of, [self.advertise, *initial_members]))
+        for seed, endpoints in zip(initial_members, of_seeds, strict=True):
+            if not set(endpoints).isdisjoint(own_endpoints):
+                return (
+                    f"it advertises {self.advertise}, and the seed {seed} leads there too, but a node bootstraps a "
+                    f"cluster only if it advertises exactly one of its first seeds: set advertise to {seed}"
+                )
+        return (
+            f"only nodes that advertise {' or '.join(initial_members)} bootstrap a cluster, and this one advertises "
+            f"{self.advertise}: start those initial members, and check that each advertises exactly its seed"
+        )
+
     async def _ask_all(self, identity: int) -> InitialMembership | None:
         """Ask all seeds concurrently for a place for the directory with this `identity`. Return the first one given, or
         None.
         """
-        requests = [start_task(self._ask(seed, identity)) for seed in await self._addresses()]
+        requests = [start_task(self._ask(seed, identity)) for seed in await self._targets()]
         try:
             for answer in asyncio.as_completed(requests):
                 if (place := await answer) is not None:
@@ -481,13 +503,13 @@ class Seeds:
             await _cancel_and_wait(requests)
         return None
 
-    async def _ask(self, seed: str, identity: int) -> InitialMembership | None:
+    async def _ask(self, seed: Target, identity: int) -> InitialMembership | None:
         """Ask one seed to add this node to its cluster. Return the node's place, or None if the seed refuses or is
         down.
 
         Raises `FatalError` if the cluster needs a newer state machine version than this build supports.
         """
-        client = AdminClient(seed, cluster=self._cluster, tls=self._tls)
+        client = self._client(seed)
         try:
             node_id, members = await client.join(
                 self.name, identity, self.advertise, {}, _JOIN_TIMEOUT_S, self.known_version
@@ -509,7 +531,7 @@ class Seeds:
         others = {other: address for other, address in members.items() if not is_same_address(address, self.advertise)}
         return {**others, node_id: self.advertise}
 
-    def _record_refusal(self, seed: str, error: AdminError) -> None:
+    def _record_refusal(self, seed: Target, error: AdminError) -> None:
         """Learn from a seed's error whether a cluster exists and where its leader is. Log each kind of error once per
         seed.
         """
@@ -520,6 +542,15 @@ class Seeds:
             self._logged.add(refusal)
             level = _REFUSAL_LOG_LEVELS.get(error.kind, logging.DEBUG)
             _log.log(level, "%s", f"{self.name!r} could not join cluster {self._cluster!r} through {seed}: {error}")
+
+
+async def _endpoints_of(address: str) -> list[str]:
+    """Return the IP addresses of "host:port", with that port; none if the lookup fails."""
+    try:
+        async with asyncio.timeout(_JOIN_TIMEOUT_S):
+            return endpoints_in(await runtime.resolve(*parse_address("an address", address)))
+    except (OSError, UnicodeError):  # a request to that address reports it
+        return []
 
 
 async def _cancel_and_wait(tasks: Sequence[asyncio.Task[Any]]) -> None:
@@ -606,18 +637,30 @@ def _own_address(name: str, seeds: Sequence[str], advertise: str | None) -> str:
 def _address_of_this_host(seed: str, listen: object) -> str:
     """Return the address to advertise for a node that only joins. Raises `ConfigError` if none can be inferred.
 
-    It is `listen` if that names a reachable host. Otherwise it is this machine's IP address, with the port of `listen`
-    or of `seed`.
+    It is `listen` if that names a reachable host. Otherwise it is this machine's IPv4 address, or else its IPv6
+    address, with the port of `listen` or of `seed`.
     """
-    _, port = parse_address("listen", listen if isinstance(listen, str) else seed, least_port=0)
+    listen_host, port = parse_address("listen", listen if isinstance(listen, str) else seed, least_port=0)
     with contextlib.suppress(ConfigError):
         check_reachable("listen", listen)
         return str(listen)
-    with contextlib.suppress(OSError):
-        host = socket.gethostbyname(socket.gethostname())
-        if port and not is_loopback(host) and not isinstance(listen, socket.socket):
-            return f"{host}:{port}"
+    if port and not isinstance(listen, socket.socket):
+        # A node that listens on 0.0.0.0 cannot be reached over IPv6.
+        for family in (socket.AF_INET,) if listen_host == "0.0.0.0" else (socket.AF_INET, socket.AF_INET6):  # noqa: S104
+            if (address := _own_endpoint(family, port)) is not None:
+                return address
     raise ConfigError("advertise= is missing: give the address at which others reach this node")
+
+
+def _own_endpoint(family: socket.AddressFamily, port: int) -> str | None:
+    """Return an address of this machine's host name that other machines can use; None if it has none in `family`."""
+    with contextlib.suppress(OSError, UnicodeError):
+        for found in socket.getaddrinfo(socket.gethostname(), port, family, socket.SOCK_STREAM):
+            ip = ipaddress.ip_address(found[4][0])
+            # A link-local IPv6 address needs the name of an interface, which differs between machines.
+            if not ip.is_loopback and not (ip.version == 6 and ip.is_link_local):
+                return endpoints_in([found])[0]
+    return None
 
 
 def is_same_address(one: str, other: str) -> bool:

@@ -34,11 +34,11 @@ def _wait(arguments: argparse.Namespace) -> dict[str, Any]:
         return client.cancel_drain(timeout) if arguments.cancel else client.drain(arguments.leave, timeout)
 
     deadline = time.monotonic() + arguments.timeout
-    state, answered_at = call_cluster(arguments, ask, changes=False), time.monotonic()
+    state, answered_at = call_cluster(arguments, ask, changes=False, is_for_one_node=True), time.monotonic()
     while not (state["finished"] or state["failed"] or time.monotonic() >= deadline):
         time.sleep(_POLL_S)
         try:
-            state, answered_at = call_cluster(arguments, ask, changes=False), time.monotonic()
+            state, answered_at = call_cluster(arguments, ask, changes=False, is_for_one_node=True), time.monotonic()
         except CommandError:
             if time.monotonic() >= answered_at + _TAKEOVER_S:
                 raise
@@ -51,7 +51,9 @@ def _warn_of_last_history(arguments: argparse.Namespace) -> None:
     A node that replaces this one gets a snapshot, and none of the entries before it.
     """
     with contextlib.suppress(CommandError):  # the drain itself says why the node does not answer
-        status = call_cluster(arguments, lambda client, timeout: client.status(timeout), changes=False)
+        status = call_cluster(
+            arguments, lambda client, timeout: client.status(timeout), changes=False, is_for_one_node=True
+        )
         wanted_ns = time.time_ns() - (status["retention_ns"] or 0)
         if status["retained_since_ns"] is not None and (status["sole_history_until_ns"] or 0) > wanted_ns:
             since_ns = max(status["retained_since_ns"], wanted_ns)

@@ -180,8 +180,8 @@ def _voters_line(status: StatusAnswer) -> str:
         return f"{connected} of {voters} are connected: this node has not formed or joined a cluster yet"
     if connected <= voters // 2:
         return (
-            f"{connected} of {voters} are connected: no quorum, so writes are unavailable. Restart the other voters; "
-            "if their disks are lost, see `aioraft recover`"
+            f"{connected} of {voters} are connected: no quorum, so writes are unavailable. Restart the other voters, "
+            "and check their addresses; if their disks are lost, see `aioraft recover`"
         )
     working = status["voters_working"]
     of_them = "" if working == connected else f", and {working} {'counts' if working == 1 else 'count'}"

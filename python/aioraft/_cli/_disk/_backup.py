@@ -14,6 +14,7 @@ import sys
 from typing import Final, TypedDict, cast
 
 from aioraft import _core
+from aioraft._binding._cluster._env_settings import command_variable
 from aioraft._binding._cluster._restored_directory import marked_early
 from aioraft._binding._errors import ConfigError, RaftError, format_bytes
 from aioraft._binding._wire._admin import AdminError
@@ -234,7 +235,7 @@ def add_first_node_arguments(parser: argparse.ArgumentParser) -> None:
         "--cluster",
         metavar="NAME",
         type=parse_cluster,
-        default=os.environ.get("AIORAFT_CLUSTER") or "default",
+        default=command_variable(os.environ, "AIORAFT_CLUSTER") or "default",
         help="the new cluster's name (default: AIORAFT_CLUSTER, or 'default')",
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")

@@ -80,7 +80,7 @@ impl Node {
 
     /// Returns the change that adds a new node. Refuses the name of a running member. If a stopped member has that
     /// name, the new node replaces that member when it becomes a voter.
-    fn check_join(&self, join: &Join, routes: &dyn Routes) -> Result<Change, Problem> {
+    fn check_join(&mut self, join: &Join, routes: &dyn Routes) -> Result<Change, Problem> {
         let members = self.members.borrow();
         if !members.bootstrap.is_formed() {
             return Err(self.forming_problem(routes));
@@ -103,9 +103,13 @@ impl Node {
         OlderBuild::check(join.known_version.max(versions::FIRST), self.replica.engine.versions().newest())
             .map_err(|older| Problem { is_older_build: true, ..refused(older.to_string()) })?;
         let is_running = |id| id == self.id || routes.is_connected(id);
-        if let Some(id) = running_member_named(&join.name, identity, members.bootstrap.membership(), is_running) {
+        let running = running_member_named(&join.name, identity, members.bootstrap.membership(), is_running);
+        drop(members);
+        if let Some(id) = running {
+            self.record_name_claim(id, &join.address);
             let reason = format!(
-                "node {id} runs under the name {:?}: stop it first, or give the new node another name",
+                "node {id} runs under the name {:?}: stop it first, or give the new node another name. The new node \
+                 will replace it as soon as it stops or restarts",
                 join.name
             );
             return Err(refused(reason));

@@ -125,7 +125,9 @@ impl Members {
     /// `members=`), the log and the last connections. Each source may be outdated, so all are tried. Nodes that are
     /// only in `listed` are dialled too, until this node [has a leader](Self::extra_peers): all members in its log may
     /// have been replaced.
-    pub fn peers_to_dial(&self, listed: &BTreeMap<NodeId, String>) -> BTreeMap<NodeId, Addresses> {
+    ///
+    /// With `has_seeds`, the IDs in `listed` may only be positions among the seeds, so all other sources come first.
+    pub fn peers_to_dial(&self, listed: &BTreeMap<NodeId, String>, has_seeds: bool) -> BTreeMap<NodeId, Addresses> {
         let membership = self.bootstrap.membership();
         let non_members = self.listed_non_members(listed);
         // An address that is now this node's own is not dialled.
@@ -146,7 +148,10 @@ impl Members {
             let only_logged = mutants::on(Mutant::DialLoggedOnly) && logged.filter(is_dialable).is_some();
             for (source, address) in known {
                 let is_tried = source == Source::RaftLog || !only_logged;
-                if let Some(address) = address.filter(is_dialable).filter(|_| is_tried) {
+                let Some(address) = address.filter(is_dialable).filter(|_| is_tried) else { continue };
+                if has_seeds && source == Source::Configured {
+                    addresses.add_fallback(address);
+                } else {
                     addresses.learn(source, address);
                 }
             }
@@ -687,7 +692,7 @@ mod tests {
         let listed =
             BTreeMap::from([(1, "host:1".into()), (7, "host:7".into()), (8, "host:8".into()), (9, "x".into())]);
         let mut members = new_node.members.borrow_mut();
-        assert_eq!(members.peers_to_dial(&listed).into_keys().collect::<Vec<_>>(), [1, 7, 8]);
+        assert_eq!(members.peers_to_dial(&listed, false).into_keys().collect::<Vec<_>>(), [1, 7, 8]);
         let before = members.bootstrap.membership().clone();
         let mut after = before.clone();
         for (id, address) in [(7, "there:7"), (9, "host:9")] {
@@ -706,7 +711,7 @@ mod tests {
             [1, 5].into(),
             "node 5 was added and removed meanwhile"
         );
-        let dialled = members.peers_to_dial(&listed);
+        let dialled = members.peers_to_dial(&listed, false);
         let peers = dialled.keys().copied().collect::<Vec<_>>();
         assert_eq!(peers, [1, 7, 8], "the founders 2 and 3 have no known address");
         assert_eq!(dialled[&7].known().collect::<Vec<_>>(), ["host:7", "there:7"]);
@@ -724,7 +729,7 @@ mod tests {
         members.record_reached_address(2, "reached:2");
         let listed = [(1, "host:1"), (2, "listed:2"), (3, "listed:3"), (7, "listed:7")];
         let listed = listed.map(|(id, address)| (id, address.to_string())).into();
-        let dialled = members.peers_to_dial(&listed);
+        let dialled = members.peers_to_dial(&listed, false);
         assert_eq!(dialled[&2].all(), ["listed:2", "logged:2", "reached:2", "listed:7"], "listed:7 may lead to node 2");
         assert_eq!(dialled[&3].known().collect::<Vec<_>>(), ["listed:3"], "its logged address is node 1's now");
         assert_eq!(dialled[&7].all(), ["listed:7"], "the members that the log knows may all be gone");

@@ -50,6 +50,7 @@ impl Node {
                 // This node's stage of forming the cluster may have advanced since it sent its handshake.
                 self.send_reports(peer);
             }
+            NetworkEvent::SeedAnswered { at, hello } => self.handle_seed_answer(at, &hello, routes),
             // The peer stays connected, but one of its connections has begun or ended. If messages may be `lost`, the
             // peer is treated as if it had just connected.
             NetworkEvent::Rerouted { peer, lost, .. } => {

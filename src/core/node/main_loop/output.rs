@@ -12,7 +12,7 @@ use crate::engine::membership::Change;
 use crate::engine::{GroupId, NodeId, PersistRequest, SnapshotMarker};
 use crate::messages::client::ReadFailure;
 use crate::messages::wire::OutgoingMessage;
-use crate::messages::{GroupReport, Rejected, Source};
+use crate::messages::{Discovered, GroupReport, Rejected, Source};
 use crate::node::admin::{Caller, ToTool};
 use crate::storage::snapshot::SnapshotName;
 
@@ -98,6 +98,16 @@ pub enum Output {
         source: Source,
         /// The address.
         address: String,
+    },
+    /// Resolve these seeds, and report each node that answers at one of their addresses, with
+    /// [`NetworkEvent::SeedAnswered`](crate::messages::NetworkEvent::SeedAnswered).
+    AskSeeds(Vec<String>),
+    /// Dial this peer where a seed has led to it, too.
+    LearnDiscovered {
+        /// The peer.
+        peer: NodeId,
+        /// The seed, and the address.
+        at: Discovered,
     },
     /// Stop dialling this peer. Existing connections stay.
     StopDialling(NodeId),

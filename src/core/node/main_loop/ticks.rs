@@ -75,6 +75,8 @@ impl Node {
         self.tick_roles(routes);
         if is_formed {
             self.tick_members(routes);
+            self.tick_discovery(routes);
+            self.tick_name_claims(routes);
             self.tick_groups(routes);
             self.tick_quorum_recovery(routes);
             self.warn_if_leaderless(routes);

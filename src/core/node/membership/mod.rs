@@ -5,10 +5,14 @@
 //! |---|---|
 //! | `bootstrap` | whether this node may bootstrap a cluster |
 //! | `auto_changes` | the membership changes that a node requests by itself |
+//! | `discovery` | finds the members through the seeds, after their addresses have changed |
+//! | `name_claims` | reports that a new node claims the name of a running member |
 //! | `voter_selection` | which members vote, lead and are removed, if the cluster chooses that; draining and handover |
 
 pub mod auto_changes;
 mod bootstrap;
+pub(super) mod discovery;
+pub(super) mod name_claims;
 pub(super) mod voter_selection;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
 use tokio::sync::OnceCell;
@@ -10,7 +11,7 @@ use tokio::sync::OnceCell;
 use super::channel::Channel;
 use super::connection::SharedConnection;
 use super::Dialled;
-use crate::client::DialError;
+use crate::client::{DialError, ReachedNode};
 use crate::messages::Address;
 use crate::transport::client::dialer::ClientDialer;
 
@@ -26,6 +27,8 @@ struct Pool {
     connections: Vec<(Address, Weak<RefCell<SharedConnection>>)>,
     /// The attempts to connect. All clients that need an address meanwhile wait for the same one.
     attempts: HashMap<Address, Weak<OnceCell<Connected>>>,
+    /// For each name that stands for several nodes: where it has led last.
+    last_endpoints: HashMap<Address, SocketAddr>,
 }
 
 impl Pool {
@@ -61,17 +64,25 @@ pub async fn open_channel(dialer: ClientDialer, address: Address, is_of_group: b
     if let Some(reason) = connection.borrow().end_reason() {
         return Err(DialError { reason: reason.clone(), is_misconfiguration: false });
     }
-    let reached = connection.borrow().reached;
+    // The connection may have been made through another address.
+    let has_alternatives = POOL.with_borrow(|pool| pool.last_endpoints.contains_key(&address));
+    let reached = ReachedNode { has_alternatives, ..connection.borrow().reached };
     Ok((reached, Channel::open(connection, is_of_group)))
 }
 
 /// Dials. If the node turns out to be connected already, keeps the older connection.
 async fn connect(dialer: &ClientDialer, address: &Address) -> Connected {
+    let previous = POOL.with_borrow(|pool| pool.last_endpoints.get(address).copied());
     let (reached, duplex) = dialer
-        .dial(address)
+        .dial(address, previous)
         .await
         .map_err(|error| DialError { reason: error.to_string(), is_misconfiguration: error.is_misconfiguration() })?;
     Ok(POOL.with_borrow_mut(|pool| {
+        if reached.has_alternatives {
+            pool.last_endpoints.insert(address.clone(), reached.endpoint);
+        } else {
+            pool.last_endpoints.remove(address);
+        }
         let known = pool.find(|_, known| (known.reached.host, known.reached.nonce) == (reached.host, reached.nonce));
         let connection = known.unwrap_or_else(|| SharedConnection::start(reached, duplex, dialer.silence_timeout));
         pool.add(address, &connection);

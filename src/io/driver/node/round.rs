@@ -117,6 +117,8 @@ impl Environment for Driver {
                     self.data.remove_snapshots(self.id, keep);
                 }
                 Output::LearnAddress { peer, source, address } => self.network.learn_address(peer, source, &address),
+                Output::AskSeeds(seeds) => self.network.ask_seeds(seeds),
+                Output::LearnDiscovered { peer, at } => self.network.learn_discovered(peer, at),
                 Output::StopDialling(peer) => self.network.stop_dialling(peer),
                 Output::ClearGuesses => self.network.clear_guesses(),
                 Output::Disconnect(peer) => self.network.remove_peer(peer),

@@ -18,7 +18,8 @@ use crate::transport::admin::client::{CallError, ToolCall};
 type Outcome = Result<Answer, CallError>;
 
 fn spawn_call(address: &str, ask: AdminOperation, timeout: Duration) -> JoinHandle<Outcome> {
-    let call = ToolCall { address: address.to_owned(), cluster: "test".into(), ask, timeout, tls: None };
+    let call =
+        ToolCall { endpoint: None, address: address.to_owned(), cluster: "test".into(), ask, timeout, tls: None };
     thread::spawn(move || call.run(&AtomicBool::new(false)))
 }
 
@@ -150,6 +151,7 @@ fn a_node_continues_when_a_tool_disconnects_during_its_call() {
     let (mut host, address) = node_with_hanging_snapshots();
     let is_cancelled = Arc::new(AtomicBool::new(false));
     let call = ToolCall {
+        endpoint: None,
         address: address.clone(),
         cluster: "test".into(),
         ask: AdminOperation::Snapshot(()),
@@ -186,7 +188,7 @@ fn a_node_asked_to_remove_itself_answers_even_if_a_peer_reports_the_removal_firs
 fn list_groups(address: &str, kind: &str, name: &str) -> Vec<ListedGroup> {
     let (address, filter) = (address.to_owned(), Filter { kind: kind.into(), name: name.into() });
     let ask = AdminOperation::Groups(ListGroups::default());
-    let call = ToolCall { address, cluster: "test".into(), ask, timeout: DEADLINE, tls: None };
+    let call = ToolCall { endpoint: None, address, cluster: "test".into(), ask, timeout: DEADLINE, tls: None };
     call.list_groups(&filter, &AtomicBool::new(false)).unwrap()
 }
 

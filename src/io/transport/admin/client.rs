@@ -67,6 +67,8 @@ pub(super) fn mismatched_answer() -> CallError {
 pub struct ToolCall {
     /// The node's address, `host:port`.
     pub address: String,
+    /// Where to connect, if that name stands for several nodes. Their certificates must still be for the name.
+    pub endpoint: Option<SocketAddr>,
     /// The cluster's name. A node of another cluster refuses the tool.
     pub cluster: String,
     /// The request.
@@ -101,9 +103,10 @@ impl ToolCall {
     pub(super) fn connect<'a>(&'a self, is_cancelled: &'a AtomicBool) -> Result<ToolConnection<'a>, CallError> {
         let now = Instant::now();
         let connect_deadline = now.checked_add(self.timeout).unwrap_or(now).min(now + HANDSHAKE_TIMEOUT);
-        let unreachable = |problem: String| CallError::Unreachable(format!("{}: {problem}", self.address));
-        let stream = connect(&self.address, connect_deadline)
-            .map_err(|error| unreachable(format!("cannot connect ({error}): does a node run there?")))?;
+        let stream = self
+            .endpoints()
+            .and_then(|endpoints| connect_to_any(&endpoints, connect_deadline))
+            .map_err(|error| self.unreachable(&format!("cannot connect ({error}): does a node run there?")))?;
         let deadline = Rc::new(Cell::new(connect_deadline));
         let stream = self.secure(DeadlineSocket { stream, deadline: Rc::clone(&deadline), is_cancelled })?;
         let mut channel = Channel { stream, deadline };
@@ -121,10 +124,9 @@ impl ToolCall {
     /// If this tool has certificate files: encrypts the connection, and checks that the other side is a node.
     fn secure<'a>(&self, socket: DeadlineSocket<'a>) -> Result<Box<dyn ReadWrite + 'a>, CallError> {
         let Some(files) = &self.tls else { return Ok(Box::new(socket)) };
-        let unreachable = |problem: String| CallError::Unreachable(format!("{}: {problem}", self.address));
-        let config = files.client().map_err(|error| unreachable(error.to_string()))?;
+        let config = files.client().map_err(|error| self.unreachable(&error.to_string()))?;
         let name = server_name_of(&self.address).map_err(CallError::Refused)?;
-        let tls = ClientConnection::new(config, name).map_err(|error| unreachable(error.to_string()))?;
+        let tls = ClientConnection::new(config, name).map_err(|error| self.unreachable(&error.to_string()))?;
         let mut stream = StreamOwned::new(tls, socket);
         while stream.conn.is_handshaking() {
             stream.conn.complete_io(&mut stream.sock).map_err(|error| self.handshake_error(ChannelError::Io(error)))?;
@@ -147,7 +149,19 @@ impl ToolCall {
             ChannelError::Refused(refusal) => return CallError::Refused(refusal),
             ChannelError::NodeTooOld => problem.to_string(),
         };
-        CallError::Unreachable(format!("{}: {problem}", self.address))
+        self.unreachable(&problem)
+    }
+
+    fn endpoints(&self) -> io::Result<Vec<SocketAddr>> {
+        match self.endpoint {
+            Some(endpoint) => Ok(vec![endpoint]),
+            None => Ok(self.address.to_socket_addrs()?.collect()),
+        }
+    }
+
+    fn unreachable(&self, problem: &str) -> CallError {
+        let at = self.endpoint.map(|endpoint| format!(" at {endpoint}")).unwrap_or_default();
+        CallError::Unreachable(format!("{}{at}: {problem}", self.address))
     }
 
     /// Runs the handshake. Returns the protocol version of the connection, and the identity of the node.
@@ -260,10 +274,6 @@ impl ToolConnection<'_> {
     fn no_answer_error(&self, problem: &dyn std::fmt::Display) -> CallError {
         CallError::Lost(format!("{}: no answer came: {problem}", self.address))
     }
-}
-
-fn connect(address: &str, deadline: Instant) -> io::Result<TcpStream> {
-    connect_to_any(&address.to_socket_addrs()?.collect::<Vec<_>>(), deadline)
 }
 
 /// Connects to the first of `endpoints` that answers. Each attempt gets an equal share of the time that is left.

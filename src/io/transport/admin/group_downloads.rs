@@ -65,7 +65,7 @@ impl<'a> GroupDownloads<'a> {
         };
         drop(connection);
         for member in members.members.into_iter().filter(|member| member.connected && !member.address.is_empty()) {
-            let call = ToolCall { address: member.address, ..self.call.clone() };
+            let call = ToolCall { address: member.address, endpoint: None, ..self.call.clone() };
             let connected = call.connect(is_cancelled).map_err(DownloadError::from);
             match connected.and_then(|mut connection| self.download_from(&mut connection, backup)) {
                 Err(DownloadError::File(error)) => return Err(error.into()),

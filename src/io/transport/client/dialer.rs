@@ -66,8 +66,7 @@ impl ConnectError {
         let (mut refused, mut unreached): (Vec<_>, Vec<_>) =
             failures.into_iter().partition(|(_, error)| error.is_misconfiguration());
         if let Some((endpoint, error)) = refused.pop() {
-            // An address of the other IP version is usually the same machine, as with "localhost".
-            if unreached.iter().any(|(other, _)| other.is_ipv4() == endpoint.is_ipv4()) {
+            if unreached.iter().any(|(other, _)| is_other_machine(*other, endpoint)) {
                 return Self::PartlyRefused(Box::new(error));
             }
             return error;
@@ -105,11 +104,16 @@ impl ClientDialer {
         }
     }
 
-    /// Connects to the node at `address` and completes the handshake.
+    /// Connects to the node at `address` and completes the handshake. If its name stands for several nodes, the search
+    /// begins after `previous`, where that name has led before: a node can answer without being able to serve.
     ///
     /// # Errors
     /// The connection or the handshake failed.
-    pub async fn dial(&self, address: &Address) -> Result<(ReachedNode, Duplex), ConnectError> {
+    pub async fn dial(
+        &self,
+        address: &Address,
+        previous: Option<SocketAddr>,
+    ) -> Result<(ReachedNode, Duplex), ConnectError> {
         let name = match address {
             Address::Unix(path) => {
                 let stream = with_timeout("connecting", self.connect_timeout, socket::connect(path)).await?;
@@ -117,9 +121,10 @@ impl ClientDialer {
             }
             Address::Tcp(name) => name,
         };
-        let endpoints = with_timeout("looking it up", self.connect_timeout, look_up(name)).await?;
+        let found = with_timeout("looking it up", self.connect_timeout, look_up(name)).await?;
+        let endpoints = in_turn(found, previous);
         let mut failures = Vec::new();
-        for endpoint in endpoints {
+        for &endpoint in &endpoints {
             let reached = async {
                 let stream = with_timeout("connecting", self.connect_timeout, connect(endpoint)).await?;
                 configure(&stream, self.silence_timeout)?;
@@ -129,7 +134,10 @@ impl ClientDialer {
                 }
             };
             match reached.await {
-                Ok(reached) => return Ok(reached),
+                Ok((reached, duplex)) => {
+                    let has_alternatives = endpoints.iter().any(|other| is_other_machine(*other, endpoint));
+                    return Ok((ReachedNode { has_alternatives, ..reached }, duplex));
+                }
                 Err(error) => failures.push((endpoint, error)),
             }
         }
@@ -164,6 +172,21 @@ impl ClientDialer {
     }
 }
 
+/// Whether two addresses of a name probably belong to different machines. An address of the other IP version is usually
+/// the same machine, as with "localhost".
+fn is_other_machine(one: SocketAddr, other: SocketAddr) -> bool {
+    one != other && one.is_ipv4() == other.is_ipv4()
+}
+
+/// Orders the addresses of a name so that the other machines come first, beginning with the one after `previous`.
+fn in_turn(mut endpoints: Vec<SocketAddr>, previous: Option<SocketAddr>) -> Vec<SocketAddr> {
+    if let Some(previous) = previous {
+        // A resolver may return another order each time.
+        endpoints.sort_by_key(|endpoint| (endpoint.is_ipv4() != previous.is_ipv4(), *endpoint <= previous, *endpoint));
+    }
+    endpoints
+}
+
 async fn with_timeout<T, E: Into<ConnectError>>(
     step: &'static str,
     limit: Duration,
@@ -176,6 +199,16 @@ async fn with_timeout<T, E: Into<ConnectError>>(
 mod tests {
     use super::*;
     use crate::messages::Refusal;
+
+    #[test]
+    fn the_machines_of_a_name_take_turns_in_whatever_order_it_resolves() {
+        let [one, two, three, ipv6] =
+            ["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1", "[::1]:1"].map(|it| it.parse().unwrap());
+        let found = vec![ipv6, three, one, two];
+        assert_eq!(in_turn(found.clone(), None), found);
+        assert_eq!(in_turn(found.clone(), Some(two)), [three, one, two, ipv6]);
+        assert_eq!(in_turn(found, Some(three)), [one, two, three, ipv6]);
+    }
 
     #[test]
     fn a_name_has_refused_a_client_only_if_all_its_nodes_have() {

@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -13,6 +14,7 @@ use crate::messages::handshake::{
     encode_refusal, HandshakeOffer, Hello, Refusal, RefusalCode, Role,
 };
 use crate::messages::wire::{FrameKind, WireError, HEADER_LEN};
+use crate::messages::Addresses;
 use crate::transport::common::process::{LocalProcess, OwnMark};
 use crate::transport::framing::frames::{read_handshake, FrameError};
 use crate::transport::peer::peers::Peers;
@@ -86,25 +88,67 @@ pub(in crate::transport) async fn dial(
     role: Role,
     address: &str,
 ) -> Result<(Handshake, MaybeTlsStream), HandshakeError> {
-    let failed = |error| match error {
-        TlsHandshakeError::ByUs(refusal) => HandshakeError::ByUs { peer, refusal },
-        TlsHandshakeError::ByThem(refusal) => HandshakeError::ByThem { peer, refusal },
-        TlsHandshakeError::Io(error) => HandshakeError::Io(error),
+    let addresses = peers.addresses(peer);
+    let seed = addresses.seed_of(address);
+    let mut stream = encrypt(peers, socket, peer, seed.unwrap_or(address)).await?;
+    let handshake = async {
+        // All nodes may have the name of a seed, so that name does not show that this is the peer (rule M10).
+        if let (Some(_), Some(certificate)) = (seed, stream.certificate()) {
+            let checked = check_known_hosts(certificate, &addresses, &format!("the certificate of node {peer}"));
+            checked.transpose().map_err(|refusal| HandshakeError::ByUs { peer, refusal })?;
+        }
+        dial_on_stream(&mut stream, peers, peer, role).await
     };
-    let mut stream = match &peers.options.tls {
-        Some(tls) => secure::dial(peers, tls, socket, address).await.map_err(failed)?,
-        None => MaybeTlsStream::Plain(socket),
-    };
-    match dial_on_stream(&mut stream, peers, peer, role).await {
+    match handshake.await {
         Ok(handshake) => Ok((handshake, stream)),
         // The other side may refuse a certificate after this side has completed the TLS handshake.
-        Err(HandshakeError::Io(error)) => Err(failed(error.into())),
+        Err(HandshakeError::Io(error)) => Err(tls_failure(peer, error.into())),
         Err(error) => {
             if let HandshakeError::ByUs { refusal, .. } = &error {
                 send_refusal(&mut stream, refusal).await;
             }
             Err(error)
         }
+    }
+}
+
+/// Returns the Hello of whichever node answers on `socket`, to which `seed` has led. It connects as a joining node.
+pub(in crate::transport) async fn identify(
+    peers: &Peers,
+    socket: TcpStream,
+    seed: &str,
+) -> Result<Hello, HandshakeError> {
+    let mut stream = encrypt(peers, socket, 0, seed).await?;
+    let ours = Hello::for_non_node(&peers.peer_admission.hello(0).cluster, Role::Join);
+    send(&mut stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours))?).await?;
+    let (kind, body) = read_handshake(&mut stream).await.map_err(|error| match error {
+        FrameError::Io(error) => tls_failure(0, error.into()),
+        FrameError::Wire(error) => error.into(),
+    })?;
+    let offer = decode_answer(kind, &body)?.map_err(|refusal| HandshakeError::ByThem { peer: 0, refusal })?;
+    send(&mut stream, &encode_confirm()).await?;
+    linger(&mut stream).await;
+    Ok(offer.hello)
+}
+
+/// Runs the TLS handshake with `peer`, whose certificate must be for the host of `address`, if this node uses TLS.
+async fn encrypt(
+    peers: &Peers,
+    socket: TcpStream,
+    peer: NodeId,
+    address: &str,
+) -> Result<MaybeTlsStream, HandshakeError> {
+    match &peers.options.tls {
+        Some(tls) => secure::dial(peers, tls, socket, address).await.map_err(|error| tls_failure(peer, error)),
+        None => Ok(MaybeTlsStream::Plain(socket)),
+    }
+}
+
+fn tls_failure(peer: NodeId, error: TlsHandshakeError) -> HandshakeError {
+    match error {
+        TlsHandshakeError::ByUs(refusal) => HandshakeError::ByUs { peer, refusal },
+        TlsHandshakeError::ByThem(refusal) => HandshakeError::ByThem { peer, refusal },
+        TlsHandshakeError::Io(error) => HandshakeError::Io(error),
     }
 }
 
@@ -241,17 +285,21 @@ fn check_certificate(stream: &MaybeTlsStream, hello: &Hello, peers: &Peers) -> R
         }
     })?;
     if let (Role::Peer | Role::Snapshot, Some(certificate)) = (hello.role, stream.certificate()) {
-        let addresses = peers.addresses(hello.from);
-        let mut checked = addresses.known().map(|address| check_name(certificate, address, &owner));
-        match checked.next() {
-            None => check_name(certificate, &hello.advertise, &owner)?,
-            Some(Ok(())) => {}
-            // The node may have moved, so the first known address may be outdated.
-            Some(refused) if !checked.any(|other| other.is_ok()) => refused?,
-            Some(_) => {}
-        }
+        let checked = check_known_hosts(certificate, &peers.addresses(hello.from), &owner);
+        checked.unwrap_or_else(|| check_name(certificate, &hello.advertise, &owner))?;
     }
     Ok(rights)
+}
+
+/// Checks that a node's certificate is for one of the hosts at which it is known; `None` if there are none.
+fn check_known_hosts(
+    certificate: &CertificateDer<'_>,
+    addresses: &Addresses,
+    owner: &str,
+) -> Option<Result<(), Refusal>> {
+    // The node may have moved, so the first known address may be outdated.
+    let checked = addresses.known().map(|address| check_name(certificate, address, owner));
+    checked.reduce(|first, other| if other.is_ok() { other } else { first })
 }
 
 /// Whether the other side is on this machine: its address is a loopback address, or the very address that it dialled.

@@ -170,7 +170,7 @@ async fn redial_last_endpoint(peers: &Rc<Peers>, peer: NodeId) -> bool {
 }
 
 /// One of several concurrent attempts.
-type Attempt<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+pub(super) type Attempt<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Dials `peer` at its addresses, until the handshake succeeds at one of them.
 pub(in crate::transport) async fn connect_to_peer(
@@ -197,7 +197,7 @@ pub(in crate::transport) async fn connect_to_peer(
 }
 
 /// Waits for the first attempt that ends, and removes it.
-async fn first_completed<T>(pending: &mut Vec<Attempt<'_, T>>) -> T {
+pub(super) async fn first_completed<T>(pending: &mut Vec<Attempt<'_, T>>) -> T {
     poll_fn(|context| {
         let ended = pending.iter_mut().enumerate().find_map(|(at, work)| match work.as_mut().poll(context) {
             Poll::Ready(result) => Some((at, result)),
@@ -256,6 +256,9 @@ async fn connect_endpoint(
     }
 }
 
-async fn with_timeout<T>(limit: Duration, work: impl std::future::Future<Output = io::Result<T>>) -> io::Result<T> {
+pub(super) async fn with_timeout<T>(
+    limit: Duration,
+    work: impl std::future::Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     timeout(limit, work).await.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "it took too long")))
 }

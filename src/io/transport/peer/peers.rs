@@ -24,7 +24,7 @@ use crate::app_channel::PeerTraffic;
 use crate::engine::{GroupId, NodeId, Origin};
 use crate::messages::handshake::PeerAdmission;
 use crate::messages::wire::WireError;
-use crate::messages::{Addresses, MemoryReport, NetworkEvent, Source};
+use crate::messages::{Addresses, Discovered, MemoryReport, NetworkEvent, Source};
 use crate::storage::snapshot::SnapshotStore;
 use crate::transport::admin::service::Tools;
 use crate::transport::client::service::ServedClients;
@@ -347,7 +347,7 @@ impl Peers {
                 Some(NetworkEvent::Down { peer: id, reason, clean })
             }
         };
-        if peer.addresses.first().is_none() && peer.route().is_none() {
+        if peer.addresses.is_empty() && peer.route().is_none() {
             // This node neither dials the peer nor is connected to it.
             peers.remove(&id);
         }
@@ -430,6 +430,11 @@ impl Peers {
         self.change_addresses(id, |known| known.learn(source, address))
     }
 
+    /// Adds the address at which a seed has led to `id`. Returns the same as [`Self::set_addresses`].
+    pub fn learn_discovered(&self, id: NodeId, at: Discovered) -> Option<Rc<Notify>> {
+        self.change_addresses(id, |known| known.set_discovered(at))
+    }
+
     fn change_addresses(&self, id: NodeId, change: impl FnOnce(&mut Addresses) -> bool) -> Option<Rc<Notify>> {
         if id == self.me || self.tasks.are_stopped() {
             return None;
@@ -449,7 +454,7 @@ impl Peers {
     /// Records that this node has reached `id` at this address.
     pub fn record_dialled_address(&self, id: NodeId, address: &str) {
         if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
-            peer.addresses.learn(Source::Dialled, address);
+            peer.addresses.record_reached(address);
         }
     }
 

@@ -318,7 +318,7 @@ fn a_closing_node_lets_its_tools_read_their_answers() {
 
 /// Sends a request from a thread of its own, like a program without a tokio runtime.
 fn ask(address: String, ask: AdminOperation, timeout: Duration) -> thread::JoinHandle<Result<Answer, CallError>> {
-    let call = ToolCall { address, cluster: "test".into(), ask, timeout, tls: None };
+    let call = ToolCall { endpoint: None, address, cluster: "test".into(), ask, timeout, tls: None };
     thread::spawn(move || call.run(&AtomicBool::new(false)))
 }
 
@@ -368,6 +368,7 @@ fn the_client_distinguishes_unsent_from_possibly_done_requests() {
     run(async {
         let mut node = NodeConfig::new(1).node();
         let wrong = ToolCall {
+            endpoint: None,
             cluster: "other".into(),
             address: node.address(),
             ask: AdminOperation::Status(()),
@@ -427,6 +428,7 @@ fn a_call_ends_at_its_timeout_and_when_it_is_cancelled() {
         let (cancelled, call) = (
             Arc::clone(&is_cancelled),
             ToolCall {
+                endpoint: None,
                 address,
                 cluster: "test".into(),
                 ask: AdminOperation::Status(()),

@@ -78,6 +78,7 @@ async fn download_until(
     let (mut one, mut two) = (NodeConfig::new(1).node(), NodeConfig::new(2).node());
     let members = [two.address()];
     let call = ToolCall {
+        endpoint: None,
         address: one.address(),
         cluster: "test".into(),
         ask: AdminOperation::Backup(scope == Scope::Stale),

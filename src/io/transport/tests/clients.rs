@@ -27,7 +27,7 @@ impl Client {
             ..ClientDialer::new("test".into(), tls)
         };
         let (reached, duplex) =
-            with_deadline("a connection", dialling.dial(&Address::Tcp(node.address()))).await.unwrap();
+            with_deadline("a connection", dialling.dial(&Address::Tcp(node.address()), None)).await.unwrap();
         assert_eq!(reached.host, node.id);
         Self(duplex)
     }

@@ -70,6 +70,7 @@ fn start(id: NodeId, tls: impl Into<Option<TlsFiles>>) -> NodeConfig {
 /// Sends an operator's request over TLS, like a program without a tokio runtime.
 async fn ask(address: String, tls: impl Into<Option<TlsFiles>>) -> Result<Answer, CallError> {
     let call = ToolCall {
+        endpoint: None,
         address,
         cluster: "test".into(),
         ask: AdminOperation::Snapshot(()),

@@ -57,7 +57,7 @@ async fn can_reconnect(peers: &Peers, tls: &Tls, connection: &Connection) -> boo
         ..ClientDialer::new(connection.hello.cluster.clone(), Some(TlsFiles::clone(&tls.files)))
     };
     for address in peers.addresses(connection.peer).all() {
-        let dialled = dialer.dial(&Address::Tcp(address)).await;
+        let dialled = dialer.dial(&Address::Tcp(address), None).await;
         if dialled.is_ok_and(|(node, _)| node.host == connection.peer && node.nonce == connection.hello.nonce) {
             return true;
         }

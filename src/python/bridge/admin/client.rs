@@ -51,8 +51,8 @@ type BackupRow = (u64, u64, u32, usize, Vec<GroupName>);
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Sends an operator's requests to the node at `address` ("host:port"), in the cluster with the name `cluster`. Each
-/// request has its own connection. `tls` is an `aioraft.TLS`, for nodes with TLS. Private: the command `aioraft` uses
-/// this.
+/// request has its own connection. `tls` is an `aioraft.TLS`, for nodes with TLS. `endpoint` chooses one of the IP
+/// addresses of that host, as "ip:port". Private: the command `aioraft` uses this.
 ///
 /// Its methods but `join` and `identify` release the GIL and block for little more than `timeout` seconds. They raise
 /// `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call promptly, but
@@ -60,6 +60,7 @@ const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct AdminClient {
     address: String,
+    endpoint: Option<std::net::SocketAddr>,
     cluster: String,
     tls: Option<TlsFiles>,
     /// Whether `give_up` was called: pending and later calls fail.
@@ -69,9 +70,10 @@ pub struct AdminClient {
 #[pymethods]
 impl AdminClient {
     #[new]
-    #[pyo3(signature = (address: "str", *, cluster: "str", tls=None))]
-    fn new(address: String, cluster: String, tls: Option<&Bound<'_, PyAny>>) -> PyResult<Self> {
-        Ok(Self { address, cluster, tls: tls.map(tls_files).transpose()?, is_cancelled: Arc::default() })
+    #[pyo3(signature = (address: "str", *, cluster: "str", tls=None, endpoint: "str | None" = None))]
+    fn new(address: String, cluster: String, tls: Option<&Bound<'_, PyAny>>, endpoint: Option<&str>) -> PyResult<Self> {
+        let endpoint = endpoint.map(str::parse).transpose()?;
+        Ok(Self { address, endpoint, cluster, tls: tls.map(tls_files).transpose()?, is_cancelled: Arc::default() })
     }
 
     /// End the pending calls of all threads promptly. Each raises `AdminError`.
@@ -463,7 +465,7 @@ impl AdminClient {
         // A longer timeout could overflow the clock.
         let timeout = timeout.min(std::time::Duration::from_secs(u32::MAX.into()));
         let (address, cluster, tls) = (self.address.clone(), self.cluster.clone(), self.tls.clone());
-        Ok(ToolCall { address, cluster, ask, timeout, tls })
+        Ok(ToolCall { address, endpoint: self.endpoint, cluster, ask, timeout, tls })
     }
 
     /// Waits for `work`, which runs on another thread, because a name lookup and a connect cannot be interrupted. If

@@ -172,7 +172,17 @@ impl Machines {
     /// whether it has failed, and the detail.
     fn drain<'py>(&self, py: Python<'py>, address: String, leave: Option<bool>) -> PyResult<Bound<'py, PyAny>> {
         let ask = leave.map_or(AdminOperation::CancelDrain(()), AdminOperation::Drain);
-        request(py, ToolCall { address, cluster: String::new(), ask, timeout: Duration::from_secs(1), tls: None })
+        request(
+            py,
+            ToolCall {
+                endpoint: None,
+                address,
+                cluster: String::new(),
+                ask,
+                timeout: Duration::from_secs(1),
+                tls: None,
+            },
+        )
     }
 
     /// End the node and the clients of a process at once.

@@ -20,8 +20,17 @@ impl AppChannelService<'_> {
         let (obstacle, of_disks) = (self.node.obstacle(self.network.routes()), self.node.describe_hung_disks());
         let of_stalls = self.node.describe_stalls();
         let of_snapshots = self.node.groups.status_reports.snapshot_trouble();
-        let troubles =
-            [of_disks, of_stalls, obstacle, of_groups, of_snapshots, status.out_of_reach, status.certificates_trouble];
+        let of_names = self.node.describe_name_claims();
+        let troubles = [
+            of_disks,
+            of_stalls,
+            obstacle,
+            of_groups,
+            of_snapshots,
+            of_names,
+            status.out_of_reach,
+            status.certificates_trouble,
+        ];
         let trouble = troubles.into_iter().flatten().collect::<Vec<_>>();
         Status {
             cluster: self.node.settings.cluster.clone(),

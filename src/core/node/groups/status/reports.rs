@@ -72,6 +72,8 @@ pub(in crate::node) struct StatusReports {
     schedule_trouble: Option<String>,
     /// See [`GroupReport::snapshot_trouble`].
     snapshot_trouble: Option<String>,
+    /// See [`GroupReport::name_claims`].
+    name_claims: BTreeMap<NodeId, String>,
     /// See [`GroupReport::sqlite_release`].
     sqlite_release: Option<String>,
     /// The other releases that were logged, by peer.
@@ -156,6 +158,20 @@ impl StatusReports {
     pub fn snapshot_trouble(&self) -> Option<String> {
         let of_peers = self.peers.values().filter_map(|report| report.snapshot_trouble.as_ref());
         self.snapshot_trouble.iter().chain(of_peers).next().map(|trouble| printable(trouble))
+    }
+
+    /// Sets the claims to members' names that this node has refused, for the next report.
+    pub fn set_name_claims(&mut self, claims: BTreeMap<NodeId, String>) {
+        if claims != self.name_claims {
+            self.name_claims = claims;
+            self.request();
+        }
+    }
+
+    /// The claims that this node or a peer has refused.
+    pub fn name_claims(&self) -> BTreeMap<NodeId, String> {
+        let of_peers = self.peers.values().flat_map(|report| &report.name_claims);
+        of_peers.chain(&self.name_claims).map(|(member, address)| (*member, address.clone())).collect()
     }
 
     /// Sets the SQLite release that this node runs, for the next report.
@@ -378,6 +394,7 @@ impl Node {
             || status_reports.own.builds != status_reports.builds
             || status_reports.own.schedule_trouble != status_reports.schedule_trouble
             || status_reports.own.snapshot_trouble != status_reports.snapshot_trouble
+            || status_reports.own.name_claims != status_reports.name_claims
             || status_reports.own.sqlite_release != status_reports.sqlite_release
             || (&status_reports.own.admitted, &status_reports.own.clones) != (&admitted, &self.clones)
             || status_reports.own.number == 0 && !table.is_empty();
@@ -386,6 +403,7 @@ impl Node {
         status_reports.own.failed_jobs = status_reports.led_failed_jobs;
         status_reports.own.schedule_trouble.clone_from(&status_reports.schedule_trouble);
         status_reports.own.snapshot_trouble.clone_from(&status_reports.snapshot_trouble);
+        status_reports.own.name_claims.clone_from(&status_reports.name_claims);
         status_reports.own.sqlite_release.clone_from(&status_reports.sqlite_release);
         status_reports.warn_of_other_releases(me);
         status_reports.own.builds.clone_from(&status_reports.builds);

@@ -40,7 +40,8 @@ impl DriverHandle {
         joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None,
         metadata: "dict[str, str] | None" = None, own_socket: "bool" = false, durable: "bool" = false,
         checks_replays: "bool" = false, metadata_snapshots: "bool" = false, retention_memory_bytes: "int | None" = None,
-        catch_up_entries: "int" = 0, machine_presence: "int" = 0, is_machine_unused: "bool" = false
+        catch_up_entries: "int" = 0, machine_presence: "int" = 0, is_machine_unused: "bool" = false,
+        seeds: "list[str] | None" = None
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn new(
@@ -69,6 +70,7 @@ impl DriverHandle {
         catch_up_entries: u64,
         machine_presence: i32,
         is_machine_unused: bool,
+        seeds: Option<Vec<String>>,
     ) -> PyResult<Self> {
         let waker = Arc::new(new_waker()?);
         let mut settings = Settings::read(config)?;
@@ -106,6 +108,7 @@ impl DriverHandle {
             dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&handle.logs.queue))),
             metadata,
             joins: joins.map(|(name, identity)| JoinOptions { name, identity }),
+            seeds: seeds.unwrap_or_default(),
             faults: faults.map(|faults| faults.0.clone()),
         };
         if let Some(dir) = options.data_dir.as_ref().filter(|_| !simulated_hosts::is_simulated()) {
