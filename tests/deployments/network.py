@@ -13,13 +13,14 @@ import pathlib
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from tests import python_path
 from tests.deployments.builds import THIS_RELEASE
 
 SUBNET = ipaddress.ip_network("10.0.0.0/24")
 BRIDGE = "bridge0"
+UNUSED_MAC_ADDRESS = "02:00:00:00:00:00"
 PATH = f"{pathlib.Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
 BOOT = """
@@ -46,7 +47,8 @@ class Machine:
         self.hostname = hostname
         self.log = folder / f"{hostname}.log"
         self._disk = folder / hostname
-        self.environment = {"PATH": PATH, "HOME": str(self._disk)}
+        # Without RESOLV_MULTI, glibc may return only the first address that a hosts file has for a name.
+        self.environment = {"PATH": PATH, "HOME": str(self._disk), "RESOLV_MULTI": "on"}
         """The variables that all its programs get."""
         self._processes: list[asyncio.subprocess.Process] = []
         self.log.touch()
@@ -121,34 +123,63 @@ class Machine:
 
 
 class Network:
-    """Owns the machines' IP addresses and their hosts files."""
+    """Owns the machines' IP addresses, and their hosts files, which stand in for DNS."""
 
     def __init__(self, folder: pathlib.Path) -> None:
         self.addresses: dict[Machine, str] = {}
+        self._records: dict[str, list[str]] = {}
+        """The IP addresses to which each name resolves."""
         self._folder = folder
         self._unused_addresses = SUBNET.hosts()
         ip(f"link add {BRIDGE} type bridge")
-        ip(f"address add {next(self._unused_addresses)}/{SUBNET.prefixlen} dev {BRIDGE}")
+        ip(f"address add {self.new_address()}/{SUBNET.prefixlen} dev {BRIDGE}")
         ip(f"link set {BRIDGE} up")
+
+    def new_address(self) -> str:
+        return str(next(self._unused_addresses))
 
     def add_machine(self, hostname: str) -> Machine:
         machine = Machine(hostname, self._folder)
-        self.addresses[machine] = str(next(self._unused_addresses))
+        self.addresses[machine] = self.new_address()
         ip(f"link add veth{machine.pid} type veth peer name eth0 netns {machine.pid}")
         ip(f"link set veth{machine.pid} master {BRIDGE} up")
         ip(f"address add {self.addresses[machine]}/{SUBNET.prefixlen} dev eth0", inside=machine.enter)
         ip("link set eth0 up", inside=machine.enter)
         ip("link set lo up", inside=machine.enter)
-        self._add_to_hosts_files(machine)
+        self.publish(hostname, [machine])
         return machine
 
-    def _add_to_hosts_files(self, new: Machine) -> None:
-        lines = {machine: f"{address} {machine.hostname}\n" for machine, address in self.addresses.items()}
-        new.write("/etc/hosts", "127.0.0.1 localhost\n" + "".join(lines.values()))
-        for machine in self.addresses.keys() - {new}:
-            # The file is mounted, so it cannot be replaced. Appending never shows an empty file to a running node.
-            with machine.path("/etc/hosts").open("a") as hosts:
-                hosts.write(lines[new])
+    def publish(self, name: str, machines: Iterable[Machine]) -> None:
+        """Make a name resolve to the current addresses of these machines."""
+        self._records[name] = [self.addresses[machine] for machine in machines]
+        lines = [f"{address} {host}\n" for host, addresses in self._records.items() for address in addresses]
+        text = "127.0.0.1 localhost\n" + "".join(lines)
+        for machine in self.addresses:
+            # The file is mounted, so it cannot be replaced. Truncating it would show an empty file to a running node.
+            path = machine.path("/etc/hosts")
+            with path.open("r+") as hosts:
+                hosts.write(text.ljust(path.stat().st_size, "\n"))
+
+    def move(self, addresses: Mapping[Machine, str]) -> None:
+        """Give machines other IP addresses. Names resolve to the old ones until they are published again."""
+        for machine, address in addresses.items():
+            ip("-4 address flush dev eth0", inside=machine.enter)
+            ip(f"address add {address}/{SUBNET.prefixlen} dev eth0", inside=machine.enter)
+        self.addresses.update(addresses)
+        # On a real network, gratuitous ARP corrects these caches.
+        ip(f"neighbor flush dev {BRIDGE}")
+        for machine in self.addresses:
+            ip("neighbor flush dev eth0", inside=machine.enter)
+
+    @contextlib.contextmanager
+    def partition(self, machine: Machine, peers: Iterable[Machine]) -> Iterator[None]:
+        """Silently drop the packets between a machine and these peers, in both directions, during the block."""
+        routes = [route for peer in peers for route in ((machine, peer), (peer, machine))]
+        for sender, receiver in routes:
+            ip(f"neighbor replace {self.addresses[receiver]} dev eth0 lladdr {UNUSED_MAC_ADDRESS}", inside=sender.enter)
+        yield
+        for sender, receiver in routes:
+            ip(f"neighbor delete {self.addresses[receiver]} dev eth0", inside=sender.enter)
 
     async def close(self) -> None:
         for machine in self.addresses:

@@ -33,7 +33,10 @@ CERTIFICATE_DIRECTORY = _find("mutual-tls-certificates", r"certificate and key t
 ENVIRONMENT_FILE = _find("cluster-configuration", r"Save this as `(.+?)`")
 (ENVIRONMENT,) = blocks(f"{PAGE}#cluster-configuration", "ini")
 VARIABLES = parse_variables(ENVIRONMENT)
+RAFT_PORT = int(VARIABLES["AIORAFT_LISTEN"].rpartition(":")[2])
 HOSTNAMES = [seed.partition(":")[0] for seed in VARIABLES["AIORAFT_SEEDS"].split(",")]
+LINE_INSTEAD_OF_TLS = _find("mutual-tls-certificates", r"Set `(.+?)` instead of the last four variables")
+VARIABLES_WITHOUT_TLS = dict(list(VARIABLES.items())[:-4]) | parse_variables(LINE_INSTEAD_OF_TLS)
 LINE_AFTER_BOOTSTRAP = _find("start-the-service", r"Once the cluster is running, add `(.+?)`")
 
 UNIT = _read_unit()

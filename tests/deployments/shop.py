@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+import subprocess
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
 
 from tests.deployments import production_guide as guide
 from tests.deployments.builds import Build
 from tests.deployments.load_balancer import Backend, LoadBalancer, Probe
-from tests.deployments.network import Network
+from tests.deployments.network import Machine, Network
+from tests.deployments.setups import PRODUCTION, SHARED_NAME, Setup
 from tests.deployments.systemd import Service
 from tests.deployments.traffic import Traffic
 from tests.support.processes import DEADLINE_S
@@ -27,27 +30,68 @@ class Shop:
     def __init__(self, network: Network, balancer: LoadBalancer, traffic: Traffic) -> None:
         self.services: dict[str, Service] = {}
         self.backends: dict[str, Backend] = {}
+        self.machines: dict[str, Machine] = {}
+        self._network = network
         self._traffic = traffic
+        self._setup = PRODUCTION
         self._operator = network.add_machine("operator")
         for hostname in guide.HOSTNAMES:
             name = hostname.partition(".")[0]
-            machine = network.add_machine(hostname)
-            self.services[name] = Service(machine)
-            self.backends[name] = Backend(name, f"http://{network.addresses[machine]}:{guide.HTTP_PORT}")
+            self.machines[name] = network.add_machine(hostname)
+            self.services[name] = Service(self.machines[name])
+            self.backends[name] = Backend(name, self._url(name))
             balancer.add(self.backends[name], READINESS)
+        self.publish_shared_name()
 
-    async def bootstrap(self, build: Build) -> None:
-        await self._operator.shell(guide.CERTIFICATE_COMMANDS)
+    @property
+    def addresses(self) -> dict[str, str]:
+        """The current IP address of each machine."""
+        return {name: self._network.addresses[machine] for name, machine in self.machines.items()}
+
+    def _url(self, name: str) -> str:
+        return f"http://{self.addresses[name]}:{guide.HTTP_PORT}"
+
+    async def bootstrap(self, build: Build, setup: Setup = PRODUCTION, *, previous_release_on: str = "") -> None:
+        """Start a new cluster. `previous_release_on` names a machine that runs the build on the previous release."""
+        self._setup = setup
+        if setup.certificate_commands:
+            await self._install_certificates(setup.certificate_commands)
         for name, service in self.services.items():
-            for file in ("ca.pem", f"{name}.pem", f"{name}.key"):
-                service.machine.write(f"{guide.CERTIFICATE_DIRECTORY}/{file}", self._operator.path(file).read_text())
-            # Only the first line differs between the machines.
-            service.machine.write(guide.ENVIRONMENT_FILE, guide.ENVIRONMENT.replace("node-1", name, 1))
-            await service.start(build)
+            service.configure(setup.variables_at_bootstrap(name, self.addresses))
+            await service.start(build.on_previous_release() if name == previous_release_on else build)
         await self.check_health()
-        for service in self.services.values():
-            with service.machine.path(guide.ENVIRONMENT_FILE).open("a") as file:
-                file.write(f"{guide.LINE_AFTER_BOOTSTRAP}\n")
+        for name, service in self.services.items():
+            service.configure(setup.variables_after_bootstrap(name))
+
+    async def _install_certificates(self, commands: str) -> None:
+        await self._operator.shell(commands)
+        for name, machine in self.machines.items():
+            for file in ("ca.pem", f"{name}.pem", f"{name}.key"):
+                machine.write(f"{guide.CERTIFICATE_DIRECTORY}/{file}", self._operator.path(file).read_text())
+
+    async def operate(self, script: str) -> subprocess.CompletedProcess[str]:
+        """Run a script on the operator's machine, with the variables of the `aioraft` command."""
+        return await self._operator.run(f"{self._setup.operator_exports}; {script}")
+
+    async def kill_and_move(self, addresses: Mapping[str, str]) -> None:
+        """Kill all services at once, and give the machines these IP addresses. Only the load balancer follows them."""
+        await asyncio.gather(*(machine.kill_programs() for machine in self.machines.values()))
+        await until(lambda: not any(backend.is_ready for backend in self.backends.values()), "all probes fail")
+        self._network.move({self.machines[name]: address for name, address in addresses.items()})
+        for name, backend in self.backends.items():
+            backend.url = self._url(name)
+
+    def publish_host_names(self) -> None:
+        for machine in self.machines.values():
+            self._network.publish(machine.hostname, [machine])
+
+    def publish_shared_name(self) -> None:
+        self._network.publish(SHARED_NAME, self.machines.values())
+
+    async def restart(self, *names: str) -> None:
+        """Start these services again, or all, each with its last build. This does not wait for readiness."""
+        for name in names or self.services:
+            await self.services[name].start(self.services[name].build)
 
     async def stop(self, name: str) -> None:
         """Stop one machine's service, and check that the other two still have a quorum."""
@@ -77,21 +121,16 @@ class Shop:
         for name in self.services:
             await self.deploy(name, build)
         await self.check_health()
-        for backend in self.backends.values():
-            assert (await backend.request("GET", "/package")).text == build.package
 
     async def deploy_refused(self, name: str, build: Build, reason: str) -> None:
         """Restart one machine with a build that must log `reason`, never be ready, and leave the others serving."""
         service, backend = self.services[name], self.backends[name]
         await self.stop(name)
-        log_length = service.machine.log.stat().st_size
         backend.probes.clear()
         await service.start(build)
-
-        def is_refused() -> bool:
-            return reason.encode() in service.machine.log.read_bytes()[log_length:]
-
-        await until(lambda: is_refused() or backend.is_ready, f"{name} is refused (expected in its log: {reason})")
+        await until(
+            lambda: service.has_logged(reason) or backend.is_ready, f"{name} is refused (expected in its log: {reason})"
+        )
         await asyncio.sleep(5)  # long enough for the other worker to start, and for a command to stop the other nodes
         assert not [probe for probe in backend.probes if probe.status == 200], f"{name} was ready"
         await self._traffic.until_progress()
@@ -103,12 +142,16 @@ class Shop:
         for name, backend in self.backends.items():
             await backend.until_ready()
             assert (await backend.request("GET", guide.LIVENESS_PATH)).status == 200, name
+            assert (await backend.request("GET", "/package")).text == self.services[name].build.package, name
         # This exits with 1 while the node has no leader, as just after it has moved to another worker.
-        command = f"{guide.OPERATOR_EXPORTS}; aioraft status --json"
+        await self.until_reported("status", lambda status: status["failures_tolerated"] == 1)
+
+    async def until_reported(self, command: str, condition: Callable[[Any], bool], *, exit_status: int = 0) -> None:
+        """Repeat an `aioraft` command until it has this exit status, and its JSON output meets the condition."""
         deadline = time.monotonic() + DEADLINE_S
         while True:
-            done = await self._operator.run(command)
-            if done.returncode == 0 and json.loads(done.stdout)["failures_tolerated"] == 1:
+            done = await self.operate(f"aioraft {command} --json")
+            if done.returncode == exit_status and condition(json.loads(done.stdout)):
                 return
             assert time.monotonic() < deadline, done
 

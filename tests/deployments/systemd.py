@@ -7,6 +7,7 @@ import os
 import shlex
 import signal
 import sys
+from collections.abc import Mapping
 
 from tests.deployments import production_guide as guide
 from tests.deployments.builds import Build
@@ -23,13 +24,22 @@ class Service:
         assert set(guide.UNIT) <= FOLLOWED | IGNORED, "the unit has a directive that these tests do not follow"
         self.machine = machine
         self.state_directory = machine.path(f"/var/lib/{guide.UNIT['StateDirectory']}")
+        self.build: Build | None = None
+        """The build that was started last."""
+        self._log_length_at_start = 0
         self._main_process: asyncio.subprocess.Process | None = None
         virtual_environment = machine.path(f"{guide.UNIT['WorkingDirectory']}/.venv")
         virtual_environment.parent.mkdir(parents=True)
         virtual_environment.symlink_to(sys.prefix)
 
+    def configure(self, variables: Mapping[str, str]) -> None:
+        """Write the environment file, which takes effect at the next start."""
+        self.machine.write(guide.ENVIRONMENT_FILE, "".join(f"{name}={value}\n" for name, value in variables.items()))
+
     async def start(self, build: Build) -> None:
         """Install the build as the module that ExecStart names, and start it."""
+        self.build = build
+        self._log_length_at_start = self.machine.log.stat().st_size
         program, application, *options = shlex.split(guide.UNIT["ExecStart"])
         module, attribute = application.split(":")
         directory = guide.UNIT["WorkingDirectory"]
@@ -46,6 +56,10 @@ class Service:
     @property
     def is_running(self) -> bool:
         return self._main_process is not None and self._main_process.returncode is None
+
+    def has_logged(self, text: str) -> bool:
+        """Say whether the machine has logged this text since the service's last start."""
+        return text.encode() in self.machine.log.read_bytes()[self._log_length_at_start :]
 
     async def stop(self) -> None:
         """By default, systemd signals every process of the service, and not only the main one."""
