@@ -124,3 +124,14 @@ async def test_clients_and_commands_pass_over_a_partitioned_node_at_the_first_ad
     for backend in shop.backends.values():
         for key in ("by-client", "by-command"):
             assert (await backend.request("GET", f"/orders/{key}")).text == "written"
+
+
+async def test_a_moved_node_of_the_previous_release_rejoins_after_the_election(shop, network, traffic):
+    await shop.bootstrap(BUILD, DNS_DISCOVERY, previous_release_on="node-2")
+    async with recovering(shop, traffic):
+        await shop.kill_and_move(new(shop, network))
+        shop.publish_host_names()
+        shop.publish_shared_name()
+        await shop.restart("node-1", "node-3")
+        await traffic.until_progress()
+        await shop.restart("node-2")
