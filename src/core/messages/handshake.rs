@@ -563,7 +563,8 @@ pub fn check_peer_hello(ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
         return Err(Refusal::new(
             RefusalCode::WrongNode,
             format!(
-                "node {} dialled node {}, but reached node {me}: correct the addresses in its list of members",
+                "node {} dialled node {}, but reached node {me}: if this persists, correct the addresses in its list of \
+                 members, or in DNS",
                 theirs.from, theirs.to
             ),
         ));

@@ -207,7 +207,10 @@ pub fn name_mismatch_reason(owner: &str, expected: &ServerName<'_>, presented: &
         names.push("no name at all (only the subjectAltName counts, not the common name)".to_owned());
     }
     let names = names.join(", ");
-    format!("{owner} is for {names}, and the node is known at {host}: make one that is for {host}, too")
+    format!(
+        "{owner} is for {names}, and the node is known at {host}: make one that is for {host}, too, unless that address \
+         now leads to another node"
+    )
 }
 
 /// Whether `text` is a spelling of `host`.

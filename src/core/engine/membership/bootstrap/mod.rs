@@ -205,7 +205,8 @@ pub enum ClusterMismatch {
     /// The two nodes have stored different sets of identities.
     #[error(
         "the two nodes belong to clusters that were formed separately: one of the data directories is from elsewhere, \
-         or from before the cluster was restored from a backup; remove that one, and start its node as a new member"
+         or from before the cluster was restored from a backup; remove that one, and start its node as a new member. \
+         But keep both if an address has only passed from one cluster to the other"
     )]
     DifferentCluster,
 }
