@@ -163,13 +163,13 @@ def admin_client_factory(
         return new_client
 
     def connect(address: str) -> _core.AdminClient:
-        clients = [new_client(address, endpoint=endpoint) for endpoint in _machines_of(address)]
+        clients = [new_client(address, endpoint=endpoint) for endpoint in machines_of(address)]
         return _choose(clients) or new_client(address)
 
     return connect
 
 
-def _machines_of(address: str) -> list[str]:
+def machines_of(address: str) -> list[str]:
     """Return the IP addresses of a name that stands for several machines, with the port; otherwise none."""
     try:
         found = socket.getaddrinfo(*parse_address("a node", address), type=socket.SOCK_STREAM)

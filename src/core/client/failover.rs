@@ -57,7 +57,7 @@ pub(super) struct Failover {
 }
 
 impl Failover {
-    fn targets(&self) -> Option<&FailoverTargets> {
+    pub(super) fn targets(&self) -> Option<&FailoverTargets> {
         self.targets.as_deref().filter(|_| !self.lacks_own_replica)
     }
 

@@ -49,6 +49,8 @@ pub struct Client<C> {
     pub(super) failover: Failover,
     pub(super) links: Links<C>,
     pub(super) hosts: Hosts,
+    /// The lineage of the cluster that this client uses; `None` until it has reached one.
+    pub(super) own_lineage: Option<u128>,
     pub(super) proposals: Proposals,
     pub(super) calls: Calls,
     pub(super) deliveries: Deliveries,
@@ -110,6 +112,7 @@ impl<C: Connection> Client<C> {
         });
         Self {
             hosts: Hosts::new(settings.addresses.clone(), seed, now.uptime),
+            own_lineage: None,
             settings,
             status: ClientStatus::default(),
             session: SessionState::default(),
@@ -557,7 +560,8 @@ impl<C: Connection> Client<C> {
         let Some(address) = self.links.dialling.take() else { return };
         let now = self.now;
         // A worker uses no node of another cluster, and none but its own once the cluster has refused that.
-        if let Some(reason) = dialled.as_ref().ok().and_then(|(reached, _)| self.why_unfit(&address, reached)) {
+        let why_unfit = |reached| self.why_unfit(&address, reached).or_else(|| self.why_foreign(&address, reached));
+        if let Some(reason) = dialled.as_ref().ok().and_then(|(reached, _)| why_unfit(reached)) {
             return self.handle_dial_failure(&address, reason, now);
         }
         let hung_host = self.links.host.as_ref().filter(|link| link.host.health.is_hung).map(|link| link.host.id);
@@ -573,6 +577,7 @@ impl<C: Connection> Client<C> {
             }
             Ok((mut reached, connection)) => {
                 self.hosts.add_addresses([address.clone()]);
+                self.note_cluster(&address, &reached);
                 // This ends the session if the cluster was recovered since the session was opened.
                 self.check_recoveries(reached.recoveries, reached.lineage);
                 self.note_machine(&mut reached.machine);

@@ -10,7 +10,7 @@ from typing import Any, Final
 from aioraft import _core
 
 from .._command import CommandError, ExitStatus, Subcommand
-from .._connect import add_node_arguments, call_cluster
+from .._connect import add_node_arguments, call_cluster, machines_of
 from .._output import exact_time, printable, write_notice, write_result
 
 _POLL_S: Final = 0.25
@@ -68,6 +68,12 @@ def _warn_of_last_history(arguments: argparse.Namespace) -> None:
 def _run(arguments: argparse.Namespace) -> ExitStatus:
     if len(arguments.nodes) > 1:
         raise CommandError("--node must name only the node to drain", ExitStatus.USAGE)
+    for address in filter(machines_of, arguments.nodes):
+        write_notice(
+            "aioraft drain",
+            f"{address} stands for several machines, and this command acts on the first that answers: "
+            "give --node the address of one node",
+        )
     if not arguments.cancel:
         _warn_of_last_history(arguments)
     state = _wait(arguments)

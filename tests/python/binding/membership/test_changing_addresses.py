@@ -116,6 +116,30 @@ async def test_seeds_that_lead_to_another_cluster_or_program_are_skipped(machine
         assert (len(stranger.members()), await stranger.propose(b"0")) == (1, 0)
 
 
+async def test_a_client_skips_another_cluster_at_the_former_address_of_a_member(machines, caplog):
+    await bootstrap(machines)
+    async with aioraft.connect([machines.addresses[at] for at in (0, 3)], config=TEST_CONFIG) as client:
+        assert await client.propose(b"0") == 7
+        await machines.aclose()
+        [stranger] = await machines.start({"same name": 1}, [1], bootstrap_expect=1)
+        await until(lambda: "not in the cluster that this client has used" in caplog.text, "the stranger is skipped")
+        await machines.start({"a": 3, "b": 4, "c": 5}, [3, 4, 5])
+        assert await client.propose(b"1") == 8
+    assert await stranger.propose(b"0") == 0
+
+
+async def test_a_client_warns_and_follows_a_cluster_that_was_replaced_at_its_given_address(machines, caplog):
+    await machines.start({"a": 0}, [0], bootstrap_expect=1)
+    async with aioraft.connect(machines.addresses[0], config=TEST_CONFIG) as client:
+        assert await client.propose(b"7") == 7
+        session = client.id
+        await machines.aclose()
+        await machines.start({"b": 0}, [0], bootstrap_expect=1)
+        await until(lambda: client.id not in (None, session) or "session has expired" in caplog.text, "a new session")
+        assert await client.propose(b"1") == 1
+    assert "now uses another cluster of the same name" in caplog.text
+
+
 async def test_a_healthy_cluster_does_not_search(machines):
     """A seed that only members would dial shows each search."""
     connections = []
@@ -184,6 +208,14 @@ async def test_a_command_chooses_the_node_of_a_name_that_has_a_leader(machines, 
     assert leader.address in capsys.readouterr().out
     await forming.aclose()
     await asyncio.gather(starting, return_exceptions=True)
+
+
+async def test_a_drain_warns_of_a_name_for_several_machines(machines, monkeypatch, capsys):
+    monkeypatch.setattr(socket, "getaddrinfo", resolving("localhost", machines.addresses[:2]))
+    _cli.main(
+        ["drain", "--cancel", "--timeout", "0.1", "--node", machines.addresses[0].replace("127.0.0.1", "localhost")]
+    )
+    assert "stands for several machines" in capsys.readouterr().err
 
 
 async def test_with_tls_a_new_node_asks_every_address_of_its_seed(machines, tmp_path, monkeypatch):
