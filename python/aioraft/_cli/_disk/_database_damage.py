@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import pathlib
 import sqlite3
 from typing import Final
@@ -53,7 +54,7 @@ def check_database(data_dir: str, *, is_sqlite: bool, required_index: int) -> Da
 
     # This comes first, because `recover --force` must not accept an outdated file for being corrupt as well.
     if findings.applied_index is not None and findings.applied_index < required_index:
-        found = f"ends at entry {findings.applied_index}" if findings.applied_index else "is missing or empty"
+        found = _describe_position(path, findings.applied_index)
         if findings.corruption is not None:
             found = f"is damaged ({findings.corruption}) and {found}"
         return DatabaseCheck(
@@ -72,3 +73,13 @@ def check_database(data_dir: str, *, is_sqlite: bool, required_index: int) -> Da
     if findings.unchecked is not None:
         return DatabaseCheck(unchecked=f"{path} cannot be fully checked here: {findings.unchecked}")
     return DatabaseCheck()
+
+
+def _describe_position(path: pathlib.Path, index: int) -> str:
+    """Say how far an outdated database has come. `index` is its last entry, or 0 if it records none."""
+    if index:
+        return f"ends at entry {index}"
+    with contextlib.suppress(OSError):
+        if path.stat().st_size > 0:  # it may have all the data, as after a dump that has lost only the position
+            return "has no log position (table aioraft_position)"
+    return "is missing or empty"

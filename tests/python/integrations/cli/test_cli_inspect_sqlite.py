@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import pathlib
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -28,7 +29,7 @@ from tests.support.databases import (
     sql,
     tamper,
 )
-from tests.support.documents import blocks
+from tests.support.documents import blocks, text_of
 from tests.support.machines import Kept
 from tests.support.moments import compact_all, restored_node
 from tests.support.processes import reserved_addresses
@@ -284,27 +285,66 @@ NOTES = {
         CREATE VIRTUAL TABLE search USING fts5 (text);
         INSERT INTO note (rowid, text) VALUES (7, 'kept');
         INSERT INTO tag VALUES ('red');
-        INSERT INTO search VALUES ('kept');
+        INSERT INTO search (rowid, text) VALUES (7, 'kept');
+        CREATE VIRTUAL TABLE place USING rtree (id, x0, x1);
+        INSERT INTO place VALUES (7, 0, 1);
     """
 }
+RECREATE_RTREE = """
+    DROP TABLE place_node; DROP TABLE place_parent; DROP TABLE place_rowid;
+    CREATE VIRTUAL TABLE place USING rtree (id, x0, x1);
+    INSERT INTO place SELECT rowid, 0, 1 FROM note;
+"""
+
+needs_shell = pytest.mark.skipif(shutil.which("sqlite3") is None, reason="the page uses SQLite's shell")
 
 
-@pytest.mark.asyncio
-@pytest.mark.skipif(shutil.which("sqlite3") is None, reason="the page uses SQLite's shell")
-@pytest.mark.parametrize(("damaged", "tags"), [("by_name", 1), ("sqlite_autoindex_note_1", 1), ("tag", 0)])
-async def test_the_documented_salvage_allows_writes_backups_and_new_members(damaged, tags, tmp_path):
-    async with Cluster(3, Database, data_dir=tmp_path / "lost") as cluster:
-        await connect(cluster.nodes[0], migrations=NOTES).migrate()
-        await compact_all(cluster)
-    data_dir = shutil.copytree(tmp_path / "lost/node-3", tmp_path / "data/3")
-    destroy_page(data_dir / FILE, damaged)
-
-    [script] = blocks(SALVAGE, "sh")
+async def run_in_shell(script, folder, stdin=""):
     # The shell must get its own release of the library, whichever this process has.
     prelude = (
         f'aioraft() {{ "{sys.executable}" -m aioraft "$@"; }}\nsqlite3() {{ LD_LIBRARY_PATH= command sqlite3 "$@"; }}\n'
     )
-    await asyncio.to_thread(subprocess.run, ["sh", "-ec", prelude + script], cwd=tmp_path, check=True, timeout=60)
+    command = ["sh", "-ec", prelude + script]
+    return await asyncio.to_thread(subprocess.run, command, cwd=folder, input=stdin, text=True, timeout=60)
+
+
+async def salvage(damaged, folder):
+    """Damage a table or index of the survivor in `folder`/data/3. Return the status of the page's script."""
+    async with Cluster(3, Database, data_dir=folder / "lost") as cluster:
+        await connect(cluster.nodes[0], migrations=NOTES).migrate()
+        await compact_all(cluster)
+    data_dir = shutil.copytree(folder / "lost/node-3", folder / "data/3")
+    destroy_page(data_dir / FILE, damaged)
+    [script] = blocks(SALVAGE, "sh")
+    return (await run_in_shell(script, folder)).returncode
+
+
+async def repair(damaged, folder):
+    """Make the page's repairs for what the dump has lost."""
+    [recreate_search] = blocks(SALVAGE, "sql")
+    statements = ""
+    if damaged.startswith("search_") or damaged == "note":
+        statements += recreate_search
+    if damaged.startswith("place_") or damaged == "note":
+        statements += recreate_search.partition("DROP TABLE")[0].replace("search", "place") + RECREATE_RTREE
+    if damaged == "aioraft_migration":
+        async with Cluster(1, Database, data_dir=folder / "fresh") as cluster:
+            await connect(cluster.nodes[0], migrations=NOTES).migrate()
+        (folder / "fresh/node-1").rename(folder / "new")
+        [statements] = re.findall(r"`(ATTACH .*?)`", text_of(SALVAGE))
+    (await run_in_shell(f"sqlite3 data/3/{FILE}; aioraft inspect data/3", folder, statements)).check_returncode()
+
+
+@pytest.mark.asyncio
+@needs_shell
+@pytest.mark.parametrize(
+    "damaged", ["by_name", "sqlite_autoindex_note_1", "tag", "note", "search_data", "place_node", "aioraft_migration"]
+)
+async def test_the_documented_salvage_allows_writes_backups_and_new_members(damaged, tmp_path):
+    assert await salvage(damaged, tmp_path) == ExitStatus.OK
+    await repair(damaged, tmp_path)
+    tags = 0 if damaged == "tag" else 1
+    notes = [] if damaged == "note" else [{"rowid": 7, "text": "kept"}]
 
     with reserved_addresses(4) as addresses:
 
@@ -322,6 +362,23 @@ async def test_the_documented_salvage_allows_writes_backups_and_new_members(dama
             assert await asyncio.to_thread(tool, "add", addresses[4], "--id", 4, *options) == ExitStatus.OK
             db = connect(newcomer)
             assert len(await db.fetch("SELECT name FROM tag")) == tags + 1
-            assert await db.fetch("SELECT rowid, text FROM note") == [{"rowid": 7, "text": "kept"}]
-            assert await db.fetch("SELECT text FROM search('kept')")
+            assert await db.fetch("SELECT rowid, text FROM note") == notes
+            assert await db.fetch("SELECT rowid, text FROM search('kept')") == notes
+            assert len(await db.fetch("SELECT id FROM place WHERE x0 < 1")) == len(notes)
+            await db.execute("INSERT INTO search VALUES ('new')")
+            await db.execute("INSERT INTO place VALUES (8, 0, 1)")
     assert tool("export-sqlite", tmp_path / "backup", tmp_path / "exported") == ExitStatus.OK
+
+
+@pytest.mark.asyncio
+@needs_shell
+async def test_a_salvaged_file_without_its_position_is_reported_and_can_be_imported(tmp_path, capfd):
+    assert await salvage("aioraft_position", tmp_path) == ExitStatus.PROBLEM_FOUND
+    assert "has no log position" in capfd.readouterr().out
+    salvaged = tmp_path / "data/3" / FILE
+    assert tool("import-sqlite", salvaged, tmp_path / "new", "--cluster", "aioraft.testing") == ExitStatus.OK
+    async with restored_node(tmp_path / "new", state_machine=Database) as node:
+        assert await connect(node, migrations=NOTES).fetch("SELECT text FROM search('kept')")
+    salvaged.write_bytes(b"")
+    assert inspect(tmp_path / "data/3") == ExitStatus.PROBLEM_FOUND
+    assert "missing or empty" in capfd.readouterr().out
