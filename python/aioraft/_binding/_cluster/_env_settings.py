@@ -6,10 +6,11 @@ mistake: a node would otherwise get another name, directory or token. Such a val
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from typing import Any, Final, cast
 
 from .._config import TLS, Config
@@ -272,6 +273,20 @@ def make_config(
     made = dataclasses.replace(base, **given, tls=TLS(**tls) if tls else None)
     _warn_if_retention_lacks_unit(given.get("log_retention"))
     return made
+
+
+@contextlib.contextmanager
+def naming_config_variable(environment: Mapping[str, str]) -> Generator[None]:
+    """Add the name of the variable to a `ConfigError` about the value that it has given to a field of `Config`."""
+    try:
+        yield
+    except ConfigError as error:
+        if found := re.match(r"Config\.(\w+) = ", str(error)):
+            variables = [name for name in environment if setting_of(name) == ("config", found[1])]
+            if variables:
+                # If the field has both its short and its long variable, the long one has set it.
+                raise ConfigError(f"{error} (set by {max(variables, key=len)})") from None
+        raise
 
 
 def _false_as_none(section: dict[str, Any]) -> dict[str, Any]:

@@ -19,7 +19,13 @@ from aioraft._binding._cluster._env_names import (
     lists_members_or_seeds,
     setting_of,
 )
-from aioraft._binding._cluster._env_settings import complete_sections, make_config, node_arguments, parse_environment
+from aioraft._binding._cluster._env_settings import (
+    complete_sections,
+    make_config,
+    naming_config_variable,
+    node_arguments,
+    parse_environment,
+)
 from aioraft._binding._config import is_loopback, parse_address
 from aioraft._binding._errors import safe_repr
 
@@ -144,9 +150,12 @@ def read_settings(
     if "id" not in node and "name" not in node:
         raise aioraft.ConfigError("it does not specify which node this is: add --id or --name, or set one in [node]")
     filled = complete_sections(sections)
+    arguments = node_arguments(filled["node"])
+    with naming_config_variable(environment or {}):
+        config = make_config(filled["config"], filled["tls"])
     return ServeSettings(
-        node=node_arguments(filled["node"]),
-        config=make_config(filled["config"], filled["tls"]),
+        node=arguments,
+        config=config,
         http=_make_http(filled["http"]),
         log=Logging(**filled["log"]),
         objects=_check_objects(filled["objects"]),

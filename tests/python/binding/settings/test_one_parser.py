@@ -127,6 +127,9 @@ def test_a_command_accepts_quoted_addresses_and_a_trailing_comma(use, name):
         ("READ_TIMEOUT", "None", None),
         *(("READ_TIMEOUT", text, REJECTED) for text in ("5m", "2S", "2,5", "true", "")),
         ("CLOSE_TIMEOUT", "None", REJECTED),
+        *((name, text, REJECTED) for name in ("VOTERS", "FORGET_AFTER") for text in ("None", "false")),
+        ("READ_TIMEOUT", "2 # c", 2),
+        ("INSECURE", "true # c", True),
     ],
 )
 def test_both_nodes_read_flags_and_durations_alike(use, read_node, variable, text, expected):
@@ -134,6 +137,16 @@ def test_both_nodes_read_flags_and_durations_alike(use, read_node, variable, tex
         use(BY_ID | {variable: spelling.format(text)})
         value = outcome(lambda: getattr(read_node()["config"], variable.lower()))
         assert (value.total_seconds() if isinstance(value, datetime.timedelta) else value) == expected
+
+
+@NODES
+def test_an_invalid_value_of_a_config_field_names_its_variable(use, read_node):
+    use(BY_ID | {"JOIN_ONLY": "1"})
+    with pytest.raises(aioraft.ConfigError, match=r"^Config\.join_only = 1: .*AIORAFT_JOIN_ONLY"):
+        read_node()
+    use(BY_ID | {"JOIN_ONLY": "true", "SERVE_CONFIG_JOIN_ONLY": "1"})
+    with pytest.raises(aioraft.ConfigError, match="AIORAFT_SERVE_CONFIG_JOIN_ONLY"):
+        read_node()
 
 
 @NODES

@@ -17,6 +17,7 @@ from .._env_names import CONNECT, PREFIX, SECTIONS, variable_name
 from .._env_settings import (
     complete_sections,
     make_config,
+    naming_config_variable,
     node_arguments,
     parse_environment,
     read_list,
@@ -112,7 +113,8 @@ def read_environment(defaults: Defaults) -> Environment:
     sections = complete_sections({section: given.get(section, {}) for section in SECTIONS})
     node = sections["node"]
     no_ca = f"the environment has no {variable_name(variables, 'ca', 'tls')}"
-    node["config"] = make_config(sections["config"], sections["tls"], node.get("config"), no_ca=no_ca)
+    with naming_config_variable(variables):
+        node["config"] = make_config(sections["config"], sections["tls"], node.get("config"), no_ca=no_ca)
     node["data_dir"] = check_data_dir(node["data_dir"])
     client_socket = node.get("client_socket") or socket_path(str(node["data_dir"]))
     if is_client_only:
