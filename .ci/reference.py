@@ -94,8 +94,9 @@ Durations are in seconds, and sizes are in bytes. In a variable or a file, a dur
 the units `ms`, `s`, `min`, `h` and `d`: `AIORAFT_LOG_RETENTION=2d`, or `log_retention = "2d"`. A retention below ten
 minutes without a unit causes a warning there, because days or hours were probably meant.
 
-In a variable or a file, write `false` to set a field of `Config` to None. There you can also write `{{id}}` and
-`{{name}}`, which expand to the node's ID and name. In a variable, `None` works too.
+In a variable or a file, write `false` to set an optional field of `Config` to None; a variable may also say `None`.
+Neither works for an argument of `Node`, such as `voters` or `forget_after`: leave that unset. In a variable or a file,
+`{{id}}` and `{{name}}` expand to the node's ID and name.
 
 ## How variables are read
 
@@ -108,6 +109,7 @@ your attention:
 | quotes around `{VARIABLE_PREFIX}HTTP_TOKEN` | A warning. They are part of the token, so clients must send them. |
 | quotes or whitespace around `AIORAFT_CLUSTER` | A warning. They are part of the cluster's name. |
 | a trailing comment or a `${{VARIABLE}}` in a name or a node's path | A warning. It is part of the value. |
+| a trailing comment after a number, a duration, `true` or `false` | It is dropped without a warning. |
 | an empty variable for a setting of `Node`, `Config` or `TLS` | An error: it is often a failed substitution. |
 | an empty variable of the command line | It counts as unset. |
 | an unknown name that begins with `{VARIABLE_PREFIX}` | An error for a node. |
