@@ -16,6 +16,7 @@ from aioraft.sqlite._transactions import Isolation
 from aioraft.sqlite._virtual_tables import RTREES_DEPEND_ON_CONNECTION
 from aioraft.testing import Cluster
 from tests.support.databases import entries_of
+from tests.support.documents import blocks
 from tests.support.sql_requests import read, write
 
 RTREE = 'CREATE VIRTUAL TABLE "Place" USING rtree(id, x0, x1, y0, y1, +name);'
@@ -34,7 +35,7 @@ def points(seed):
     return json.dumps(random.Random(seed).choices(range(999**2), k=600))
 
 
-def trees_after(opened, schema, deletion, fill=FILL):
+def trees_after(opened, schema, deletion, fill=FILL, then=()):
     """Return the nodes of a tree in two replicas, of which one has restarted before the deletion."""
     trees = []
     for restarts in (False, True):
@@ -43,8 +44,8 @@ def trees_after(opened, schema, deletion, fill=FILL):
         write(machine, fill, [points(3)])
         if restarts:
             machine._aioraft_database()._transactions.forget_schema()
-        [outcome] = machine.apply_batch(entries_of([deletion]))
-        assert isinstance(outcome, bytes), outcome
+        outcomes = machine.apply_batch(entries_of([deletion, *then]))
+        assert all(isinstance(outcome, bytes) for outcome in outcomes), outcomes
         trees.append(read(machine, "SELECT * FROM place_node"))
     return trees
 
@@ -93,6 +94,15 @@ def test_the_other_modules_with_an_rtree_are_reset_too(opened, module):
         fill = "INSERT INTO place SELECT geopoly_regular(value / 999, value % 999, 1, 3) FROM json_each(?)"
         deletion = "DELETE FROM place WHERE geopoly_overlap(_shape, geopoly_regular(0, 500, 500, 8))"
     first, second = trees_after(opened, f"CREATE VIRTUAL TABLE place USING {module}", marked(command(deletion)), fill)
+    assert first == second
+
+
+@needs_old_sqlite
+@pytest.mark.slow
+def test_the_documented_rebuild_makes_different_trees_equal(opened):
+    [rebuild] = blocks("docs/reference/database.md#r-trees", "sql")
+    rebuild = marked(command(*rebuild.splitlines()))
+    first, second = trees_after(opened, RTREE, command(DELETE), then=[rebuild])
     assert first == second
 
 
