@@ -20,15 +20,17 @@ impl World {
     pub(crate) fn readdress(&mut self, swaps: bool, down: Time) {
         let machines = 0..self.plan.machines();
         let moved = machines.clone().filter(|_| self.rng.u32(0..8) > 0).collect::<Vec<_>>();
-        let places = moved.iter().map(|machine| (self.host_of(*machine), self.machines[*machine].launch.port));
+        // A member without a name is known by its address, so a new node at that address would rightly replace it.
+        let (swapped, others): (Vec<MachineId>, Vec<MachineId>) =
+            moved.iter().partition(|machine| swaps && self.machines[**machine].launch.joins.is_some());
+        let places = swapped.iter().map(|machine| (self.host_of(*machine), self.machines[*machine].launch.port));
         let mut places = places.collect::<Vec<_>>();
+        self.rng.shuffle(&mut places);
         let unused_port = self.machines.iter().map(|machine| machine.launch.port + 1).max().expect("there are some");
-        if swaps {
-            self.rng.shuffle(&mut places);
-        }
-        for (machine, (host, port)) in moved.iter().zip(places) {
-            let launch = &mut self.machines[*machine].launch;
-            (launch.host, launch.port) = (Some(host), if swaps { port } else { unused_port });
+        places.extend(others.iter().map(|machine| (self.host_of(*machine), unused_port)));
+        for (machine, (host, port)) in swapped.into_iter().chain(others).zip(places) {
+            let launch = &mut self.machines[machine].launch;
+            (launch.host, launch.port) = (Some(host), port);
         }
         let current = self.addresses_by_node();
         for machine in machines {
