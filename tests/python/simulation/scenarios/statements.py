@@ -60,8 +60,8 @@ FIRST = {
         CREATE VIRTUAL TABLE five USING fts5(text);
         CREATE VIRTUAL TABLE four USING fts4(text);
         CREATE TABLE found (id);
-        CREATE TRIGGER clear AFTER DELETE ON note BEGIN
-            DELETE FROM place WHERE y0 BETWEEN old.account * 10 AND old.account * 10 + 5;
+        CREATE TRIGGER clear AFTER INSERT ON note BEGIN
+            DELETE FROM place WHERE y0 BETWEEN new.account * 10 AND new.account * 10 + 5;
         END;
     """
 }
