@@ -360,7 +360,7 @@ async def test_commands_from_any_address_of_this_machine_are_accepted() -> None:
     [
         (("status",), "--node"),
         (("status", "--node", "somewhere"), "has no port"),
-        (("status", "--node", "a:1,,b:2"), "has no port"),
+        (("status", "--node", "a:1,b,c:2"), "has no port"),
         (("members", "--node", "a:1", "--timeout", "0"), "not a positive number of seconds"),
         (("members", "--node", "a:1", "--timeout", "nan"), "not a positive number of seconds"),
         (("members", "--node", "a:1", "--timeout", "2592000"), "give 1000000 seconds at most"),
