@@ -88,7 +88,10 @@ class Bank(aioraft.Replicated):
 
 
 @pytest.mark.asyncio
-async def test_declared_exceptions_reach_a_client_with_their_attributes() -> None:
+async def test_declared_exceptions_reach_a_client_with_their_attributes(monkeypatch: pytest.MonkeyPatch) -> None:
+    # A state machine of another test may have declared ValueError, whose unencodable attributes are then replaced.
+    monkeypatch.setattr("aioraft._binding._wire._declared_errors.refusals", {})
+
     async def cause(call: Any) -> Any:
         with pytest.raises(aioraft.ApplyError) as raised:
             await call
