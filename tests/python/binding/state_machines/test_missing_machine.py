@@ -211,10 +211,14 @@ async def test_an_operator_removes_a_state_machine_that_has_no_snapshot(content,
         assert await node.objects["hits"].add() == 1
 
 
-async def test_a_database_that_has_missed_a_snapshot_without_it_warns(folder, caplog):
+async def test_a_database_that_is_added_after_a_snapshot_does_not_warn(folder, caplog):
     await run(BARE, folder, snapshot=True)
     await run(DATABASE, folder, commands=1)
     assert "may lack commands" not in caplog.text
+
+
+async def test_a_database_that_has_missed_a_snapshot_without_it_warns(folder, caplog):
+    await run(DATABASE, folder, commands=1)
     (folder / "STATE_MACHINE").write_text("none")  # lets a script do what it did with 0.4.0
     await run(BARE, folder, commands=1, snapshot=True)
     await run(DATABASE, folder)
