@@ -113,11 +113,6 @@ impl Hosts {
         (self.next, self.due) = (0, now);
     }
 
-    /// Whether the application has given this address.
-    pub fn is_given(&self, address: &Address) -> bool {
-        self.addresses.iter().take(self.given_count).any(|given| given == address)
-    }
-
     /// Keeps only the addresses that the application has given.
     pub fn forget_added(&mut self) {
         self.addresses.truncate(self.given_count);

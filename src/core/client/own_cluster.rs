@@ -21,7 +21,7 @@ impl<C: Connection> Client<C> {
             return Some("its node has not formed or joined a cluster yet");
         }
         let needs_host = self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement());
-        let is_last_resort = needs_host && self.hosts.have_all_failed() && self.hosts.is_given(address);
+        let is_last_resort = needs_host && self.hosts.have_all_failed() && self.settings.addresses.contains(address);
         (!is_last_resort).then_some(FOREIGN)
     }
 
