@@ -251,7 +251,7 @@ class Seeds:
         self.name = name
         self.advertise = advertise
         self.all = seeds
-        """The driver asks them again while it has no leader (rule M10)."""
+        """The driver asks them again to find members that have moved (rule M10)."""
         self._cluster = cluster
         self._config = config
         self._tls = config.tls

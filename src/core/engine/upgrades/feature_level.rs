@@ -31,8 +31,8 @@ pub const OLDEST_PEER: Level = 7;
 pub const VERSIONS: Level = 8;
 /// The highest level that this build's entries can need, and so its newest format.
 pub const OWN: Level = VERSIONS;
-/// The level that this build states. Level 9 adds no entry and no format: such a node honours the marker of a `Database`
-/// write, which earlier releases ignore (rule E29). So the next format is 10.
+/// The level that this build states. Level 9 adds no entry and no format, so the next format is 10. Unlike earlier
+/// releases, such a node honours the marker of a `Database` write (rule E29), and looks for moved members (rule M10).
 pub const STATED: Level = 9;
 const _: () = assert!(STATED >= OWN);
 
