@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from .._binding._errors import format_bytes
 from .._binding._wire._entries import plain_index
 from ._file_copies import SCRATCH_NAME
-from ._integrity import damaged_pages, is_corruption
+from ._integrity import damaged_pages, is_corruption, primary_code
 from ._machine import FILE_NAME
 from ._readers import decode_text
 from ._sql_tokenizer import tokens_of
@@ -92,7 +92,7 @@ def inspect_database(path: pathlib.Path) -> Findings | None:
         findings = Findings(corruption=_MALFORMED_SCHEMA, can_be_opened=False)
     except sqlite3.Error as error:
         # SQLite has only its generic code for an invalid format number, or a garbled name in aioraft's own table.
-        if not is_corruption(error) and _primary_code(error) != sqlite3.SQLITE_ERROR:
+        if not is_corruption(error) and primary_code(error) != sqlite3.SQLITE_ERROR:
             raise
         findings = Findings(corruption=str(error), can_be_opened=False)
     if findings is not None and findings.corruption is not None:
@@ -232,7 +232,7 @@ def _damaged_pages(db: sqlite3.Connection, *, is_schema_loaded: bool) -> str | N
         try:
             return damaged_pages(db)
         except sqlite3.Error as error:
-            if _primary_code(error) in (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_BUSY):
+            if primary_code(error) in (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_BUSY):
                 raise
             # The check needs a collation, a function or a module of the application.
     try:
@@ -242,11 +242,6 @@ def _damaged_pages(db: sqlite3.Connection, *, is_schema_loaded: bool) -> str | N
         if is_corruption(error):
             raise
         raise _CopyError(error) from error
-
-
-def _primary_code(error: sqlite3.Error) -> int:
-    """Return SQLite's result code without its extension; 0 if the error comes from Python's module."""
-    return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
 @contextlib.contextmanager

@@ -43,6 +43,11 @@ def complaints(cursor: sqlite3.Cursor, check: Literal["quick_check", "integrity_
             yield complaint
 
 
+def primary_code(error: BaseException) -> int:
+    """Return SQLite's result code without its extension; 0 if the error does not come from SQLite itself."""
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
+
+
 def is_corruption(error: BaseException) -> bool:
     """Whether SQLite has raised this error because the file is damaged, or is no database."""
     return getattr(error, "sqlite_errorcode", None) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)

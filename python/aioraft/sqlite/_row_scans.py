@@ -25,6 +25,7 @@ from .._binding._embedded_database import UNREADABLE, Position, RangeDigests
 from .._binding._runtime import runtime
 from ._compared_tables import OrderedTable, Tables
 from ._connections import Reader
+from ._integrity import primary_code
 from ._readers import Readers, decode_text
 
 _ROW_OVERHEAD_BYTES: Final = 64
@@ -170,7 +171,7 @@ class RowScanner:
 
     def _digest_for_error(self, error: Exception, table: str) -> int | None:
         """Return what stands in for the digest of a table that could not be read, and log that once."""
-        is_corrupt = getattr(error, "sqlite_errorcode", 0) & 0xFF in _CORRUPTION_CODES
+        is_corrupt = primary_code(error) in _CORRUPTION_CODES
         problem = f"table {table!r} in {self._path} cannot be read ({error!r})"
         if problem not in self._logged_problems:
             self._logged_problems.add(problem)

@@ -25,6 +25,7 @@ from .._binding._shortages import retry_or_raise, run_retryable
 from .._binding._state_machine import fault_check
 from .._core import TrackedEntries
 from ._connections import InterruptedWrite, NeedsThread, Writer, internal_statement
+from ._integrity import primary_code
 from ._readers import Readers
 from ._sql_normalization import drops_table
 
@@ -406,5 +407,5 @@ def _no_space(error: Exception) -> OSError:
 def _raise_if_local(errors: Iterable[Exception]) -> None:
     """Raise `OSError` for the first error whose code is in `_LOCAL_CODES`."""
     for error in errors:
-        if getattr(error, "sqlite_errorcode", 0) & 0xFF in _LOCAL_CODES:
+        if primary_code(error) in _LOCAL_CODES:
             raise OSError(errno.EIO, f"SQLite has failed on this node: {error}") from error

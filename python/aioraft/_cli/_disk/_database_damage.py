@@ -9,6 +9,7 @@ from typing import Final
 
 from aioraft._binding._cluster._state_machine_folder import FOLDER_NAME
 from aioraft.sqlite._inspection import Findings, has_sqlite_layout, inspect_database, read_applied_index
+from aioraft.sqlite._integrity import primary_code
 from aioraft.sqlite._machine import FILE_NAME
 
 from ._database_check import DatabaseCheck
@@ -44,7 +45,7 @@ def check_database(data_dir: str, *, is_sqlite: bool, required_index: int) -> Da
         findings = inspect_database(path)
     except (OSError, sqlite3.Error) as error:
         advice = "run this as the user that runs the node, and check the disk"
-        if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY:
+        if primary_code(error) == sqlite3.SQLITE_BUSY:
             advice = "stop the program that has it open"
         return DatabaseCheck(unchecked=f"cannot read {path}: {error}; {advice}", is_unreadable=True)
     if findings is None:
