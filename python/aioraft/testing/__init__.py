@@ -11,6 +11,7 @@ The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` create th
 | `_time_listeners` | waits for the timers and queue consumers that this makes due |
 | `_state_factory` | creates the state machine of each node |
 | `_simulation` | defines `Simulation` |
+| `_second_process` | runs a simulation's test again, with other string hashes |
 | `_replicas` | checks that simulated replicas agree |
 | `_durable_replicas` | restarts simulated replicas from their files |
 | `_simulated_folders` | simulates what a crash leaves of those files |
