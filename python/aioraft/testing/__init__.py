@@ -8,6 +8,7 @@ The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` create th
 | `_cluster` | defines `Cluster` |
 | `_divergence_check` | compares the replicas of a `Cluster` when it closes |
 | `_findings` | describes likely bugs and skipped checks, for pytest's summary |
+| `_summary` | lists those in the summary |
 | `_time` | advances cluster time |
 | `_time_listeners` | waits for the timers and queue consumers that this makes due |
 | `_state_factory` | creates the state machine of each node |

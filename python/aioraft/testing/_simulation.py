@@ -32,6 +32,7 @@ from .._importing import publish_errors
 from ..objects._replica._objects import Objects
 from ._clocks import Clock, Clocks
 from ._durable_replicas import Disks, DurableReplica
+from ._findings import Finding
 from ._replicas import (
     AgreementChecker,
     Disagreement,
@@ -318,6 +319,10 @@ class Simulation(Generic[R]):
                 return world.transcript[-TRANSCRIPT_LINES:]
         except Exception:  # noqa: S110  # only the first failure is reported
             pass
+        return []
+
+    def _findings_at_teardown(self) -> list[Finding]:
+        """Return the findings for pytest's summary. The fixture calls this after a test that has passed."""
         return []
 
 

@@ -18,6 +18,9 @@ It works with every plugin for asyncio tests, and with pytest-asyncio in strict 
 | `--raft-seeds N` | runs each test that uses `raft_simulation` or `raft_world` with the seeds 1 to N |
 | `--raft-seed SEED` | runs them with this seed, or with N seeds starting from it; the default is a random seed |
 | `--raft-once` | does not run them a second time in another process (see `raft_simulation`) |
+
+When a test has passed, `raft_cluster` and `raft_simulation` look for likely bugs, and list them in pytest's summary.
+With `raft_strict = true` in pytest's configuration, such a finding fails its test at the fixture's teardown.
 """
 
 from __future__ import annotations
@@ -28,18 +31,20 @@ import logging
 import os
 import random
 from collections import deque
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
 import pytest
 
 from ._second_process import compare_with_second_process, is_second_process, repeat_command, write_logs
+from ._summary import attach_findings, summary_lines
 
 if TYPE_CHECKING:
     from .._binding._config import Config
     from .._binding._state_machine import StateMachine
     from ._cluster import Cluster
+    from ._findings import Finding
     from ._simulation import Command, Simulation
     from ._state_factory import GivenGroups, GivenObjects
     from ._world import World
@@ -118,6 +123,8 @@ class FixtureUsage:
         self.simulations: list[Simulation[Any]] = []
         self.clusters: list[Cluster[Any]] = []
         self.logs: NodeLogs | None = None
+        self.has_passed = False
+        self.findings: list[Finding] = []
 
 
 class NodeLogs(logging.Handler):
@@ -170,6 +177,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="do not rerun passing tests in a second process with different string hashes",
     )
+    parser.addini(
+        "raft_strict",
+        type="bool",
+        default=False,
+        help="fail a test for each likely bug that raft_cluster or raft_simulation finds",
+    )
 
 
 def _positive(text: str) -> int:
@@ -219,16 +232,33 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
-    """Called by pytest: add the reproduction command and the nodes' logs to a failure report."""
+    """Called by pytest: add the findings to a report, and to a failure the reproduction command and the logs."""
     outcome = yield
-    if outcome.excinfo is None:
-        _add_report_sections(item, call, outcome.get_result())
-
-
-def _add_report_sections(item: pytest.Item, call: pytest.CallInfo[None], report: pytest.TestReport) -> None:
     usage = USAGE_BY_TEST.get(item)
-    if usage is None or not report.failed:
+    if usage is None or outcome.excinfo is not None:
         return
+    report: pytest.TestReport = outcome.get_result()
+    if call.when == "call":
+        usage.has_passed = report.passed
+    if call.when == "teardown" and usage.findings:
+        attach_findings(report, usage.findings)
+    if report.failed:
+        _add_report_sections(item, usage, call, report)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Called by pytest: list the findings of all tests."""
+    reports = [report for category in terminalreporter.stats.values() for report in category]
+    lines = summary_lines(reports, is_strict=config.getini("raft_strict"))
+    if lines:
+        terminalreporter.section("aioraft findings", yellow=True)
+        for line in lines:
+            terminalreporter.line(line)
+
+
+def _add_report_sections(
+    item: pytest.Item, usage: FixtureUsage, call: pytest.CallInfo[None], report: pytest.TestReport
+) -> None:
     from ._simulation import SimulationError
 
     error = None if call.excinfo is None else call.excinfo.value
@@ -252,6 +282,21 @@ def _shows_logs(item: pytest.Item) -> bool:
 def _usage_of(request: pytest.FixtureRequest) -> FixtureUsage:
     node: pytest.Item = request.node
     return USAGE_BY_TEST.setdefault(node, FixtureUsage())
+
+
+def _run_teardown_checks(request: pytest.FixtureRequest, checks: Iterable[Callable[[], list[Finding]]]) -> None:
+    """Run a fixture's checks, and keep their findings for the summary. With `raft_strict`, fail the test for them."""
+    __tracebackhide__ = True
+    usage = _usage_of(request)
+    # A test that ended early leaves misleading evidence, such as a simulation that was never run. In the second
+    # process, the findings would repeat those of the first.
+    if not usage.has_passed or is_second_process():
+        return
+    findings = [finding for check in checks for finding in check()]
+    usage.findings += findings
+    likely_bugs = dict.fromkeys(finding.text for finding in findings if not finding.is_note)
+    if likely_bugs and request.config.getini("raft_strict"):
+        pytest.fail("\n".join([*likely_bugs, "(This fails the test because raft_strict is set.)"]), pytrace=False)
 
 
 @pytest.fixture
@@ -284,7 +329,7 @@ def raft_seed(request: pytest.FixtureRequest) -> int:
 
 
 @pytest.fixture
-def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimulation:
+def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> Iterator[RaftSimulation]:
     """Create simulated clusters: `raft_simulation(3, Stock, command=...).run(seconds=600)`.
 
     A test that passes runs a second time, in a process with different string hashes and a different time zone, and must
@@ -302,7 +347,8 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimul
         usage.simulations.append(simulation)
         return simulation
 
-    return make
+    yield make
+    _run_teardown_checks(request, [simulation._findings_at_teardown for simulation in usage.simulations])
 
 
 @pytest.fixture
