@@ -181,6 +181,25 @@ fn r3_the_format_is_raised_and_logged_before_the_write_that_needs_it() {
 }
 
 #[test]
+fn only_a_directory_with_earlier_data_warns_of_its_new_format() {
+    let log = crate::test_log::TestLog::default();
+    let _logging = tracing::dispatcher::set_default(&log.dispatch());
+    let format = crate::engine::upgrades::feature_level::OWN;
+    for is_reopened in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut opened = open_small(dir.path());
+        opened.0.write(batch([entries(1, 1..4, 1, 10)])).unwrap();
+        if is_reopened {
+            drop(opened);
+            opened = open_small(dir.path());
+        }
+        opened.0.write(batch([GroupWrite { format, ..entries(1, 4..6, 1, 10) }])).unwrap();
+    }
+    let levels = log.lines("now has format").iter().map(|line| line.level).collect::<Vec<_>>();
+    assert_eq!(levels, [tracing::Level::INFO, tracing::Level::WARN]);
+}
+
+#[test]
 fn a_second_group_raises_the_format_so_that_older_builds_refuse_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let format = || fs::read_to_string(dir.path().join("FORMAT")).unwrap();

@@ -62,6 +62,8 @@ pub(super) struct DiskWriter {
     is_abandoned: bool,
     /// The directory has at least this format version.
     format: u64,
+    /// Whether the log was empty when it was opened.
+    is_new: bool,
 }
 
 impl DiskWriter {
@@ -94,6 +96,7 @@ impl DiskWriter {
             failure: None,
             is_abandoned: false,
             format: directory::FORMAT,
+            is_new: recovered.groups.values().all(|log| log.last_index == 0),
         }
     }
 
@@ -191,8 +194,9 @@ impl DiskWriter {
                 "the data directory {} now has format {format}: older releases of aioraft refuse to open it",
                 dir.display()
             );
-            // Only a format that the previous release lacks prevents the rollback of a rolling upgrade.
-            if format > feature_level::OLDEST_PEER {
+            // Only a format that the previous release lacks prevents the rollback of a rolling upgrade. A new
+            // directory has no earlier release to return to.
+            if format > feature_level::OLDEST_PEER && !self.is_new {
                 tracing::warn!(format, "{text}")
             } else {
                 tracing::info!(format, "{text}")
