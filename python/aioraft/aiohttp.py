@@ -307,6 +307,9 @@ def on_leader(
     the request cannot be forwarded, and the response is 500. The handler may be a method, including a `web.View`
     method.
 
+    `on_response_prepare` handlers run on the leader, and again on the forwarding node. There they can add or remove
+    headers, but those that the leader has set keep their values, and an exception is ignored.
+
     Calls such as `propose` work on every node without this decorator. Use it for work that is faster on the leader, or
     needs data in the leader's memory. Two nodes may briefly both act as the leader: use `propose` or a lock for work
     that must not be done twice.

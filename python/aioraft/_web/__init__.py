@@ -17,5 +17,6 @@
 | `_error_responses` | turns errors that the application's handlers do not catch into responses |
 | `_shutdown` | starts a node with a web server, and shuts both down in the right order |
 | `_tasks` | runs the application's `tasks=` |
-| `_aiohttp_proxy` | forwards requests to the leader; the only module that needs aiohttp |
+| `_aiohttp_proxy` | forwards requests to the leader; needs aiohttp |
+| `_aiohttp_prepare_handlers` | runs the `on_response_prepare` handlers for the leader's response; needs aiohttp |
 """

@@ -6,13 +6,18 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
+import os
+import socket
+import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from types import SimpleNamespace
 from typing import Final
 
 from aiohttp import (
     ClientConnectionError,
+    ClientConnectorError,
     ClientError,
+    ClientResponseError,
     ClientSession,
     ClientTimeout,
     DummyCookieJar,
@@ -24,6 +29,7 @@ from aiohttp import (
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
+from ._aiohttp_prepare_handlers import prepare_forwarded
 from ._error_responses import RETRY_AFTER_S
 
 _FORWARDED_HEADER: Final = "Aioraft-Passed-On"
@@ -52,6 +58,10 @@ _SILENCE_S: Final = 5.0
 """How long the forwarder waits for data from an old leader that this node is no longer connected to. If that process
 is frozen, its machine keeps the HTTP connection open."""
 _CHECK_INTERVAL_S: Final = 0.5
+_HEADER_BYTES_MAX: Final = 1 << 18
+"""The longest header of the leader's response. aiohttp's client would stop at 8 kB, but its server has no limit."""
+_CALLER_HAS_LEFT: Final = 499
+"""The status in the access log for a caller that has closed its connection, as in nginx."""
 
 _log: Final = logging.getLogger("aioraft.web")
 
@@ -114,22 +124,43 @@ class Forwarder:
                 response = web.StreamResponse(
                     status=upstream.status, reason=upstream.reason, headers=_end_to_end_headers(upstream.headers)
                 )
-                await response.prepare(request)
+                await prepare_forwarded(response, request)
                 async for part in upstream.content.iter_any():
                     record_activity()
                     await response.write(part)
                 await response.write_eof()
                 return response
-        except (ClientError, TimeoutError) as error:
-            if not delivery.is_sent:
-                _log.warning("a request could not be forwarded to the leader: %s", error)
-                raise unavailable("the leader cannot be reached: try again") from error
+        except (ClientError, ConnectionError, TimeoutError) as error:
+            # aiohttp raises the same exceptions for the caller's connection as for the leader's.
+            if request.transport is None or request.transport.is_closing():
+                return web.Response(status=_CALLER_HAS_LEFT) if response is None else response
             if response is not None and response.prepared:
                 raise  # break the connection, so that the client does not treat a partial answer as complete
-            _log.warning("the leader did not respond to a forwarded request that it may have received: %r", error)
+            if request.content.exception() is not None:
+                raise web.HTTPBadRequest(text="the body of the request is malformed") from None
+            if not delivery.is_sent:
+                _log.warning(
+                    "a request could not be forwarded to the leader at %s: %s", target.origin(), _summary(error)
+                )
+                raise unavailable("the leader cannot be reached: try again") from None
+            _log.warning(
+                "the leader did not respond to a forwarded request that it may have received: %s", _summary(error)
+            )
             raise web.HTTPBadGateway(
                 text="the leader did not respond, but may have processed the request: check before retrying"
-            ) from error
+            ) from None
+
+
+def _summary(error: Exception) -> str:
+    """Describe an error of aiohttp's client for the log. Its own text may have the URL, the headers and the answer."""
+    if isinstance(error, ClientResponseError):
+        return "its response is not valid HTTP"
+    cause = error.os_error if isinstance(error, ClientConnectorError) else error
+    if isinstance(cause, (socket.gaierror, ssl.SSLError)):
+        return str(cause)
+    if isinstance(cause, OSError) and cause.errno:
+        return os.strerror(cause.errno)
+    return type(error).__name__
 
 
 @dataclasses.dataclass
@@ -158,6 +189,8 @@ def _create_session(idle_timeout_s: float) -> ClientSession:
         # By default aiohttp allows 100 connections, so that 100 streams would keep all other requests waiting.
         connector=TCPConnector(limit=0, keepalive_timeout=idle_timeout_s),
         auto_decompress=False,
+        max_line_size=_HEADER_BYTES_MAX,
+        max_field_size=_HEADER_BYTES_MAX,
         cookie_jar=DummyCookieJar(),
         timeout=ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S),
         skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
