@@ -29,10 +29,26 @@ LOGS_FILE_VARIABLE: Final = "AIORAFT_SIMULATION_LIVES"
 TIME_ZONE: Final = "SIM-11:30"
 OUTPUT_CHARACTERS_MAX: Final = 3000
 
+_REPORT_OPTIONS: Final = ("xmlpath", "htmlpath", "report_log")
+"""The destinations of `--junitxml`, pytest-html and pytest-reportlog."""
+
+_DROPPED_VARIABLES: Final = ("PYTEST_ADDOPTS", "PYTEST_XDIST", "COV_CORE", "COVERAGE_PROCESS")
+"""The prefixes of variables that would make the second process a worker, or let it overwrite coverage data."""
+
 
 def is_second_process() -> bool:
     """Whether this process is the one that runs a test again."""
     return LOGS_FILE_VARIABLE in os.environ
+
+
+def keep_files_of_first_process(config: pytest.Config) -> None:
+    """In the second process: turn off the options that write a file, which pytest's configuration or a conftest.py
+    may have set. The first process has the same ones, and its log file is open.
+    """
+    config.option.log_file = os.devnull
+    for name in _REPORT_OPTIONS:
+        if hasattr(config.option, name):
+            setattr(config.option, name, None)
 
 
 def write_logs(simulations: list[Simulation[Any]]) -> None:
@@ -41,15 +57,21 @@ def write_logs(simulations: list[Simulation[Any]]) -> None:
     pathlib.Path(os.environ[LOGS_FILE_VARIABLE]).write_text(json.dumps(logs))
 
 
-def compare_with_second_process(item: pytest.Item, seed: int, simulations: list[Simulation[Any]]) -> None:
-    """Run the test of `item` again in a second process; raises `SimulationError` if any outcome differs there."""
+def compare_with_second_process(
+    item: pytest.Item, seed: int, simulations: list[Simulation[Any]]
+) -> SimulationError | None:
+    """Run the test of `item` again in a second process; raises `SimulationError` if any outcome differs there.
+
+    Return the error instead if the test's function has returned there, and something else has failed, such as a subtest
+    or a teardown. That shows nondeterminism only if nothing fails in this process, which is not known yet.
+    """
     __tracebackhide__ = True
     if not _logs(simulations):
-        return
+        return None
     with tempfile.TemporaryDirectory() as folder:
         file = pathlib.Path(folder) / "logs.json"
         process = subprocess.run(
-            _second_process_command(item, seed),
+            _second_process_command(item, seed, folder),
             cwd=item.config.invocation_params.dir,
             env=_environment(file),
             stdin=subprocess.DEVNULL,
@@ -66,16 +88,20 @@ def compare_with_second_process(item: pytest.Item, seed: int, simulations: list[
                 pytest.PytestWarning,
                 stacklevel=2,
             )
-            return
+            return None
+        failure = None
         if process.returncode != 0:
             details = (
                 "It passed in this process, but failed in one with another PYTHONHASHSEED and time zone "
                 "(`--raft-once` skips that run):\n"
                 f"{process.stdout[-OUTPUT_CHARACTERS_MAX:]}"
             )
-            raise _error(item, "the test passes in another process", seed, None, details)
+            failure = _error(item, "the test passes in another process", seed, None, details)
+            if not file.exists():
+                raise failure
         logs = json.loads(file.read_text())
     _compare(item, simulations, logs)
+    return failure
 
 
 def _compare(item: pytest.Item, simulations: list[Simulation[Any]], theirs: list[Any]) -> None:
@@ -142,7 +168,7 @@ def _test_location(item: pytest.Item) -> tuple[str, str]:
     return str(path), item.nodeid.partition("::")[2]
 
 
-def _second_process_command(item: pytest.Item, seed: int) -> list[str]:
+def _second_process_command(item: pytest.Item, seed: int, folder: str) -> list[str]:
     option = item.config.option
     command = [sys.executable, "-m", "pytest", f"--rootdir={item.config.rootpath}", "-o", "addopts="]
     if item.config.inipath is not None:
@@ -151,6 +177,10 @@ def _second_process_command(item: pytest.Item, seed: int) -> list[str]:
         command += ["-p", plugin]
     for setting in option.override_ini or ():
         command += ["-o", setting]
+    # A new numbered directory for `tmp_path` would make pytest delete older ones, in the end that of the first process.
+    command.append(f"--basetemp={os.path.join(folder, 'tmp')}")
+    # These would rewrite the cache of `--last-failed` and `--new-first`.
+    command += ["-p", "no:lfplugin", "-p", "no:nfplugin"]
     command += [f"--import-mode={option.importmode}", f"--raft-seed={seed}"]
     if getattr(option, "asyncio_mode", None) is not None:  # of pytest-asyncio
         command.append(f"--asyncio-mode={option.asyncio_mode}")
@@ -160,10 +190,6 @@ def _second_process_command(item: pytest.Item, seed: int) -> list[str]:
 
 
 def _environment(file: pathlib.Path) -> dict[str, str]:
-    kept = {
-        name: value
-        for name, value in os.environ.items()
-        if name != "PYTEST_ADDOPTS" and not name.startswith(("PYTEST_XDIST", "COV_CORE"))
-    }
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(_DROPPED_VARIABLES)}
     hash_seed = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
     return kept | {LOGS_FILE_VARIABLE: str(file), "PYTHONHASHSEED": hash_seed, "TZ": TIME_ZONE}

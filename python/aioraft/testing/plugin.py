@@ -37,7 +37,13 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from ._second_process import compare_with_second_process, is_second_process, repeat_command, write_logs
+from ._second_process import (
+    compare_with_second_process,
+    is_second_process,
+    keep_files_of_first_process,
+    repeat_command,
+    write_logs,
+)
 from ._summary import attach_findings, summary_lines
 
 if TYPE_CHECKING:
@@ -45,7 +51,7 @@ if TYPE_CHECKING:
     from .._binding._state_machine import StateMachine
     from ._cluster import Cluster
     from ._findings import Finding
-    from ._simulation import Command, Simulation
+    from ._simulation import Command, Simulation, SimulationError
     from ._state_factory import GivenGroups, GivenObjects
     from ._world import World
     from ._world._application import App
@@ -124,6 +130,10 @@ class FixtureUsage:
         self.clusters: list[Cluster[Any]] = []
         self.logs: NodeLogs | None = None
         self.has_passed = False
+        self.has_failed = False
+        """Whether any report of the test is a failure, including that of a subtest."""
+        self.failure_elsewhere: SimulationError | None = None
+        """A failure in the second process, which counts only if this one has none."""
         self.findings: list[Finding] = []
 
 
@@ -185,6 +195,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Called by pytest, after the same hook of a conftest.py, and before the logging plugin opens its file."""
+    if is_second_process():
+        keep_files_of_first_process(config)
+
+
 def _positive(text: str) -> int:
     if not text.isascii() or not text.isdigit() or int(text) < 1:
         raise argparse.ArgumentTypeError(f"{text!r} is not a number of seeds, which must be a positive integer")
@@ -222,11 +238,11 @@ def pytest_runtest_call(item: pytest.Item) -> None:
         return
     if is_second_process():
         write_logs(usage.simulations)
-    elif not item.config.getoption("raft_once"):
+    elif not item.config.getoption("raft_once") and not usage.has_failed:
         compared = COMPARED_TESTS.setdefault(item.config, set())
         test = item.nodeid.replace(f"seed-{usage.seed}", "")
         if test not in compared:
-            compare_with_second_process(item, usage.seed, usage.simulations)
+            usage.failure_elsewhere = compare_with_second_process(item, usage.seed, usage.simulations)
             compared.add(test)
 
 
@@ -239,10 +255,14 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
         return
     report: pytest.TestReport = outcome.get_result()
     if call.when == "call":
-        usage.has_passed = report.passed
+        usage.has_passed = report.passed and not usage.has_failed
+    if call.when == "teardown" and report.passed and usage.has_passed and usage.failure_elsewhere is not None:
+        report.outcome = "failed"
+        report.longrepr = str(usage.failure_elsewhere)
     if call.when == "teardown" and usage.findings:
         attach_findings(report, usage.findings)
     if report.failed:
+        usage.has_failed = True
         _add_report_sections(item, usage, call, report)
 
 

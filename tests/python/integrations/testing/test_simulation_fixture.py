@@ -414,3 +414,57 @@ def test_a_failure_shows_what_the_nodes_have_logged(pytester: pytest.Pytester) -
         result.stdout.fnmatch_lines(["*aioraft seed*", "raft_cluster(..., seed=77)"])
         said = [line for line in result.stdout.lines if "INFO" in line and "node 2 started" in line]
         assert len(said) == 1, options
+
+
+@pytest.mark.slow
+def test_the_second_process_leaves_the_files_of_the_first_alone(pytester: pytest.Pytester, monkeypatch) -> None:
+    test = """
+    import logging
+    import os
+
+    def test_first():
+        logging.getLogger("shop").warning("from the first test")
+
+    def test_counter(raft_simulation, tmp_path, request):
+        raft_simulation(3, Counter, command=word).run(seconds=5)
+        if "AIORAFT_SIMULATION_LIVES" in os.environ:
+            assert not request.config.option.xmlpath
+            assert "COVERAGE_PROCESS_START" not in os.environ
+            assert not tmp_path.is_relative_to(os.environ["PYTEST_DEBUG_TEMPROOT"])
+            assert not request.config.pluginmanager.has_plugin("lfplugin")
+    """
+    monkeypatch.setenv("COVERAGE_PROCESS_START", "")
+    pytester.makeini("[pytest]\nlog_file = tests.log")
+    pytester.makeconftest("def pytest_configure(config):\n    config.option.xmlpath = 'report.xml'")
+    run(pytester, test).assert_outcomes(passed=2)
+    assert "from the first test" in (pytester.path / "tests.log").read_text()
+
+
+@pytest.mark.slow
+def test_a_failure_beside_the_test_function_counts_as_nondeterminism_only_if_this_process_has_none(
+    pytester: pytest.Pytester,
+) -> None:
+    test = """
+    import os
+
+    @pytest.fixture
+    def broken():
+        yield
+        raise RuntimeError("in both")
+
+    def test_subtest(raft_simulation, subtests):
+        raft_simulation(3, Counter, command=word).run(seconds=5)
+        with subtests.test():
+            assert not "in both"
+
+    def test_teardown(raft_simulation, broken):
+        raft_simulation(3, Counter, command=word).run(seconds=5)
+
+    def test_only_there(raft_simulation, subtests):
+        raft_simulation(3, Counter, command=word).run(seconds=5)
+        with subtests.test():
+            assert "AIORAFT_SIMULATION_LIVES" not in os.environ
+    """
+    result = run(pytester, test, "-rN")
+    assert result.stdout.str().count("It passed in this process") == 1
+    result.stdout.fnmatch_lines(["*ERROR at teardown of test_only_there*", "*the test passes in another process*"])
