@@ -26,6 +26,7 @@ below it, and its `__init__.py` lists its modules.
 | `_embedded_database` | defines what a node needs of an embedded database |
 | `_durations` | parses durations with a unit, in variables, files and options |
 | `_hook_detection` | tells a state machine's hooks from methods that only share their names |
+| `_input_copies` | copies the mutable input of a call that may wait |
 | `_local_faults` | decides which exceptions of `apply` are faults of the host, and so stop the node |
 | `_usage_warnings` | issues warnings at the application's line |
 | `_shortages` | recognizes a temporary lack of threads or file descriptors |

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 from .._binding._config import DEFAULT_TIMEOUT, Timeout
+from .._binding._input_copies import copy_containers
 from .._binding._log._fences import Holding
 from ..sync._wrapping import Proxy, Steps, blocking, wrapped
 from ._database._connection import Connection as _Connection
@@ -18,12 +20,24 @@ __all__ = ["Connection"]
 T = TypeVar("T")
 
 
+def _copy_parameters(arguments: tuple[Any, ...] | dict[str, Any]) -> Any:
+    """Copy the parameters among the positional or the keyword arguments of a call, including those of statements."""
+    if isinstance(arguments, dict):
+        return copy_containers(arguments)
+    return tuple(
+        dataclasses.replace(argument, parameters=copy_containers(argument.parameters))
+        if type(argument) is Statement
+        else copy_containers(argument)
+        for argument in arguments
+    )
+
+
 class Connection(Proxy):
     """Like `aioraft.sqlite.Connection`. Any number of threads may use one, including those of a forked child."""
 
     migrate = blocking(_Connection.migrate)
-    execute = blocking(_Connection.execute)
-    batch = blocking(_Connection.batch)
+    execute = blocking(_Connection.execute, _copy_parameters)
+    batch = blocking(_Connection.batch, _copy_parameters)
 
     def executemany(
         self,
@@ -84,7 +98,7 @@ class Connection(Proxy):
             """Like `aioraft.sqlite.Connection.watch`."""
 
     else:
-        fetch = wrapped(_Connection.fetch)
-        fetch_one = wrapped(_Connection.fetch_one)
-        fetch_batch = wrapped(_Connection.fetch_batch)
-        watch = wrapped(_Connection.watch)
+        fetch = wrapped(_Connection.fetch, _copy_parameters)
+        fetch_one = wrapped(_Connection.fetch_one, _copy_parameters)
+        fetch_batch = wrapped(_Connection.fetch_batch, _copy_parameters)
+        watch = wrapped(_Connection.watch, _copy_parameters)

@@ -27,6 +27,7 @@ from .._binding._codec._type_hints import fill_in
 from .._binding._config import DEFAULT_TIMEOUT, Config, Duration, Timeout
 from .._binding._coordination import _lock, _presence, _timer
 from .._binding._errors import ConfigError, NodeClosedError, RaftError, safe_repr
+from .._binding._input_copies import copy_containers
 from .._binding._log import _commits, _leadership
 from .._binding._log._claims import DEFAULT_TTL, Claim
 from .._binding._log._fences import Holding, TermClaim
@@ -342,9 +343,9 @@ class Calls(AsyncAccessProxy, Generic[R]):
         def watch(self, question: Data, *, result: Any = ..., needs: int | None = ...) -> Any: ...
     else:
         propose = proposing(_Calls.propose)
-        query = wrapped(_Calls.query)
-        propose_many = wrapped(_Calls.propose_many)
-        watch = wrapped(_Calls.watch)
+        query = wrapped(_Calls.query, copy_containers)
+        propose_many = wrapped(_Calls.propose_many, copy_containers)
+        watch = wrapped(_Calls.watch, copy_containers)
 
     def transact(
         self,
@@ -925,7 +926,7 @@ def _proxies(kind: Any) -> type[Proxy]:
     """Return the proxy class for objects of `kind`, with all its public methods."""
     declared = [(name, it) for name, it in members_of(kind).items() if is_declared(it)]
     methods = {
-        name: wrapped(method)
+        name: wrapped(method, copy_containers if is_declared(method) else None)
         for name, method in inspect.getmembers(kind, inspect.isfunction) + declared
         if not name.startswith("_") and not hasattr(Replicated, name)
     }

@@ -29,6 +29,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, cast
 
 from .._binding._errors import NodeClosedError, ProposalTimeoutError, RaftError, ReentrantCallError
+from .._binding._input_copies import copy_data
 from .._binding._log._log import Log
 from .._binding._runtime import runtime
 from .._binding._runtime._cancel_scope import act_for
@@ -413,9 +414,11 @@ class _WithBody:
 # Methods
 
 
-def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> WrappedMethod[P, T]:
-    """Wrap a coroutine method."""
-    return cast(WrappedMethod[P, T], wrapped(method))
+def blocking(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], copy_input: Callable[[Any], Any] | None = None
+) -> WrappedMethod[P, T]:
+    """Wrap a coroutine method. `copy_input` is as for `wrapped`."""
+    return cast(WrappedMethod[P, T], wrapped(method, copy_input))
 
 
 def proposing(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -425,6 +428,10 @@ def proposing(method: Callable[..., Any]) -> Callable[..., Any]:
     """
 
     def call(proxy: Proxy, /, *args: Any, **kwargs: Any) -> Any:
+        if args and type(args[0]) is not bytes:
+            args = (copy_data(args[0]), *args[1:])
+        elif "data" in kwargs:
+            kwargs["data"] = copy_data(kwargs["data"])
         target = None if kwargs or len(args) != 1 else proxy._target_if_connected()
         if target is None:
             return proxy._run(lambda target: target.propose(*args, **kwargs))
@@ -464,10 +471,18 @@ def returning_lock(proxy: type[F], method: Callable[Concatenate[Any, P], object]
     return cast(WrappedMethod[P, F], _copy_metadata(method, call))
 
 
-def wrapped(method: Callable[..., Any]) -> Callable[..., Any]:
+def wrapped(method: Callable[..., Any], copy_input: Callable[[Any], Any] | None = None) -> Callable[..., Any]:
+    """Wrap a method of any kind.
+
+    `copy_input` is for a method that sends its arguments. It copies them on the calling thread, because other threads
+    and greenlets run, and may reuse them, while the call waits for the loop or for a connection.
+    """
     name, add_timeout = method.__name__, _timeout_adder(method)
 
     def call(proxy: Proxy, /, *args: Any, **kwargs: Any) -> Any:
+        if copy_input is not None:
+            args = copy_input(args)
+            kwargs = kwargs and copy_input(kwargs)
         kwargs = add_timeout(args, kwargs)
         return proxy._run(lambda target: getattr(target, name)(*args, **kwargs))
 

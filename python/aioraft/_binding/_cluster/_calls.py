@@ -480,7 +480,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         with tracing.tracer.call("propose_many"):
             commands: list[Data] = as_items(items)
             if needs is not None and commands:
-                commands[:] = map(bytes, commands)  # their owner may reuse them while the call waits
+                commands[:] = map(bytes, commands)  # with `needs`, a memoryview's items need not be bytes
                 seconds = await self._wait_to_propose(needs, seconds)
             results = await self._log.propose_many(commands, seconds, holding, result is not None)
         if result is not None:

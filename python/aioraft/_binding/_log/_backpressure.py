@@ -19,6 +19,7 @@ from .._errors import (
     RaftError,
     describe_type,
 )
+from .._input_copies import copy_data
 from .._runtime._deadline import Deadline
 from .._wire._entries import Data
 
@@ -31,22 +32,24 @@ SendSlice: TypeAlias = Callable[[list[Data], float | None], asyncio.Future[list[
 
 
 def as_items(items: Iterable[Data]) -> list[Data]:
-    """Return `items` as a list; raises TypeError, naming the item, if one of them is not bytes."""
+    """Return `items` as a list, with copies of mutable ones. Raises TypeError, naming the item, if one is not bytes."""
     if isinstance(items, (str, bytes, bytearray, memoryview)) or not isinstance(items, Iterable):
         raise TypeError(
             f"propose_many(items = {describe_type(items)}): it takes several commands, such as [b'one', b'two']; "
             "propose() takes a single one"
         )
-    listed = list(items)
-    if set(map(type, listed)) == {bytes}:
-        return listed
-    for position, item in enumerate(listed):
+    if isinstance(items, (list, tuple)) and set(map(type, items)) == {bytes}:
+        return list(items)
+    copies: list[Data] = []
+    # Each item is copied before the next is taken, because a generator may refill one buffer.
+    for position, item in enumerate(items):
         if not isinstance(item, (bytes, bytearray, memoryview)):
             raise TypeError(
                 f"propose_many: items[{position}] is {describe_type(item)}, not bytes, a bytearray or a memoryview: "
                 "encode it first, such as with str.encode or json.dumps(...).encode(); nothing was proposed"
             )
-    return listed
+        copies.append(item if type(item) is bytes else copy_data(item))
+    return copies
 
 
 async def wait_for_capacity(driver: DriverHandle, deadline: Deadline) -> None:

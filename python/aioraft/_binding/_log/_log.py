@@ -29,6 +29,7 @@ from .._errors import (
     UnknownFieldError,
     UnreadableValueError,
 )
+from .._input_copies import copy_data
 from .._runtime._deadline import Deadline
 from .._runtime._failure_backoff import back_off_after_failures
 from .._runtime._tracing import tracing
@@ -146,7 +147,7 @@ class Log:
             seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
             if (sent := driver.propose_unless_full(data, seconds, has_typed_result)) is not None:
                 return sent
-        return self.send(PlainCommand(data, key, has_typed_result), timeout, holding)
+        return self.send(PlainCommand(copy_data(data), key, has_typed_result), timeout, holding)
 
     async def send(self, request: Request, timeout: Timeout, holding: Holding | None = None) -> Any:
         """Propose a request, and return its result.
@@ -165,7 +166,12 @@ class Log:
                 if type(request) is PlainCommand:
                     proposal = request.encode()
                 else:
-                    proposal = (route.backend or route.required_backend()).encode(request)
+                    backend = route.backend or route.required_backend()
+                    if self.can_move:  # the request is encoded again if the replica moves
+                        request = backend.pin(request)
+                    proposal = backend.encode(request)
+                    # The slow path encodes it again, by which time the caller may have changed its arguments.
+                    request = backend.pin(request) if proposal is None else proposal.request
 
                 # Submit at once unless the request must wait: for its encoding, for memory, for capacity
                 # (backpressure), or for the start of a subscription.
@@ -283,12 +289,14 @@ class Log:
     async def propose_many(
         self, items: list[Data], seconds: float | None, holding: Holding | None, has_typed_result: bool
     ) -> list[Any]:
-        """Propose several commands, and return a result or an exception for each. If this raises, none was proposed."""
+        """Propose several commands, and return a result or an exception for each. If this raises, none was proposed.
+
+        `items` come from `as_items`, so they cannot change during a wait.
+        """
         # A new `commits()` in this process must know its first position before later writes are sent.
         if PENDING_STARTS and items:
             first = PlainCommand(items[0], key=None)  # all items wait for the same subscriptions
             if self.held_writes.must_wait(self, first):
-                items = [bytes(item) for item in items]  # the caller may reuse its buffers meanwhile
                 seconds = await self.held_writes.wait(self, first, Deadline(seconds))
         options = plain_options(has_typed_result=has_typed_result)
         results = await self.read(lambda left_s: self._submit_many(items, left_s, holding, options), seconds)

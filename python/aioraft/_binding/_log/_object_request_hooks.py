@@ -34,6 +34,10 @@ class Backend(Protocol):
 
     # The steps of `Log.send`, in their order
 
+    def pin(self, request: ObjectRequest) -> ObjectRequest:
+        """Return a request whose later encodings have the present values of its arguments."""
+        ...
+
     def encode(self, request: ObjectRequest) -> Proposal | None:
         """Encode a request without waiting. Return None if only `negotiate` can encode it."""
         ...

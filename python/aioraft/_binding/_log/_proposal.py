@@ -26,6 +26,7 @@ class PlainCommand:
     """A command for the application's state machine, as given to `Calls.propose`."""
 
     data: Data
+    """The result of `copy_data`, so it cannot change during a wait."""
     key: str | None
     """The idempotency key."""
     has_typed_result: bool = False

@@ -35,8 +35,6 @@ class SlowPath:
 
         # Other proposals may take the memory during the next two waits, so it is reserved again after them.
         if PENDING_STARTS and self._log.held_writes.must_wait(self._log, self._request):
-            if type(proposal.data) in (bytearray, memoryview):
-                proposal.data = bytes(proposal.data)  # the caller may reuse its buffer meanwhile
             await self._log.held_writes.wait(self._log, self._request, self.deadline)
             proposal.memory_bytes = None
         if driver.full:

@@ -11,7 +11,7 @@ from .._errors import (
 )
 
 Data: TypeAlias = bytes | bytearray | memoryview
-"""The types that can be proposed. The call copies the data."""
+"""The types that can be proposed. A call copies mutable data when it begins, so a buffer can then be reused."""
 
 APPLICATION: Final = 1
 """The kind of an entry that `Node.propose` has written."""

@@ -29,7 +29,7 @@ from ..._binding._runtime._failure_backoff import back_off_after_failures, with_
 from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._outcomes import error_of
 from .._evolution._convert._stored_results import is_typed
-from .._log._backend import Call, Compound
+from .._log._backend import Call, Compound, copy_arguments, pin_arguments
 from .._log._object_log import ObjectLog
 from .._wire._queries import OTHER_TYPES
 from .._wire._transactions import (
@@ -62,7 +62,7 @@ async def call_guarded(log: ObjectLog, call: Call, timeout: Timeout, guards: Gua
     versions = call[0]._schema().commands[call[1]]
     try:
         deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
-        version, receipt = await _GuardedCall(log, call, guards, deadline).run()
+        version, receipt = await _GuardedCall(log, pin_arguments(call), guards, deadline).run()
         signature = versions[version or max(versions)]
         return result_of(receipt, signature.what, signature.read)
     except Exception as error:
@@ -78,6 +78,7 @@ async def call_in_steps(
 ) -> Any:
     """Run the caller-side steps of a command, which send the command itself, and return its result."""
     deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
+    call = copy_arguments(call)
     caller = _Caller(log, call, guards, deadline, signature)
     args = signature.bind(*call[2:])
     return await (caller.send(args) if signature.steps is None else signature.steps(caller, signature, args))

@@ -44,6 +44,13 @@ class Exactly:
     token: bytes
 
 
+class PinnedArguments(tuple[Any, ...]):
+    """The positional arguments of a call that may wait before it is encoded, and so has encoded itself in advance."""
+
+    encodings: dict[Signature, bytes]
+    """All arguments, for each version that takes them. `Signature.encode` returns these."""
+
+
 class Caller(Protocol):
     """One call of a command, by itself or in a transaction."""
 
@@ -157,6 +164,8 @@ class Signature:
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode the arguments of a call; raises TypeError if the method does not take them."""
+        if type(args) is PinnedArguments and self in args.encodings:
+            return args.encodings[self]
         rest = None if kwargs else self._missing_defaults.get(len(args))
         args = self.bind(args, kwargs) if rest is None else args + rest
         if self.expected_at is not None and type(args[self.expected_at]) is Exactly:

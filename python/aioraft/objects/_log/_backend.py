@@ -13,7 +13,8 @@ import dataclasses
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast, final
 
-from ..._binding._errors import ApplyError, ConfigError
+from ..._binding._errors import ApplyError, ConfigError, MemoryLimitError
+from ..._binding._input_copies import copy_deeply
 from ..._binding._log._log import Log
 from ..._binding._log._object_request_hooks import HostResult
 from ..._binding._log._proposal import Proposal
@@ -29,7 +30,7 @@ from .._wire._type_ids import TypeId
 if TYPE_CHECKING:  # an object calls its back end, which encodes the call by the class of that object
     from .._classes._bound_command import Method
     from .._classes._replicated import Replicated
-from .._classes._signature import Signature
+from .._classes._signature import PinnedArguments, Signature
 
 CHECK_AGAIN_S: Final = 0.5
 """How often a command that waits for announcements checks which members are connected."""
@@ -94,6 +95,10 @@ class Backend(abc.ABC):
         return {call for target in self.objects.values() for call in target._home.unfinished}
 
     # The steps of `Log.send`
+
+    def pin(self, request: ObjectRequest) -> ObjectRequest:
+        """Return a request whose later encodings have the present values of its arguments."""
+        return request if isinstance(request, Compound) else pin_arguments(request)
 
     @abc.abstractmethod
     def encode(self, request: ObjectRequest) -> Proposal | None:
@@ -208,6 +213,29 @@ class Backend(abc.ABC):
     @abc.abstractmethod
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
         """Return whether the commit with this number, whose entry follows `after`, was applied; None if unknown."""
+
+
+def pin_arguments(call: Call) -> Call:
+    """Encode a command or query now, in all its versions, because its caller may change the arguments during a wait."""
+    target, name, args, kwargs = call
+    if type(args) is PinnedArguments:
+        return call
+    class_schema = target._schema()
+    signatures = class_schema.commands[name].values() if name in class_schema.commands else [class_schema.queries[name]]
+    pinned = PinnedArguments(args)
+    pinned.encodings = {}
+    for signature in signatures:
+        try:  # noqa: SIM105 - `suppress` is slow
+            pinned.encodings[signature] = signature.encode(args, kwargs)
+        except (TypeError, MemoryLimitError):
+            pass  # raised again if this version is chosen
+    return target, name, pinned, kwargs
+
+
+def copy_arguments(call: Call) -> Call:
+    """Return a call with copies of its arguments, for a caller that needs their values after a wait."""
+    target, name, args, kwargs = call
+    return target, name, copy_deeply(args), copy_deeply(kwargs)
 
 
 def backend_of(route: Route) -> Backend:

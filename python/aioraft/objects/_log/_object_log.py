@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar, cast
 
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from ..._binding._log._log import Log
 from ..._binding._runtime import runtime
 from ..._binding._runtime._failure_backoff import back_off_after_failures
-from ._backend import Backend, Call, backend_of
+from ._backend import Backend, Call, backend_of, pin_arguments
 from ._contention_queues import WaitQueues
 
 T = TypeVar("T")
@@ -74,11 +74,12 @@ class MovingObjectLog(ObjectLog):
     def on_backend(self, action: Callable[[Backend], Awaitable[T]]) -> Awaitable[T]:
         return self.base.on_route(lambda route: action(backend_of(route)))
 
-    def query(self, call: Call, timeout: Timeout, stale: bool) -> Coroutine[Any, Any, Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
+    async def query(self, call: Call, timeout: Timeout, stale: bool) -> Any:
         log = self.base
+        call = pin_arguments(call)
 
         def run_query(seconds: float | None) -> Awaitable[Any]:
             route = log.current() if log.is_diverted else log.route
             return backend_of(route).query(call, stale, seconds)
 
-        return log.read(run_query, timeout)
+        return await log.read(run_query, timeout)

@@ -56,6 +56,7 @@ from .._log._backend import (
     ObjectRequest,
     ReplicaReader,
     back_off_for_admission,
+    pin_arguments,
 )
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
@@ -209,7 +210,10 @@ class RemoteBackend(Backend):
         if type(request) is Compound:
             return Proposal(request, entry_of(request.content), UNCHECKED_COMPOUND)
         target, name, args, kwargs = request
-        method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
+        method, earlier = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
+        if earlier:  # if the host declines the newest version, the others are needed after that wait
+            request = pin_arguments((target, name, args, kwargs))
+            args = request[2]
         arguments = method.signature.encode(args, kwargs)
         if len(arguments) > self.config.max_entry_bytes:
             self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
@@ -225,7 +229,7 @@ class RemoteBackend(Backend):
         target = self.own(given)
         if declined is None and self._type_ids.command_order.is_holding:
             method, _ = self._look_up(target, name)
-            arguments = method.signature.encode(args, kwargs)  # now, since the caller's values may change meanwhile
+            arguments = method.signature.encode(args, kwargs)
             await self._wait_for_introductions(method.signature.what, deadline)
             method, _ = self._look_up(target, name)  # the introduction may have changed its header
             return Proposal(request, method.head + arguments, UNCHECKED_COMMAND, method)

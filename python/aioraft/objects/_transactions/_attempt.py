@@ -21,7 +21,7 @@ from .._classes._bound_command import Method
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._classes._traced_commands import as_submit
-from .._log._backend import Call
+from .._log._backend import Call, copy_arguments
 from .._log._object_log import ObjectLog
 from .._log._transaction_context import DIRECT_CALLS
 from .._queues._queue import Queue
@@ -103,6 +103,8 @@ class Attempt:
         turn = self._deadline.loop.create_future() if self._call_order else None
         self._call_order.append(turn)
         try:
+            if turn is not None or signature.steps is not None:
+                call = copy_arguments(call)
             if turn is not None:
                 await turn
             if self.reads.has_conflict:
@@ -163,7 +165,10 @@ class Attempt:
             # A plain `take` derives its lease from the index of its entry, which is not known yet.
             command, args = "_take_as", (new_lease(), *args)
             call = target, command, args, kwargs
-        method = self.reads.backend.agreed(target, command) or await self._negotiate_version(call)
+        if (method := self.reads.backend.agreed(target, command)) is None:
+            call = copy_arguments(call)
+            _, _, args, kwargs = call
+            method = await self._negotiate_version(call)
         # The job must carry the trace's context.
         if tracing.is_on and (submit := as_submit(call, self.log)) is not None:
             return await self._add_step(submit, wants_result=False)
