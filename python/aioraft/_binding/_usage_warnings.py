@@ -22,11 +22,21 @@ def warn_of_usage(message: str, category: type[Warning] = UsageWarning) -> None:
 
     Raises the warning if a filter makes it an error, so call this before anything is sent or changed.
     """
-    here = sys._getframe(1)
-    frame = _application_frame(here) or _application_frame(sys._current_frames().get(WAITING_THREAD.get())) or here
+    frame = _calling_frame(sys._getframe(1))
     module = frame.f_globals.get("__name__", "")
     registry = frame.f_globals.setdefault("__warningregistry__", {})
     warnings.warn_explicit(message, category, frame.f_code.co_filename, frame.f_lineno, module, registry)
+
+
+def application_line() -> str:
+    """Return "file:line" of the innermost line of the application that has led to this call, for a log message."""
+    frame = _calling_frame(sys._getframe(1))
+    return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+
+
+def _calling_frame(here: FrameType) -> FrameType:
+    """Return the application's frame on this stack, or on that of the thread that waits for it; otherwise `here`."""
+    return _application_frame(here) or _application_frame(sys._current_frames().get(WAITING_THREAD.get())) or here
 
 
 def _application_frame(frame: FrameType | None) -> FrameType | None:

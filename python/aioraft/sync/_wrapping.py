@@ -378,12 +378,15 @@ class _WithBody:
     async def _hold(
         self, manager: Any, entered: asyncio.Future[None], exit_info: asyncio.Future[tuple[Any, Any, Any]]
     ) -> bool:
+        # The lock warns if it waits for one of these tasks, because then this thread waits for itself.
+        act_for(self.runner.thread.tasks_of(self.thread_id))
         try:
             self.granted = await manager.__aenter__()
         except BaseException as error:
             if not entered.done():
                 entered.set_exception(error)
             return False
+        act_for(())
         if not entered.done():
             entered.set_result(None)
         while not exit_info.done():
@@ -660,6 +663,10 @@ class LoopThread:
         finally:
             del self._waiting[key]
 
+    def tasks_of(self, thread_id: int | None) -> list[object]:
+        """Return the tasks that hold a lock or job for a thread: see `waiting_for`."""
+        return [task for thread, tasks in self._waiting.copy().values() if thread == thread_id for task in tasks]
+
     def close_soon(self) -> None:
         """Begin to close, without waiting."""
         with self._start_lock:
@@ -721,9 +728,7 @@ class LoopThread:
 
     async def _run_until_closed(self) -> None:
         await self._closing.wait()
-        act_for(
-            [it for thread, tasks in self._waiting.copy().values() if thread == self._closing_thread for it in tasks]
-        )
+        act_for(self.tasks_of(self._closing_thread))
         with contextlib.suppress(RaftError):
             await self._aclose()
 

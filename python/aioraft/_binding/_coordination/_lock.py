@@ -84,7 +84,7 @@ class Lock:
     """A cluster-wide lock, or a semaphore with several permits. Returned by `Node.lock` and `semaphore`.
 
     The object can be reused, even by several tasks concurrently; each waits for its own turn. It is not reentrant: a
-    task that enters a lock that it already holds waits for itself.
+    task that enters a lock that it already holds waits for itself, and logs a warning after a second.
 
     Code that calls `__aenter__` and `__aexit__` itself gets a CancelledError that names the lock when the lock is lost.
     `__aexit__` then raises `LockLostError`.
@@ -125,15 +125,17 @@ class Lock:
     async def __aenter__(self) -> Grant:
         """Wait in the queue until the lock is granted; see `Node.lock`."""
         with tracing.tracer.lock_wait(self._kind, self._name):
-            claim = await self._get_log().claim(
-                f"the {self._kind} {self._name!r}",
-                f"{self._kind}:{self._name}",
-                self._permits,
-                self._ttl,
-                self._timeout,
-                self._note,
-            )
+            log = self._get_log()
+            what = f"the {self._kind} {self._name!r}"
+            name = f"{self._kind}:{self._name}"
+            warning = log.claims().bodies.schedule_warning(what, self._permits)
+            try:
+                claim = await log.claim(what, name, self._permits, self._ttl, self._timeout, self._note)
+            finally:
+                if warning is not None:
+                    warning.cancel()
         grant = self._grant(self._name, claim, CancelScope(claim.what, loop=claim.claims.loop))
+        claim.claims.bodies.add(what, grant._body)
         self._grants.append(grant)
         return grant
 
@@ -157,6 +159,7 @@ class Lock:
         own = [entered for entered in self._grants if entered._body.is_current_task] if len(self._grants) > 1 else None
         grant = (own or self._grants)[-1]
         self._grants.remove(grant)
+        grant._claim.claims.bodies.remove(grant._claim.what, grant._body)
         # This is True only if a loss or a resignation has cancelled the body, and nothing else has.
         was_cancelled = grant._body.leave(kind)
         await grant._claim.release()

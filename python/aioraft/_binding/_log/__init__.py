@@ -17,5 +17,6 @@
 | `_leadership` | the iterators over leaders and terms; work that runs on the leader |
 | `_claims` | acquires and renews locks |
 | `_fences` | turns `holding=` into the fence of a command |
+| `_lock_bodies` | warns of a task that waits for a lock that it holds |
 | `_lock_holder_waits` | waits until the holders of a lock change |
 """

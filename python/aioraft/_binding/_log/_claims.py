@@ -63,6 +63,7 @@ from .._runtime._time_sliced_jobs import JobQueue
 from .._wire._metrics import LockMetrics
 from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER
+from ._lock_bodies import LockBodies
 from ._lock_holder_waits import HolderWaits
 
 _log = logging.getLogger("aioraft.locks")
@@ -349,6 +350,9 @@ class Claims:
         """The `LogId` of the log that has these claims."""
         self.on_claim: Callable[[Claims], None] = lambda _: None
         """Called when the cluster has accepted a claim, before any work under it."""
+        self.describe_node_failure: Callable[[], str] = lambda: ""
+        """See `Loops.describe_node_failure`."""
+        self.bodies = LockBodies()
         self._leftovers = leftovers
         self._totals = totals or LockCounts()
         self.driver = driver
