@@ -918,7 +918,7 @@ class _ObjectProxy(Proxy, SyncObject):
         raise AttributeError(f"{type(self).__name__}.{name}: the state is on the nodes: read it with a query")
 
     def __repr__(self) -> str:
-        return f"<aioraft.sync.{type(self).__name__}>"
+        return f"<aioraft.sync.{type(self).__name__} {self._unwrapped()._name!r}>"
 
 
 @functools.cache

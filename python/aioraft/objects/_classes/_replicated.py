@@ -464,10 +464,14 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
             if key is not None or holding is not None:
                 guards = Guards(key, holding, fingerprint, call_digest)
         if tracing.is_on and name[0] != "_":
-            return send_traced(what, send, log, (target, name, args, kwargs), timeout, guards)
-        if may_have_steps or guards is not None:
-            return send(log, (target, name, args, kwargs), timeout, guards)
-        return log.base.send((target, name, args, kwargs), timeout)
+            sending = send_traced(what, send, log, (target, name, args, kwargs), timeout, guards)
+        elif may_have_steps or guards is not None:
+            sending = send(log, (target, name, args, kwargs), timeout, guards)
+        else:
+            sending = log.base.send((target, name, args, kwargs), timeout)
+        # Python's warning shows this name if the call is never awaited.
+        sending.__qualname__ = what  # type: ignore[attr-defined]
+        return sending
 
     def send(log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None) -> Coroutine[Any, Any, Any]:
         if may_have_steps and (signature := call[0]._schema().commands[name].get(version)) and signature.steps:
@@ -499,8 +503,12 @@ def query_caller(function: Callable[..., object]) -> Callable[..., object]:
         read = log.query if direct is None else direct.before_query(log, target, name)
         if tracing.is_on and name[0] != "_":
             ask = functools.partial(read, (target, name, args, kwargs), timeout, stale)
-            return traced_call(what, target._name, ask)
-        return read((target, name, args, kwargs), timeout, stale)
+            reading = traced_call(what, target._name, ask)
+        else:
+            reading = read((target, name, args, kwargs), timeout, stale)
+        # Python's warning shows this name if the call is never awaited.
+        reading.__qualname__ = what  # type: ignore[attr-defined]
+        return reading
 
     return call
 
@@ -620,10 +628,22 @@ class Attributes:
         for name, make in self._empty.items():
             if not _has_default(type(target), name):
                 setattr(target, name, make())
-        for name, read in self.fields.items():
+        for name in self.fields:
             if _has_default(type(target), name):
-                default = getattr(type(target), name)
-                setattr(target, name, read(self.writers[name](default)))  # a copy, as after a restore
+                setattr(target, name, self._copy_default(name, getattr(type(target), name)))
+
+    def _copy_default(self, name: str, default: object) -> object:
+        """Return the default of a field as it would be after a restore. Raises `ConfigError` if it has another type."""
+        try:
+            return self.fields[name](self.writers[name](default))
+        except (TypeError, ValueError, OverflowError) as error:
+            # Such as `dataclasses.Field`, pydantic's `FieldInfo`, and the fields of attrs and msgspec.
+            if type(default).__name__ in ("Field", "FieldInfo", "_CountingAttr"):
+                raise ConfigError(
+                    f"{self._kind}.{name} = field(...) is not supported: assign the default itself, which each object "
+                    "copies, or set it in __init__. A list or dict without a default starts empty"
+                ) from None
+            raise ConfigError(f"the default of {self._kind}.{name} is {describe_type(default)}: {error}") from None
 
     def checked(self, target: Replicated, name: str, value: object) -> object:
         """Return the value to store when `value` is assigned to an attribute. Raises `ConfigError` if the attribute is

@@ -10,6 +10,7 @@ from ..._binding._codec._validation import looks_up
 from ..._binding._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
 from ..._binding._runtime._deadline import Deadline
 from .._classes._memory_estimate import grows
+from .._classes._object_repr import ready_made_repr
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._classes._typed_decorators import command, query
@@ -41,6 +42,9 @@ class Collection(Replicated, Generic[V]):
         if function.__module__.startswith("aioraft.objects."):
             return ValueSignature(function, known, what, is_command=is_command)
         return Signature(function, known, what, raises)
+
+    def __repr__(self) -> str:
+        return ready_made_repr(self, super().__repr__)
 
     async def rewrite(self) -> int:
         """Store all values in this build's type, and return how many had a different type.

@@ -15,6 +15,7 @@ from ..._binding._codec._utc_offsets import in_utc
 from ..._binding._codec._validation import looks_up
 from ..._binding._codec._values import writer
 from .._classes._memory_estimate import grows, is_no_longer
+from .._classes._object_repr import ready_made_repr
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._classes._typed_decorators import Reads, Writes, command, query
@@ -40,6 +41,9 @@ class Counter(Replicated):
     """
 
     total: int = 0
+
+    def __repr__(self) -> str:
+        return ready_made_repr(self, super().__repr__)
 
     @command
     def add(self, n: int = 1, **_: Unpack[Writes]) -> int:
@@ -89,6 +93,9 @@ class Set(Replicated, Generic[E]):
     """A set that preserves insertion order: `Set[str]()`."""
 
     elements: Table[E, None]
+
+    def __repr__(self) -> str:
+        return ready_made_repr(self, super().__repr__)
 
     @classmethod
     def _signature_of(

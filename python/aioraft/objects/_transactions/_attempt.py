@@ -96,7 +96,10 @@ class Attempt:
                 self.prefetch.begin_concurrent()
             self.prefetch.concurrent.append(call)
         self.unfinished_count += 1
-        return self._run_call(call, signature, is_query=is_query, wants_result=wants_result or is_query)
+        running = self._run_call(call, signature, is_query=is_query, wants_result=wants_result or is_query)
+        # Python's warning shows this name if the call is never awaited.
+        running.__qualname__ = signature.what  # type: ignore[attr-defined]
+        return running
 
     async def _run_call(self, call: Call, signature: Signature, *, is_query: bool, wants_result: bool) -> Any:
         """Wait until the calls before this one have ended, and then run it."""
