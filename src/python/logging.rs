@@ -6,6 +6,7 @@ use std::fmt::{self, Write as _};
 
 use parking_lot::Mutex;
 use pyo3::call::PyCallArgs;
+use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 
@@ -120,6 +121,12 @@ impl slog::Serializer for SlogFields {
     }
 }
 
+/// The exception of `error`, with its `__traceback__`. Before Python 3.12, `PyErr::value` lacks the frames through which
+/// the exception has passed since an `except` last caught it.
+pub fn with_traceback(py: Python<'_>, error: &PyErr) -> Py<PyBaseException> {
+    error.clone_ref(py).into_value(py)
+}
+
 /// Python's loggers `aioraft.*`, each looked up once.
 pub struct Loggers {
     get_logger: Py<PyAny>,
@@ -160,7 +167,7 @@ impl Loggers {
             let extra = PyDict::new(py);
             extra.set_item("aioraft", fields)?;
             let keywords = PyDict::new(py);
-            keywords.set_item("exc_info", cause.map(|cause| cause.value(py)))?;
+            keywords.set_item("exc_info", cause.map(|cause| with_traceback(py, cause)))?;
             keywords.set_item("extra", extra)?;
             logger.call_method("error", message, Some(&keywords))
         });

@@ -184,6 +184,14 @@ async def verdict(call):
         return "refused"
 
 
+async def failure(call):
+    """Return the class of the exception that a command has raised, and whether it shows the node's frames."""
+    try:
+        await call
+    except aioraft.ApplyError as error:
+        return type(error.__cause__).__name__, "in apply" in str(error.__cause__.__cause__)
+
+
 async def outcome(call):
     try:
         return (await call).count

@@ -1,4 +1,4 @@
-"""The kept results of transactions and jobs, between both releases."""
+"""The kept results of transactions and jobs, and the exceptions of commands, between both releases."""
 
 import pytest
 
@@ -30,3 +30,13 @@ async def test_either_release_reads_the_results_of_the_other(run):
     await run.roll(THIS)
     await keep_and_read(1, "client", "former")
     assert await run(1, "len(jobs._result_shapes)") == 1
+
+
+async def test_a_client_of_either_release_reads_an_undeclared_exception(run):
+    failing = "await failure(calls.propose(b'no number'))"
+    for release in FORMER, THIS:
+        await run.start(NODES, release, "state machine")
+        await run.start(["former"], FORMER, "state machine")
+        await run.start(["client"], THIS, "state machine")
+        assert await run("former", failing) == ["ValueError", False]
+        assert await run("client", failing) == ["ValueError", release == THIS]

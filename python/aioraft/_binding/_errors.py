@@ -88,11 +88,13 @@ __all__ = [
     "WrongLoopError",
     "contains_pem",
     "describe_type",
+    "exception_for_log",
     "format_bytes",
     "safe_repr",
 ]
 
 _REPR_CHARS_MAX = 200
+_EXCEPTION_CHARS_MAX = 1000
 
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 
@@ -109,6 +111,25 @@ def safe_repr(value: object) -> str:
     if contains_pem(text):
         return f"<{type(value).__name__} with a key or certificate in it>"
     return text if len(text) <= _REPR_CHARS_MAX else f"{text[:_REPR_CHARS_MAX]}..."
+
+
+def exception_for_log(error: BaseException) -> str:
+    """Return a text such as "KeyError('nut')" for an exception of other code, in a message that is logged.
+
+    It shows no more than a traceback would. `repr` may: that of aiohttp's errors has the request's headers, and that of
+    a UnicodeDecodeError all its bytes. The driver calls this by name.
+    """
+    name = type(error).__name__
+    try:
+        is_plain = type(error).__repr__ is BaseException.__repr__ and all(
+            type(argument) in (str, int, float, type(None)) and str(argument) in str(error) for argument in error.args
+        )
+        text = repr(error) if is_plain else f"{name}({str(error)!r})"
+    except Exception:
+        return name
+    if contains_pem(text):
+        return f"<{name} with a key or certificate in it>"
+    return text if len(text) <= _EXCEPTION_CHARS_MAX else f"{text[:_EXCEPTION_CHARS_MAX]}..."
 
 
 def contains_pem(text: str) -> bool:
@@ -203,7 +224,7 @@ class FailedAfterCommit(OSError):
 
     def __init__(self, step: str, error: Exception) -> None:
         """`step` says what has failed after the commit, and `error` is its exception."""
-        super().__init__(f"the last entry is applied, but {step} ({safe_repr(error)})")
+        super().__init__(f"the last entry is applied, but {step} ({exception_for_log(error)})")
 
 
 class RemovedError(FatalError):
@@ -477,7 +498,7 @@ class RemoteError(RaftError):
     This is for an application's own exceptions, whose classes the client may not have. Builtin exceptions, such as
     ValueError, and aioraft's exceptions reach the client unchanged. After an error in `apply`, this is the `__cause__`
     of the `ApplyError`. An exception that a state machine, a command or a query declares with `raises=` reaches the
-    client with its original class.
+    client with its original class. For an undeclared one, the node's traceback is the `__cause__` of this error.
     """
 
     _details: dict[str, Any] | None = None

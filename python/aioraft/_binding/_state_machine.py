@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeAl
 from .._core import Entry
 from . import _local_faults
 from ._embedded_database import EmbeddedDatabase
-from ._errors import ConfigError, FatalError, safe_repr
+from ._errors import ConfigError, FatalError, exception_for_log, safe_repr
 from ._hook_detection import DefaultMethod, find_hook, is_async, is_deferred_work, is_overridden, takes_arguments
 
 if TYPE_CHECKING:
@@ -621,7 +621,7 @@ def read_durable_applied(machine: StateMachine[Any]) -> tuple[int, int] | None:
         answer = machine.durable_applied()
     except Exception as error:
         raise FatalError(
-            f"durable_applied raised {safe_repr(error)}, so the node has not started: see the cause"
+            f"durable_applied raised {exception_for_log(error)}, so the node has not started: see the cause"
         ) from error
     if answer is None or _is_position(answer):
         return answer

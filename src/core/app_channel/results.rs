@@ -41,9 +41,25 @@ struct StoredResults {
     outcomes: Vec<CommandOutcome>,
 }
 
+/// A result in memory.
+#[derive(Debug)]
+struct Kept {
+    result: CommandOutcome,
+    /// How many bytes at the end of the outcome are only for the client, and stay out of snapshots.
+    trailer_bytes: usize,
+}
+
+impl Kept {
+    fn for_snapshot(&self) -> CommandOutcome {
+        let mut result = self.result.clone();
+        result.outcome.truncate(result.outcome.len() - self.trailer_bytes);
+        result
+    }
+}
+
 /// The results of all clients. The application's thread writes them, and the driver's thread reads them.
 #[derive(Debug, Default)]
-pub struct Results(Mutex<BTreeMap<NodeId, BTreeMap<u64, CommandOutcome>>>);
+pub struct Results(Mutex<BTreeMap<NodeId, BTreeMap<u64, Kept>>>);
 
 impl Results {
     /// Stores the result of the command at `index`, and removes those that the client has received: `header.floor` is
@@ -51,17 +67,28 @@ impl Results {
     pub fn insert(&self, header: ClientHeader, index: u64, outcome: Vec<u8>) {
         let mut results = self.0.lock();
         let client_results = results.entry(header.client).or_default();
-        client_results
-            .insert(header.number, CommandOutcome { client: header.client, number: header.number, index, outcome });
+        let result = CommandOutcome { client: header.client, number: header.number, index, outcome };
+        client_results.insert(header.number, Kept { result, trailer_bytes: 0 });
         while client_results.first_key_value().is_some_and(|(number, _)| *number < header.floor) {
             client_results.pop_first();
+        }
+    }
+
+    /// Appends bytes to the outcome of a command, which the client gets from this node, but which no snapshot stores.
+    pub fn append_trailer(&self, header: ClientHeader, trailer: &[u8]) {
+        let mut results = self.0.lock();
+        let kept = results.get_mut(&header.client).and_then(|client_results| client_results.get_mut(&header.number));
+        // An empty outcome must stay empty: it says that the result is lost.
+        if let Some(kept) = kept.filter(|kept| !kept.result.outcome.is_empty()) {
+            kept.result.outcome.extend_from_slice(trailer);
+            kept.trailer_bytes += trailer.len();
         }
     }
 
     /// Calls `read` with the result of a command, if it is known.
     pub fn get<T>(&self, client: NodeId, number: u64, read: impl FnOnce(Option<&CommandOutcome>) -> T) -> T {
         let results = self.0.lock();
-        read(results.get(&client).and_then(|client_results| client_results.get(&number)))
+        read(results.get(&client).and_then(|client_results| client_results.get(&number)).map(|kept| &kept.result))
     }
 
     /// Removes the results of clients without a session.
@@ -72,12 +99,12 @@ impl Results {
     /// Encodes the results for a snapshot of the current state. They are appended to the engine's state.
     pub fn encode_for_snapshot(&self) -> Vec<u8> {
         let (mut outcomes, mut bytes) = (Vec::new(), 0);
-        for outcome in self.0.lock().values().flat_map(BTreeMap::values) {
-            bytes += outcome.encoded_len();
+        for kept in self.0.lock().values().flat_map(BTreeMap::values) {
+            bytes += kept.result.encoded_len() - kept.trailer_bytes;
             if bytes > STORED_BYTES_MAX {
                 break;
             }
-            outcomes.push(outcome.clone());
+            outcomes.push(kept.for_snapshot());
         }
         StoredResults { outcomes }.encode_to_vec()
     }
@@ -87,9 +114,9 @@ impl Results {
     pub fn restore(&self, meta: &[u8]) {
         // The engine has already decoded and checked its own fields of `meta`.
         let stored = StoredResults::decode(meta).unwrap_or_default();
-        let mut results = BTreeMap::<NodeId, BTreeMap<u64, CommandOutcome>>::new();
-        for outcome in stored.outcomes {
-            results.entry(outcome.client).or_default().insert(outcome.number, outcome);
+        let mut results = BTreeMap::<NodeId, BTreeMap<u64, Kept>>::new();
+        for result in stored.outcomes {
+            results.entry(result.client).or_default().insert(result.number, Kept { result, trailer_bytes: 0 });
         }
         *self.0.lock() = results;
     }
@@ -119,6 +146,19 @@ mod tests {
         assert_eq!((found(&results, 1, 1), found(&results, 1, 2)), (None, Some(b"two".to_vec())));
         results.retain(|client| client == 1);
         assert_eq!(found(&results, 2, 1), None);
+    }
+
+    #[test]
+    fn a_trailer_reaches_the_client_and_no_snapshot() {
+        let results = Results::default();
+        results.insert(header(1, 1, 1), 10, b"error".to_vec());
+        results.insert(header(1, 2, 1), 11, Vec::new());
+        let snapshot = results.encode_for_snapshot();
+        results.append_trailer(header(1, 1, 1), b" frames");
+        results.append_trailer(header(1, 2, 1), b" frames");
+        assert_eq!(found(&results, 1, 1), Some(b"error frames".to_vec()));
+        assert_eq!(found(&results, 1, 2), Some(Vec::new()));
+        assert_eq!(results.encode_for_snapshot(), snapshot);
     }
 
     #[test]

@@ -193,6 +193,8 @@ class Loops:
         """The node addresses that a client was given. `aioraft.testing` finds the clients of a cluster by them."""
         self.on_claim: Callable[[int, LockClaims], None] = lambda group, claims: None
         """Called when the cluster has accepted a claim. Set by a `Worker`."""
+        self.describe_node_failure: Callable[[], str] = lambda: ""
+        """Returns a text for the end of a timeout's message, if this machine's node has failed. Set by a `Worker`."""
         self.test_time: TestTime | None = None
 
     async def run(

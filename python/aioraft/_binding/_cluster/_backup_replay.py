@@ -12,7 +12,7 @@ from typing import Any, Generic, Self, TypeVar, cast
 from ... import _core
 from ..._core import Entry
 from .. import _objects_layer
-from .._errors import ConfigError, FatalError, safe_repr
+from .._errors import ConfigError, FatalError, exception_for_log, safe_repr
 from .._replica._snapshots import OBJECTS_MAGIC
 from .._state_machine import (
     StateMachine,
@@ -94,8 +94,8 @@ class BackupReplay(Iterator[ReplayedEntry[R]]):
             call_upgrade(self._machine, entry)
         except Exception as error:
             raise FatalError(
-                f"upgrade({entry.version}) raised {safe_repr(error)} at entry {entry.index}, where it succeeded in "
-                "the cluster: see the cause"
+                f"upgrade({entry.version}) raised {exception_for_log(error)} at entry {entry.index}, where it "
+                "succeeded in the cluster: see the cause"
             ) from error
 
     def close(self) -> None:

@@ -37,6 +37,7 @@ from .._log._route import Route
 from .._memory import Budget, catch_up_entries, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
 from .._replica._checks._restart_replay_check import CheckSchedule
+from .._replica._exception_log import ClientExceptionLog
 from .._replica._first_use import FirstUse
 from .._replica._machine_record import FILE_NAME
 from .._replica._missing_machine_guard import MachinePresence, MissingMachineGuard
@@ -737,6 +738,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             is_in_test,
             contextvars.copy_context(),
             MachineHealth(None if folder is None else folder.path),
+            ClientExceptionLog(),
         )
         # The state machine's folder is closed and unlocked when the driver ends, for whatever reason.
         replica.on_end = None if folder is None else functools.partial(replica.close_state, folder.close)

@@ -11,7 +11,7 @@ import tempfile
 import weakref
 from typing import Any, Final
 
-from .._errors import ConfigError, FatalError, RaftError, safe_repr
+from .._errors import ConfigError, FatalError, RaftError, exception_for_log
 from .._runtime import runtime
 from .._state_machine import StateMachine
 from .._system import files
@@ -50,7 +50,7 @@ class StateFolder:
         try:
             self.machine.close_folder()
         except Exception as error:
-            _log.exception("close_folder() raised %s", safe_repr(error))
+            _log.exception("close_folder() raised %s", exception_for_log(error))
         finally:
             self.release()
 
@@ -87,7 +87,7 @@ def _open(machine: StateMachine[Any], path: pathlib.Path, release: weakref.final
         release()
         if isinstance(error, RaftError) or not isinstance(error, Exception):
             raise
-        raise FatalError(f"open_folder raised {safe_repr(error)} for {path}: see the cause") from error
+        raise FatalError(f"open_folder raised {exception_for_log(error)} for {path}: see the cause") from error
     return folder
 
 

@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Final, Protocol
 
 from .._config import Duration, as_seconds
-from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
+from .._errors import FatalError, LockLostError, NodeClosedError, RaftError, exception_for_log
 from .._log._claims import DEFAULT_TTL
 from .._runtime._accept_sync_nodes import SyncCalls, on_loop_of, unwrapped
 from .._runtime._tasks import start_task
@@ -157,7 +157,7 @@ class LeaderElection:
             try:
                 await self.stop()
             except Exception as stop_error:
-                error.add_note(f"Then a task could not be stopped: {stop_error!r}")
+                error.add_note(f"Then a task could not be stopped: {exception_for_log(stop_error)}")
             raise
 
     async def stop(self) -> None:

@@ -420,6 +420,7 @@ class Claims:
             if timeout == 0 and limit and limit.expired():
                 raise LockTimeoutError(
                     f"{what} was not acquired: the cluster did not respond within {self._answer_timeout:g} s"
+                    f"{self.describe_node_failure()}"
                 ) from error
             if claim.releasing is not None:  # until its release, this claim could be named as the holder
                 await asyncio.wait([claim.releasing], timeout=_HOLDERS_TIMEOUT_S)
@@ -444,12 +445,12 @@ class Claims:
         """Return why a lock was not acquired, as part of an error message: its holders, if they are known in time."""
         _, _, leader, _ = self.driver.leadership
         if leader is None:
-            return f": {NO_LEADER}"
+            return f": {NO_LEADER}{self.describe_node_failure()}"
         try:
             async with asyncio.timeout(_HOLDERS_TIMEOUT_S):
                 held = [str(holder_from_driver(row)) for row in await self.driver.locks(_HOLDERS_SHOWN_MAX, name)]
         except (TimeoutError, RaftError):
-            return ", and no node has reported its holder"
+            return f", and no node has reported its holder{self.describe_node_failure()}"
         return f": held by {' and '.join(held)}" if held else ""
 
     def _new_claim(self, what: str, ttl: float, note: str) -> Claim:

@@ -261,7 +261,7 @@ class Log:
         if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):
             raise error.__cause__ from None
         if backend is not None and proposal is not None:
-            error.__cause__ = backend.cause_of(proposal, error)
+            backend.complete_error(proposal, error)
         error._group = self.id.group
 
     async def _repeat_first_outcome(

@@ -61,6 +61,6 @@ class Backend(Protocol):
         """Return the result that a host has sent for a proposal, with the type that its command declares."""
         ...
 
-    def cause_of(self, proposal: Proposal, error: ApplyError) -> BaseException | None:
-        """Return the exception that the command of a proposal has raised, with the class that it declares."""
+    def complete_error(self, proposal: Proposal, error: ApplyError) -> None:
+        """Give the cause of `error`, which the command of a proposal has raised, the class that it declares."""
         ...

@@ -113,6 +113,7 @@ class Route(abc.ABC):
             )
             # A worker uses this hook to record its session, so that the node can free its locks if it is killed.
             self.held.on_claim = functools.partial(self.log_id.home.on_claim, self.log_id.group)
+            self.held.describe_node_failure = self.log_id.home.describe_node_failure
         return self.held
 
     @functools.cached_property

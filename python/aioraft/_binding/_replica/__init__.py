@@ -24,6 +24,7 @@ The *driver* is the Rust side of a replica (`DriverHandle`). It runs Raft, and c
 | `_watch_refresh` | limits the share of the event loop that watched queries take |
 | `_watch_result_cache` | keeps the last answer of a watched query, if it is small or recent |
 | `_client_long_polls` | serves the long polls of clients |
+| `_exception_log` | logs the undeclared exceptions that no caller in this process receives |
 | `_snapshots` | takes and restores snapshots |
 | `_checks` | detects divergence between replicas, and after a replay |
 """

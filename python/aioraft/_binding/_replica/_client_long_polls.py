@@ -13,18 +13,23 @@ from ..._core import DriverHandle, QueryCaller
 from .._compat.wire_errors import to_client
 from .._errors import FatalError, MemoryLimitError, NodeClosedError
 from .._runtime._tasks import start_task
-from .._wire._outcomes import Encoded, of_error, of_result
+from .._wire._outcomes import Encoded, of_result
 
 
 class ClientWaits:
     """The pending waits at one replica, by the tokens with which the driver (the Rust side) identifies them."""
 
-    __slots__ = ("_answer_long_poll", "_driver", "_early_requests", "_tasks")
+    __slots__ = ("_answer_long_poll", "_driver", "_early_requests", "_encode_error", "_tasks")
 
-    def __init__(self, answer_long_poll: Callable[[bytes, QueryCaller], Awaitable[tuple[bytes, int | None]]]) -> None:
+    def __init__(
+        self,
+        answer_long_poll: Callable[[bytes, QueryCaller], Awaitable[tuple[bytes, int | None]]],
+        encode_error: Callable[[Exception], bytes],
+    ) -> None:
         """`answer_long_poll` waits for the answer to a request, and returns it encoded. It also returns the log index
-        of the answer, or None for the current applied index.
+        of the answer, or None for the current applied index. `encode_error` returns the outcome for its exception.
         """
+        self._encode_error = encode_error
         self._answer_long_poll = answer_long_poll
         self._driver: DriverHandle | None = None
         self._early_requests: dict[int, tuple[QueryCaller, bytes | None]] = {}
@@ -65,7 +70,7 @@ class ClientWaits:
             return  # the client retries the wait at its next node
         except Exception as error:
             # Older clients lack `MemoryLimitError`, so `to_client` turns it into its base class.
-            answer = of_error(to_client(error) if isinstance(error, MemoryLimitError) else error)
+            answer = self._encode_error(to_client(error) if isinstance(error, MemoryLimitError) else error)
         finally:
             self._tasks.pop(token, None)
         driver.answer_wait(token, answer, index)

@@ -29,7 +29,7 @@ from .._shortages import (
     may_lack_descriptor,
     run_retryable,
 )
-from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error, of_result
+from .._wire._outcomes import SHORT_ANSWER_BYTES, of_result
 from ._database_applier import DatabaseApplier
 from ._watch_refresh import Progress
 
@@ -66,6 +66,10 @@ class QueriedReplica(Progress, Protocol):
 
     def started_driver(self) -> DriverHandle:
         """Return the replica's Rust side, even if it has stopped."""
+        ...
+
+    def encode_query_error(self, error: Exception, *, is_of_machine: bool) -> bytes:
+        """Return the outcome for the exception of a client's query, and log it if it is a bug of the application."""
         ...
 
     def check_answer(self, size_bytes: int) -> None:
@@ -335,7 +339,7 @@ class DatabaseQueries:
             self._replica.started_driver().time_out_query(caller.token, str(error))
             return
         except Exception as error:
-            answer = of_error(error)
+            answer = self._replica.encode_query_error(error, is_of_machine=True)
         finally:
             query.cancel()
         self._replica.started_driver().answer_wait(caller.token, answer)

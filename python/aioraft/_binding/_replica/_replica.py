@@ -26,6 +26,7 @@ from .._runtime._deadline import Deadline
 from .._state_machine import (
     StateMachine,
     _overrides,
+    declared_classes,
     fault_check,
     has_batch,
     has_database,
@@ -45,7 +46,7 @@ from .._wire._host_info_queries import (
 )
 from .._wire._idempotency_cache import FirstCall, keep
 from .._wire._moved import CopyMovedError
-from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error
+from .._wire._outcomes import SHORT_ANSWER_BYTES
 from .._wire._version_reports import VersionReport
 from .._wire._watched_result import Answer
 from ._applier import Applier
@@ -58,6 +59,7 @@ from ._client_long_polls import ClientWaits
 from ._compared_machine import ComparedMachine
 from ._database_applier import DatabaseApplier
 from ._database_queries import DatabaseQueries
+from ._exception_log import ClientExceptionLog, wrap_if_bug
 from ._missing_machine_guard import MissingMachineGuard
 from ._replica_context import ReplicaContext
 from ._scheduled_commands import CommandScheduler
@@ -83,6 +85,7 @@ class NodeParts(NamedTuple):
     """The context in which the node started, for a replica's background tasks. A group's replica is created inside some
     call, whose context those tasks must not inherit."""
     health: MachineHealth
+    client_exceptions: ClientExceptionLog
 
 
 class GroupPlacement(NamedTuple):
@@ -144,11 +147,13 @@ class Replica(Route):
         """If set, the driver calls it for each command with a key, and keeps what it returns."""
         self.on_exception: Callable[[BaseException, int, int], None] | None = None
         """If set, the driver calls it with each exception that is a command's result, its index and its wall time."""
+        self.on_client_error: Callable[[BaseException, int], bytes] | None = None
+        """The driver calls it with each undeclared exception that it sends to a client, and with its entry's index."""
         self.schedule: CommandScheduler | None = None
         """Set if the state machine has `scheduled_command`."""
         self.on_end: Callable[[], None] | None = None
         """If set, the driver calls it once it has ended, and before the calls that wait for that end."""
-        self.client_waits = ClientWaits(self._answer_long_poll)
+        self.client_waits = ClientWaits(self._answer_long_poll, self.encode_query_error)
         self._group = group
         self._is_replaced = False
         self.applier = make_applier(machine, self)
@@ -176,6 +181,7 @@ class Replica(Route):
         own = self.applier.own
         group = self._group
         self.node = node
+        self.on_client_error = node.client_exceptions.on_command_error
         self.copies = applier.copies
         if group is None:
             self.copies.node = node.id
@@ -276,7 +282,16 @@ class Replica(Route):
         path = None if group is None else group.path
         shared = {} if group is None else group.first.context.shared
         self.context = ReplicaContext(
-            self.node.id, self.config, driver, node_driver, budget, is_common, self.running_driver, path, shared
+            self.node.id,
+            self.config,
+            driver,
+            node_driver,
+            budget,
+            is_common,
+            self.running_driver,
+            path,
+            shared,
+            self.node.client_exceptions,
         )
         self.applier.attach(self.context)
         self.copies.attach(driver)
@@ -471,8 +486,18 @@ class Replica(Route):
             raise
         except Exception as error:
             # Any other exception is the query's outcome, which the client's watcher raises.
-            return of_error(error), None
+            return self.encode_query_error(error, is_of_machine=True), None
         return answer.outcome, answer.applied_index
+
+    def encode_query_error(self, error: Exception, *, is_of_machine: bool = False) -> bytes:
+        """Return the outcome for the exception of a client's query, and log it if it is a bug of the application.
+
+        `is_of_machine` says that the query is the state machine's. The objects layer wraps the bugs of its own queries.
+        """
+        if is_of_machine:
+            kind = type(self.state_machine)
+            error = wrap_if_bug(error, f"{kind.__name__}.query", tuple(declared_classes(kind, "_aioraft_raises")))
+        return self.node.client_exceptions.encode_query_error(error)
 
     def check_answer(self, size_bytes: int) -> None:
         """Raise `MemoryLimitError` if there is no memory to keep an encoded answer of this size until a client has read

@@ -11,6 +11,7 @@ from .._config import Config
 from .._memory import Budget
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status, from_driver
+from ._exception_log import ClientExceptionLog
 
 
 @dataclasses.dataclass(slots=True)
@@ -34,6 +35,7 @@ class ReplicaContext:
     """"kind/name" of the group; None for the main log."""
     shared: dict[type, Any]
     """Objects that the appliers of all replicas on this node share, each under its class."""
+    client_exceptions: ClientExceptionLog
 
     @property
     def is_group(self) -> bool:

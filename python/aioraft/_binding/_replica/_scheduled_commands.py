@@ -26,6 +26,7 @@ from .._errors import (
     OutcomeUnknownError,
     ReadTimeoutError,
     describe_type,
+    exception_for_log,
     safe_repr,
 )
 from .._log._version_gate import VersionGate
@@ -249,7 +250,7 @@ class CommandScheduler:
         self._set_trouble(f"{what} ({type(error).__name__})")
         if self._failures.bit_count() == 1:  # log only at powers of two
             message = "%s in %s (%d in a row), so the schedule slows down: %s"
-            _log.error(message, what, self._replica.name, self._failures, safe_repr(error), exc_info=error)
+            _log.error(message, what, self._replica.name, self._failures, exception_for_log(error), exc_info=error)
         return retry_delay_s(self._failures)
 
 

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Gener
 from typing import Any, Final
 
 from ..._core import Capture, Chunks, DriverHandle
-from .._errors import describe_type, safe_repr
+from .._errors import describe_type, exception_for_log
 from .._runtime import runtime
 from .._runtime._threads import run_in_thread
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage
@@ -231,11 +231,11 @@ def _fail(capture: Capture, error: BaseException) -> None:
             "the snapshot of index %d failed, and the node continues: %s() raised %s",
             capture.index,
             method,
-            safe_repr(error),
+            exception_for_log(error),
             exc_info=error,
             extra={"aioraft": {"index": capture.index}},
         )
-    capture.fail(f"{method}() raised {safe_repr(error)}")
+    capture.fail(f"{method}() raised {exception_for_log(error)}")
 
 
 def _close(chunks: Iterator[object]) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from ..._core import DriverHandle, Entry
@@ -83,7 +84,7 @@ class Session(Route):
             cluster=cluster,
             session_ttl=self.session_ttl,
             config=fit_to_memory(self.config),
-            state_machine=ResultDecoder(),
+            state_machine=ResultDecoder(self.log_id.home.describe_node_failure),
             group=None if shared is None else (shared, self.log_id.group, self.name),
             keeps_host=keeps_host,
         )
@@ -220,6 +221,14 @@ def refusal_in(error: ApplyError) -> BaseException:
 
 class ResultDecoder:
     """Replaces the state machine in a client's driver: decodes the results that the host sends."""
+
+    def __init__(self, describe_node_failure: Callable[[], str]) -> None:
+        self._describe_node_failure = describe_node_failure
+
+    def explain_timeout(self, error: RaftError) -> None:
+        """Add to a timeout why this machine's node has stopped, if it has. The driver calls this by name."""
+        if failure := self._describe_node_failure():
+            error.args = (f"{error}{failure}", *error.args[1:])
 
     def apply(self, entry: Entry) -> Any:
         """Return the result that `entry.data` holds, or raise the exception that it holds."""

@@ -9,6 +9,7 @@ clients.
 | `_host_info_queries` | encodes the queries that a client sends its host about that node |
 | `_outcomes` | encodes results and errors for clients, and decodes them there |
 | `_declared_errors` | lets the exceptions that `raises=` declares reach a client with their own class |
+| `_remote_tracebacks` | sends a client the frames of an undeclared exception |
 | `_idempotency_cache` | encodes the outcome of the first command with an idempotency key, for its retries |
 | `_watched_result` | defines the answer to a watched query |
 | `_in_process_result_copy` | copies a result within a process, with its original classes |

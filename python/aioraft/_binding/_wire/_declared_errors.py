@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from .._codec._values import decoder, writer
-from .._errors import RemoteError, safe_repr
+from .._errors import ApplyError, RemoteError, safe_repr
 from .._state_machine import declared_errors, refusals
 
 
@@ -33,7 +33,7 @@ def describe(error: BaseException) -> dict[str, Any]:
     Raises if one cannot be encoded. In a state machine's refusal, the `repr` of a value without a type takes its place.
     """
     kind: Any = type(error)
-    slots = [name for base in kind.__mro__ for name in _slots_of(base) if hasattr(error, name)]
+    slots = [name for name in _all_slots(kind) if hasattr(error, name)]
     attributes = {name: getattr(error, name) for name in (*slots, *vars(error))}
     names = {id(value): name for name, value in attributes.items()}
     as_refusal = [[base.__module__, base.__qualname__] for base in kind.__mro__ if base in refusals]
@@ -50,6 +50,12 @@ def describe(error: BaseException) -> dict[str, Any]:
             for argument in error.args
         ],
     }
+
+
+@functools.cache
+def _all_slots(kind: Any) -> list[str]:
+    """Return the names in the `__slots__` of a class and its bases."""
+    return [name for base in kind.__mro__ for name in _slots_of(base)]
 
 
 def _slots_of(kind: type) -> list[str]:
@@ -106,7 +112,17 @@ def revive(error: BaseException, declared: tuple[type[Exception], ...]) -> BaseE
             object.__setattr__(revived, name, value)
     except (AttributeError, TypeError, ValueError):  # the node has another build of the class
         return error
+    if error.__cause__ is not None:  # the node's frames
+        object.__setattr__(revived, "__cause__", error.__cause__)
     return revived
+
+
+def revive_cause(error: ApplyError, declared: tuple[type[Exception], ...]) -> None:
+    """Give the cause of a command's error its declared class, also in the error's text."""
+    if (remote := error.__cause__) is not None and (revived := revive(remote, declared)) is not remote:
+        error.__cause__ = revived
+        # The text of a `RemoteError` is the `repr` that the exception had on the node.
+        error.args = (str(error).replace(repr(remote), str(remote), 1), *error.args[1:])
 
 
 def revive_refusal(error: BaseException) -> BaseException:

@@ -28,6 +28,7 @@ from .._embedded_database import UNFINISHED
 from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
 from ._declared_errors import describe, is_declared, revive_refusal
 from ._entries import APPLICATION
+from ._remote_tracebacks import decode_trailer
 
 if TYPE_CHECKING:
     from ..._core import DriverHandle, QueryCaller
@@ -148,6 +149,7 @@ def of_error(error: BaseException) -> bytes:
     """Return the outcome for an exception: JSON with its module, class, `repr` and arguments.
 
     A declared exception also gets its attributes. Arguments that cannot be encoded, or are too long, are left out.
+    The outcome is the same on all nodes, and may be stored. `_remote_tracebacks` adds the frames for a client.
     """
     kind = type(error)
     # aioraft's exceptions are sent under the module names that clients of earlier releases know.
@@ -217,6 +219,10 @@ class _Replica(Protocol):
     def answer(self, question: bytes) -> object:
         """Return the answer to a query about replicated objects or about the node."""
 
+    def encode_query_error(self, error: Exception, *, is_of_machine: bool) -> bytes:
+        """Return the outcome for the exception of a query, and log it if it is a bug of the application."""
+        ...
+
     def check_answer(self, size_bytes: int) -> None:
         """Raise `MemoryLimitError` if there is no memory to send an answer of this size."""
 
@@ -236,8 +242,8 @@ def ask(machine: _AppliedState, kind: int, question: bytes, caller: QueryCaller)
 
     A query of the `kind` `APPLICATION` goes to the state machine or its database, and any other to the replica.
     """
+    replica: _Replica | None = getattr(machine, "route", None)
     try:
-        replica: _Replica | None = getattr(machine, "route", None)
         if kind == APPLICATION and replica is not None and replica.database_queries is not None:
             result = replica.database_queries.begin_for_client(question, caller)
             if result is UNFINISHED:
@@ -255,7 +261,9 @@ def ask(machine: _AppliedState, kind: int, question: bytes, caller: QueryCaller)
         if len(answer) > SHORT_ANSWER_BYTES and replica is not None:
             replica.check_answer(len(answer))
     except Exception as error:
-        return of_error(error)
+        return (
+            of_error(error) if replica is None else replica.encode_query_error(error, is_of_machine=kind == APPLICATION)
+        )
     return answer
 
 
@@ -300,8 +308,11 @@ def unwrap_result(outcome: bytes) -> bytes:
 
 
 def error_of(outcome: bytes) -> Exception:
-    """Return the exception in an outcome that `of_error` has encoded."""
-    return _decode_error(*json.loads(outcome[1:]))
+    """Return the exception in an outcome that `of_error` has encoded, with any frames of the node as its cause."""
+    error = _decode_error(*json.loads(outcome[1:]))
+    if (frames := decode_trailer(outcome)) is not None:
+        error.__cause__ = frames
+    return error
 
 
 def _decode_error(module: str, name: str, text: str, args: list[Any] | dict[str, Any] | None) -> Exception:
@@ -338,7 +349,8 @@ async def await_query(pending: Awaitable[T]) -> T:
     try:
         return await pending
     except ApplyError as error:
-        raise (error.__cause__ or error) from None
+        cause = error.__cause__ or error
+        raise cause from cause.__cause__
 
 
 @functools.cache

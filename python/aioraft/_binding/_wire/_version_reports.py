@@ -7,6 +7,7 @@ from typing import Final, NamedTuple, TypeAlias
 from .._errors import safe_repr
 from ._declared_errors import revive_refusal
 from ._outcomes import error_of, of_error
+from ._remote_tracebacks import encode_trailer
 
 EncodedReport: TypeAlias = tuple[int, int, str | None, float, int, bytes | None]
 
@@ -36,7 +37,7 @@ class VersionReport(NamedTuple):
         """Return this report as a tuple of builtin types, with the exception encoded, for a host to send to
         a client.
         """
-        failure = None if self.failure is None else of_error(self.failure)
+        failure = None if self.failure is None else of_error(self.failure) + encode_trailer(self.failure)
         return self.applied_index, self.version, self.obstacle, self.pause_s, self.failed_at, failure
 
     @classmethod

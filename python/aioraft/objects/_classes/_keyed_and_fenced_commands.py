@@ -26,7 +26,7 @@ from ..._binding._log._fences import Holding, claim_of
 from ..._binding._log._route import not_sent_error
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._failure_backoff import back_off_after_failures, with_failure_backoff
-from ..._binding._wire._declared_errors import revive
+from ..._binding._wire._declared_errors import revive_cause
 from ..._binding._wire._outcomes import error_of
 from .._evolution._convert._stored_results import is_typed
 from .._log._backend import Call, Compound, copy_arguments, pin_arguments
@@ -67,7 +67,7 @@ async def call_guarded(log: ObjectLog, call: Call, timeout: Timeout, guards: Gua
         return result_of(receipt, signature.what, signature.read)
     except Exception as error:
         if isinstance(error, ApplyError):
-            error.__cause__ = error.__cause__ and revive(error.__cause__, versions[max(versions)].raises)
+            revive_cause(error, versions[max(versions)].raises)
         await back_off_after_failures()
         raise
 

@@ -123,9 +123,8 @@ class Backend(abc.ABC):
         """Return the result that a host has sent, with its declared type. Only the back end of a session gets one."""
         raise NotImplementedError
 
-    def cause_of(self, proposal: Proposal, error: ApplyError) -> BaseException | None:
-        """Return the exception that a command has raised, with the class that it declares."""
-        return error.__cause__
+    def complete_error(self, proposal: Proposal, error: ApplyError) -> None:  # noqa: B027 - a replica has the original
+        """Give the exception that a command has raised, the cause of `error`, the class that the command declares."""
 
     # Objects and queries
 

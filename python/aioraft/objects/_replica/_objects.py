@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, cast
 
+from ..._binding._codec._values import decoder_of
 from ..._binding._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from ..._binding._log._route import Route
 from ..._binding._replica._checks._apply_failures import ApplyFailures
@@ -34,6 +35,7 @@ from ..._binding._state_machine import (
 )
 from ..._binding._wire._entries import OBJECT, TIME
 from ..._binding._wire._outcomes import IMMUTABLE, Encoded
+from ..._binding._wire._remote_tracebacks import application_frames
 from ..._core import Entry, TrackedEntries
 from .._apply_progress import Progress
 from .._classes._bound_command import Method
@@ -55,6 +57,7 @@ from .._evolution._rollout._rollout import Rollout
 from .._log._backend import Backend
 from .._log._object_log import ObjectLog
 from .._queues._queue import Queue
+from .._ready_made_bases import ready_made_methods
 from .._replica_context import ObjectContext
 from .._wire._feature_levels import OPEN_COMMAND_GATE
 from .._wire._headers import split_header
@@ -345,11 +348,19 @@ class Objects(StateMachine[Any]):
                 yield from eviction.run()
 
     def _is_refusal(self, entry: Entry, error: BaseException) -> bool:
-        """Whether the command or the state machine has declared `error`. The driver does not log it then."""
+        """Whether `error` is declared, or is an ordinary error of a ready-made object. The driver logs all others."""
         if entry.kind != OBJECT:
             return self.own is not None and is_refusal(self.own, error)
-        method = self._dispatcher.methods.get(split_header(entry.data)[0])
-        return method is not None and isinstance(error, method.signature.raises)
+        head, arguments = split_header(entry.data)
+        if head == GUARDED:
+            [guarded] = decoder_of(tuple[Guarded])(arguments)
+            head, _ = split_header(guarded.step)
+        method = self._dispatcher.methods.get(head)
+        if method is not None and isinstance(error, method.signature.raises):
+            return True
+        # `log_if_defect` has logged a bug in a ready-made command, unless that has run the application's code.
+        is_ready_made = method is None or method.command in ready_made_methods(method.target.__class__)
+        return is_ready_made and not application_frames(error)
 
     def query(self, question: bytes) -> Any:
         """Pass a query to the application's state machine."""

@@ -36,7 +36,7 @@ from ..._binding._log._proposal import Proposal
 from ..._binding._log._route import before_sending
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._session._session import Session, refusal_in
-from ..._binding._wire._declared_errors import revive
+from ..._binding._wire._declared_errors import revive, revive_cause
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._outcomes import await_query, encode_result
 from ..._core import DriverHandle
@@ -309,9 +309,9 @@ class RemoteBackend(Backend):
         is_transaction = type(proposal.request) is Compound and isinstance(proposal.request.content, Commit)
         return (_decision_decoder() if is_transaction else decoder_of(_RECEIPT))(encoded)
 
-    def cause_of(self, proposal: Proposal, error: ApplyError) -> BaseException | None:
-        declared = () if proposal.method is None else proposal.method.signature.raises
-        return error.__cause__ and revive(error.__cause__, declared)
+    def complete_error(self, proposal: Proposal, error: ApplyError) -> None:
+        if proposal.method is not None:
+            revive_cause(error, proposal.method.signature.raises)
 
     # Queries
 
@@ -350,7 +350,7 @@ class RemoteBackend(Backend):
                 _, encoded = await driver.query_in_task(request, OBJECT, stale, left)
             except ApplyError as error:
                 if not isinstance(cause := error.__cause__ or error, ConfigError):
-                    raise revive(cause, signature.raises) from None
+                    raise revive(cause, signature.raises) from cause.__cause__
                 await self.follow_type_id(target, type_id, cause, Deadline(seconds, began))
                 left = Deadline(seconds, began).seconds()
             else:
@@ -389,7 +389,7 @@ class RemoteBackend(Backend):
             try:
                 index, encoded = await send(encode_query(target._name, name, arguments, type_id.number))
             except RemoteError as error:
-                raise revive(error, signature.raises) from None
+                raise revive(error, signature.raises) from error.__cause__
             except NotCommittedError as error:
                 raise from_node(error) from None
             except ConfigError as error:

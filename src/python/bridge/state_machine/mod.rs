@@ -53,6 +53,7 @@ use crate::app_channel::{capture, AppliedCommand};
 use crate::engine::apply::replay_record::Stop;
 use crate::engine::log::command::CommandKind;
 use crate::engine::log::epoch;
+use crate::logging::with_traceback;
 use crate::messages::client::ANSWER_BYTES_MAX;
 use crate::once::{intern, FirstValue};
 
@@ -101,6 +102,8 @@ pub struct PyStateMachine {
     snapshots: Py<PyModule>,
     // `aioraft._binding._wire._outcomes`
     outcomes: Py<PyModule>,
+    // `aioraft._binding._replica._exception_log`
+    exception_log: Py<PyModule>,
     // `collections.abc.Coroutine`
     coroutine: Py<PyAny>,
     /// Set if the user's state machine is one part of `object`, beside replicated objects.
@@ -111,6 +114,8 @@ pub struct PyStateMachine {
     keep_outcome: Option<Py<PyAny>>,
     /// `Replica.on_exception`, if the application has a state machine.
     on_exception: Option<Py<PyAny>>,
+    /// `Replica.on_client_error`, on a node.
+    on_client_error: Option<Py<PyAny>>,
     /// `Replica.on_end`, if the state machine has a directory.
     on_end: Option<Py<PyAny>>,
     /// The version of the state, and the one that this build knows.
@@ -170,6 +175,7 @@ impl PyStateMachine {
         let coroutine = object.py().import("collections.abc")?.getattr("Coroutine")?.unbind();
         let snapshots = object.py().import("aioraft._binding._replica._snapshots")?.unbind();
         let outcomes = object.py().import("aioraft._binding._wire._outcomes")?.unbind();
+        let exception_log = object.py().import("aioraft._binding._replica._exception_log")?.unbind();
         let apply = if is_batch { None } else { object.getattr_opt("own_apply")? };
         let fast_path = apply.map(|apply| FastPath { apply: apply.unbind(), due_ns: AtomicU64::new(0) });
         let replica = optional_attribute(object, "route")?;
@@ -184,6 +190,7 @@ impl PyStateMachine {
             is_fault: of_replica("is_fault")?,
             keep_outcome: of_replica("keep_outcome")?,
             on_exception: of_replica("on_exception")?,
+            on_client_error: of_replica("on_client_error")?,
             on_end: of_replica("on_end")?,
             object: object.clone().unbind(),
             apply_method,
@@ -192,6 +199,7 @@ impl PyStateMachine {
             is_batch,
             snapshots,
             outcomes,
+            exception_log,
             coroutine,
             replay: Replay::new(object)?,
             group: None,
@@ -294,7 +302,7 @@ impl PyStateMachine {
             ),
             count => format!(". The cause may be any of {count} entries from there: the next start names it"),
         };
-        let kind = error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string());
+        let kind = class_name(py, &error);
         // The system's own errors have a number. One without it comes from a `raise`, which may be meant as a refusal.
         let has_number = error.value(py).getattr("errno").is_ok_and(|number| !number.is_none());
         let for_refusals = if error.is_instance_of::<PyOSError>(py) && !has_number {
@@ -333,11 +341,38 @@ impl PyStateMachine {
         ApplyFailed { message, cause: None, stop: None }
     }
 
-    /// Whether the application has declared `error` with `raises=`, as a possible result of this entry. If that cannot
-    /// be determined, it has not.
+    /// Whether `error` is an expected result of this entry: the application has declared it with `raises=`, or it is
+    /// an ordinary error of a ready-made object. If that cannot be determined, it is not.
     pub fn is_refusal(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
-        let ask = |entry| self.object.bind(py).call_method1(intern!(py, "_is_refusal"), (entry, error.value(py)));
+        let ask =
+            |entry| self.object.bind(py).call_method1(intern!(py, "_is_refusal"), (entry, with_traceback(py, error)));
         self.entry(py, applied).and_then(ask).and_then(|answer| answer.is_truthy()).unwrap_or(false)
+    }
+
+    /// Logs `error`, the result of this entry.
+    #[cold]
+    pub fn log_apply_error(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> PyResult<()> {
+        self.exception_log.call_method1(py, "log_apply_error", (with_traceback(py, error), applied.index)).map(drop)
+    }
+
+    /// Lets the node log `error`, the result of a client's command, unless it is a refusal. Returns the frames for the
+    /// client, as the trailer of its answer.
+    #[cold]
+    pub fn report_client_error(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> PyResult<Vec<u8>> {
+        match &self.on_client_error {
+            Some(report) if !self.is_refusal(py, applied, error) => {
+                let trailer = report.bind(py).call1((with_traceback(py, error), applied.index))?;
+                Ok(trailer.cast::<PyBytes>()?.as_bytes().to_vec())
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// On a client: lets Python add to the message of a timeout why its machine's node has stopped.
+    #[cold]
+    pub fn explain_timeout(&self, py: Python<'_>, error: &PyErr) -> PyResult<()> {
+        let Some(explain) = optional_attribute(self.object.bind(py), "explain_timeout")? else { return Ok(()) };
+        explain.call1((error.value(py),)).map(drop)
     }
 
     /// Lets the node's status count `error`, which is the result of this entry.
@@ -660,6 +695,7 @@ impl PyStateMachine {
         visit.call(&self.versions.upgrades)?;
         visit.call(&self.keep_outcome)?;
         visit.call(&self.on_exception)?;
+        visit.call(&self.on_client_error)?;
         visit.call(&self.on_end)?;
         visit.call(&self.apply_method)
     }
@@ -676,19 +712,22 @@ pub fn apply_error(py: Python<'_>, index: u64, cause: PyErr) -> PyErr {
     if cause.is_instance_of::<UnreadableResultError>(py) {
         return cause;
     }
-    let message =
-        format!("apply raised {} for the entry at index {index}; the entry counts as applied", describe(py, &cause));
+    let text = cause.value(py).repr().map_or_else(|_| class_name(py, &cause), |text| text.to_string());
+    let message = format!("apply raised {text} for the entry at index {index}; the entry counts as applied");
     let error = ApplyError::new_err((message, index));
     error.set_cause(py, Some(cause));
     error
 }
 
-/// The exception as text, such as "ValueError('no such sku')". Never fails.
+/// The exception as text for a message that is logged, such as "ValueError('no such sku')". Never fails.
 fn describe(py: Python<'_>, error: &PyErr) -> String {
-    match error.value(py).repr() {
-        Ok(text) => text.to_string(),
-        Err(_) => error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string()),
-    }
+    let errors = py.import("aioraft._binding._errors");
+    let text = errors.and_then(|errors| errors.call_method1("exception_for_log", (error.value(py),)));
+    text.map_or_else(|_| class_name(py, error), |text| text.to_string())
+}
+
+fn class_name(py: Python<'_>, error: &PyErr) -> String {
+    error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string())
 }
 
 /// Whether `error` is the same on every replica. For an exception group, this must hold for all exceptions in it.

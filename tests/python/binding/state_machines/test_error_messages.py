@@ -196,7 +196,7 @@ async def test_nodes_log_only_what_is_not_declared(make, caplog):
                 await call
         await cluster.wait_agreement()
     logged = [it.exc_info[0] for it in caplog.records if it.name == "aioraft.apply" and it.levelno == logging.ERROR]
-    assert logged == [ValueError] * len(calls)  # two nodes for every second call
+    assert logged == [ValueError] * (len(calls) + 1)  # two nodes for every second call, and the client's host
 
 
 CLIENT = """

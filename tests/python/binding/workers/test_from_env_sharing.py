@@ -161,7 +161,9 @@ async def test_a_failed_node_comes_back_and_healthz_says_so():
         async with asyncio.timeout(DEADLINE_S):
             while (answer := await http.get("/healthz")).status != 503:  # it is in one of its attempts
                 pass
-        assert "no database" in await answer.text()
+        text = await answer.text()
+        assert "OSError" in text
+        assert "no database" not in text  # a probe needs no authentication
         os.rmdir("broken")
         await asyncio.gather(call, return_exceptions=True)
         assert await worker.propose(b"2", timeout=DEADLINE_S) == "applied"

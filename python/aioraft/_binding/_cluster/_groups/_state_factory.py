@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar, cast
 
 from ... import _objects_layer
-from ..._errors import ConfigError, safe_repr
+from ..._errors import ConfigError, exception_for_log, safe_repr
 from ..._state_machine import StateMachine, check_state_machine, claim, is_claimed
 
 S = TypeVar("S")
@@ -53,7 +53,7 @@ class StateFactory(Generic[S]):
             try:
                 state = self._make()
             except Exception as error:
-                raise ConfigError(f"`make` raised {safe_repr(error)}: see the cause") from error
+                raise ConfigError(f"`make` raised {exception_for_log(error)}: see the cause") from error
         _check_state(state)
         return state
 

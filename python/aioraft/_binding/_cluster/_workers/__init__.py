@@ -18,6 +18,7 @@ socket (`Session.log_here`).
 | `_host_lock` | holds the file lock of the worker that runs the node, and publishes each worker's profile |
 | `_host_exit_wakeup` | wakes the waiting workers when that lock is released |
 | `_node_supervisor` | starts the node when this process is selected, and retries after failures |
+| `_recent_failures` | tells a worker whose call has timed out why the node has stopped |
 | `_hosting` | runs the node once, from its start to its close |
 | `_retryable_start_errors` | tells temporary startup errors from permanent ones |
 | `_persisted_drain_state` | stores what must survive a takeover: a drain, and whether the member has just joined |

@@ -58,12 +58,8 @@ class HostLock:
         for path, content, is_alive in read_all(self._data_dir, _SUFFIX):
             if not is_alive:
                 remove(path)
-            elif os.path.basename(path) != self.name:
-                with contextlib.suppress(ValueError, TypeError, KeyError):  # it is being written
-                    found = json.loads(content)
-                    profiles.append(
-                        WorkerProfile(**{field.name: found[field.name] for field in dataclasses.fields(WorkerProfile)})
-                    )
+            elif os.path.basename(path) != self.name and (profile := _decode(content)) is not None:
+                profiles.append(profile)
         return profiles
 
     def is_free(self) -> bool:
@@ -106,6 +102,22 @@ class HostLock:
             self.leave()  # a child may have a copy of the file between `fork` and `exec`
         self._profile_file.close()
         runtime.close_file(self._lock)
+
+
+def read_profiles(data_dir: str) -> list[WorkerProfile]:
+    """Return the profiles of all workers of a data directory, including those that dead ones have left."""
+    decoded = (_decode(content) for _, content, _ in read_all(data_dir, _SUFFIX))
+    return [profile for profile in decoded if profile is not None]
+
+
+def _decode(content: bytes) -> WorkerProfile | None:
+    """Return the profile in a file, which another release may have written; None while it is being written."""
+    try:
+        found = json.loads(content)
+        known = [field.name for field in dataclasses.fields(WorkerProfile) if field.name in found]
+        return WorkerProfile(**{name: found[name] for name in known})
+    except (ValueError, TypeError):
+        return None
 
 
 def live_worker_names(data_dir: str) -> set[str]:

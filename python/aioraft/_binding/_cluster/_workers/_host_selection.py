@@ -35,6 +35,10 @@ class WorkerProfile:
     """Whether it holds the `HostLock`, and so starts or runs the node."""
     has_started: bool = False
     """Whether the node has finished its start in this worker."""
+    failure: str = ""
+    """Why the node has last failed in this worker, for the errors of all workers. 0.5.0 does not publish it."""
+    failed_at_ns: int = 0
+    """The wall time of that failure."""
 
     @property
     def has_machine(self) -> bool:

@@ -15,7 +15,7 @@ import math
 import weakref
 from typing import Any, Final
 
-from ..._errors import BuildRefusal, ConfigError, FatalError, RemovedError
+from ..._errors import BuildRefusal, ConfigError, FatalError, RaftError, RemovedError
 from ..._replica._machine_record import MachineMissing, MachineRecord, MachineSuspected
 from ..._runtime import runtime
 from ..._runtime._cross_loop_calls import post, run_on_thread
@@ -24,6 +24,7 @@ from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._shortages import mentions_shortage
 from ..._system.server_detection import SOCKET_SCANS_S, listener_of
+from ..._wire._remote_tracebacks import application_frames
 from .._failure_log import log_stops_once
 from .._node import Node
 from .._voter_policy import MembershipIntent
@@ -47,6 +48,8 @@ _VACANT_S: Final = 1.0
 """How long a free host lock is left to the selected workers, which may hang. Then any worker takes it."""
 _RETRY_MAX_S: Final = 15.0
 """After this long, a worker in which the node has failed takes a vacant host lock, even during its backoff."""
+_FAILURE_CHARS_MAX: Final = 2000
+"""How much of the node's error a worker publishes in its profile."""
 _STABLE_S: Final = 60.0
 """A run of this length resets the backoff between attempts."""
 _EXIT_S: Final = 2.0
@@ -64,6 +67,17 @@ def may_run_node_here() -> bool:
         return bool(_supervisor_counts.get(asyncio.get_running_loop()))
     except RuntimeError:
         return False
+
+
+def _for_probes(error: Exception) -> str:
+    """Return why the node has failed, without the application's own text, which may quote a command.
+
+    A probe needs no authentication.
+    """
+    cause = error.__cause__
+    if isinstance(cause, Exception) and not isinstance(cause, RaftError) and application_frames(cause):
+        return f"the application's code raised {type(cause).__name__}, which has stopped the node: see the log"
+    return str(error)
 
 
 class NodeSupervisor:
@@ -420,8 +434,9 @@ class NodeSupervisor:
         """
         self._backoff_s = max(0.5, 0 if ran_s > _STABLE_S else 2 * self._backoff_s)
         self._failed_at = self._loop.time()
-        self.trouble = str(error)
-        self._host_lock.publish(has_failed=True)
+        self.trouble = _for_probes(error)
+        failure = str(error)[:_FAILURE_CHARS_MAX]
+        self._host_lock.publish(has_failed=True, failure=failure, failed_at_ns=runtime.wall_ns())
         if isinstance(error.__cause__, BuildRefusal):  # dozens of lines of aioraft's own code would hide the reason
             error.__traceback__ = error.__cause__.__traceback__ = None
         if self._build.own.last_failure.record(str(error)):

@@ -34,6 +34,7 @@ from ._declared_state import Build, Declaration
 from ._forwarded_calls import operate
 from ._node_supervisor import NodeSupervisor
 from ._orphaned_sessions import OrphanedSessions
+from ._recent_failures import RecentFailures
 from ._roaming import FailoverTargets, wait_for_own_node
 from ._settings_from_env import member_of
 
@@ -110,6 +111,8 @@ class Worker(Client, ChangesMembers):
         declaration.data_dir = data_dir
         declaration.is_closed = False
         self._event_loop = asyncio.get_running_loop()
+        if data_dir is not None:
+            self._loops.describe_node_failure = RecentFailures(data_dir).describe
         try:
             if environment.node is not None and not why_client_only:
                 await self._start_supervisor(environment.node, deadline)

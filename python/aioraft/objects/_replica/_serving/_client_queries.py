@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from ...._binding._compat.wire_errors import to_client
 from ...._binding._errors import MemoryLimitError, NodeClosedError
-from ...._binding._wire._outcomes import of_error
+from ...._binding._replica._exception_log import raise_if_bug, wrap_if_bug
 from ..._classes._memory_estimate import check_decodable
 from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
@@ -30,7 +30,7 @@ from ..._wire._queries import (
     WasApplied,
     decode_object_query,
 )
-from ..._wire._transactions import Reading, ReadRequest
+from ..._wire._transactions import Ask, Reading, ReadRequest
 from ..._wire._type_ids import parse_type_number
 from .._drafts._undo_log import UndoLog
 from .._eviction import Eviction
@@ -54,6 +54,7 @@ class ClientQueries:
 
     def attach(self, running: RunningReplica, undo_log: UndoLog, eviction: Eviction) -> None:
         self._negotiator = running.rollout.negotiator
+        self._exception_log = running.context.client_exceptions
         self.admission = Admission(self._ledger, self.lookup, running)
         self.reader = Reader(self._ledger, self.lookup, undo_log, self.admission.check_draft_step, eviction)
 
@@ -100,7 +101,12 @@ class ClientQueries:
 
     def run_query(self, name: str, query: str, arguments: bytes, type_number: int) -> Any:
         found, signature = self.find_query(name, query, arguments, type_number)
-        result = signature.function(found, *signature.read_arguments(arguments))
+        decoded = signature.read_arguments(arguments)
+        try:
+            result = signature.function(found, *decoded)
+        except Exception as error:
+            raise_if_bug(error, signature.what, signature.raises)
+            raise
         if type(result) is Listing:
             return result.written_by(signature.write)
         return result if type(result) in signature.plain else signature.reply(result)
@@ -111,8 +117,17 @@ class ClientQueries:
         if reading is not None:
             for position, answer in enumerate(reading.answers):
                 if answer.error is not None:
-                    reading.answers[position] = answer._replace(error=of_error(answer.error))
+                    reading.answers[position] = answer._replace(
+                        error=self._encode(answer.error, request.asks[position])
+                    )
         return reading
+
+    def _encode(self, error: Exception, ask: Ask) -> bytes:
+        """Return the outcome for the exception of one read of a transaction, and log it if it is a query's bug."""
+        if ask.query is not None:
+            _, signature = self.lookup.query(ask.name, ask.query, parse_type_number(ask.type_number))
+            error = wrap_if_bug(error, signature.what, signature.raises)
+        return self._exception_log.encode_query_error(error)
 
     def find_query(self, name: str, query: str, arguments: bytes, type_number: int = 0) -> tuple[Replicated, Signature]:
         """Return the object and the query that a client names, if this node can run it with these arguments."""

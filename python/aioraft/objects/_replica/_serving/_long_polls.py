@@ -11,6 +11,7 @@ from ...._binding._codec._values import decoder_of, encoder
 from ...._binding._config import check_timeout
 from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._memory import check_read
+from ...._binding._replica._exception_log import raise_if_bug
 from ...._binding._wire._outcomes import SHORT_ANSWER_BYTES
 from ..._apply_progress import Progress
 from ..._collections._dict import Dict
@@ -48,7 +49,12 @@ class ObjectWaits:
         (kind, detail, _), (_, query, arguments, _) = wait, asked
         target, signature = self._client_queries.find_query(*asked)
         if kind == "result" and isinstance(detail, bytes | None):
-            if len(result := await self._watched_queries.next(asked, detail)) > SHORT_ANSWER_BYTES:
+            try:
+                result = await self._watched_queries.next(asked, detail)
+            except Exception as error:
+                raise_if_bug(error, signature.what, signature.raises)
+                raise
+            if len(result) > SHORT_ANSWER_BYTES:
                 check_read(2 * len(result))  # each watcher gets its own copy
             return result
         if kind == "changes" and isinstance(target, Dict):

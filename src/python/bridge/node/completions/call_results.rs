@@ -47,6 +47,8 @@ impl Dispatcher<'_> {
             }
             failure => failure,
         };
+        let is_timeout =
+            matches!(failure, Failure::TimedOut | Failure::TimedOutUnsent { .. } | Failure::ChangeTimedOut { .. });
         let error = match &waiter {
             Waiter::Item { .. } | Waiter::Call(_, Call::Proposal(_) | Call::ClaimAnswer) => {
                 errors::of_proposal(failure)
@@ -56,6 +58,11 @@ impl Dispatcher<'_> {
             Waiter::Call(_, Call::Transfer) => errors::of_transfer(failure),
             Waiter::Call(_, Call::Change) => errors::of_change(failure),
         };
+        if is_timeout && self.handle.identity.is_client {
+            if let Err(unexplained) = self.handle.state_machine.explain_timeout(py, &error) {
+                unexplained.write_unraisable(py, None);
+            }
+        }
         self.handle.resolve(py, waiter, Err(error));
     }
 

@@ -91,6 +91,11 @@ impl Dispatcher<'_> {
         let index = applied.index;
         self.app_channel.results.insert(client, index, encoded.unwrap_or_default());
         // Only the client's host has a token. `None` makes its driver send the result from `results`.
+        if let (Err(error), Some(_)) = (outcome, applied.token) {
+            if let Some(trailer) = self.reported(py, state_machine.report_client_error(py, applied, error)) {
+                self.app_channel.results.append_trailer(client, &trailer);
+            }
+        }
         self.client_answers.extend(applied.token.map(|token| ApplicationAnswer { token, index, answer: None }));
     }
 
@@ -162,17 +167,9 @@ impl DriverHandle {
         if self.state_machine.is_refusal(py, applied, error) {
             return;
         }
-        let index = applied.index;
-        // Only SQL errors have this method. Their full text may quote a parameter, so only the summary is logged.
-        if let Ok(summary) = error.get_type(py).call_method1("_aioraft_log_summary", (error.value(py),)) {
-            let message = "the SQL of the entry at index %d has failed (%s), and has changed nothing: `aioraft log \
-                           --sql` shows it";
-            return self.logs.loggers.error(py, "apply", (message, index, summary), ("index", index), None);
+        if let Err(error) = self.state_machine.log_apply_error(py, applied, error) {
+            error.write_unraisable(py, None);
         }
-        let message =
-            "apply raised for the entry at index %d; the entry counts as applied. If this exception is meant to \
-             reject the command, declare its class with raises=, and it is not logged";
-        self.logs.loggers.error(py, "apply", (message, index), ("index", index), Some(error));
     }
 
     /// Whether the caller no longer waits. For an item of `propose_many`, the future of the whole list decides.

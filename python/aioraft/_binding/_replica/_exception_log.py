@@ -1,0 +1,120 @@
+"""Logs the undeclared exceptions of commands and queries that no caller in the node's own process receives.
+
+A client or worker gets a copy of such an exception, which may be all that its own handler shows. So its node logs the
+original, and sends the frames along.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from collections.abc import Hashable
+from typing import Final
+
+from .._errors import FatalError, MemoryLimitError, NodeClosedError, ReadTimeoutError, UnreadableValueError
+from .._runtime import runtime
+from .._wire._outcomes import of_error
+from .._wire._remote_tracebacks import application_frames, encode_trailer
+
+_INTERVAL_S: Final = 60.0
+"""How often an exception of one class from one line is logged, if clients keep causing it."""
+
+_ORIGINS_MAX: Final = 256
+"""How many such pairs of a class and a line are remembered."""
+
+_NO_BUGS: Final = (FatalError, MemoryLimitError, NodeClosedError, ReadTimeoutError, UnreadableValueError)
+"""Errors about the node or its data, which aioraft may raise below a correct query."""
+
+_ADVICE: Final = "If this exception is meant to reject the %s, declare its class with raises=, and it is not logged"
+
+_log: Final = logging.getLogger("aioraft.apply")
+
+
+def log_apply_error(error: BaseException, index: int, suffix: str = "") -> None:
+    """Log that `apply` has raised an undeclared exception for the entry at `index`. The driver calls this by name."""
+    extra = {"aioraft": {"index": index}}
+    if (summary := _sql_summary(error)) is not None:
+        message = (
+            "the SQL of the entry at index %d has failed (%s), and has changed nothing: `aioraft log --sql` shows it%s"
+        )
+        _log.error(message, index, summary, suffix, extra=extra)
+    else:
+        message = f"apply raised for the entry at index %d; the entry counts as applied. {_ADVICE}%s"
+        _log.error(message, index, "command", suffix, exc_info=error, extra=extra)
+
+
+def _sql_summary(error: BaseException) -> str | None:
+    """Return what to log instead of an SQL error, whose text may quote a parameter. None for any other exception."""
+    summarize = getattr(type(error), "_aioraft_log_summary", None)
+    return None if summarize is None else str(summarize(error))
+
+
+class QueryBug(Exception):
+    """Wraps a query's exception on its way to `ClientExceptionLog`, which does not know what the query declares."""
+
+    def __init__(self, what: str, error: Exception) -> None:
+        super().__init__(what, error)
+        self.what = what
+        self.error = error
+
+
+def wrap_if_bug(error: Exception, what: str, declared: tuple[type[Exception], ...]) -> Exception:
+    """Return a `QueryBug` for an exception of the query `what`, or the exception itself if it is an ordinary one."""
+    is_ordinary = (
+        isinstance(error, (declared, _NO_BUGS)) or _sql_summary(error) is not None or not application_frames(error)
+    )
+    return error if is_ordinary else QueryBug(what, error)
+
+
+def raise_if_bug(error: Exception, what: str, declared: tuple[type[Exception], ...]) -> None:
+    """Raise the result of `wrap_if_bug`, if that is a `QueryBug`."""
+    if (wrapped := wrap_if_bug(error, what, declared)) is not error:
+        raise wrapped from error
+
+
+@dataclasses.dataclass(slots=True)
+class _Origin:
+    """The exceptions of one class from one line."""
+
+    logged_at: float
+    unlogged: int = 0
+
+
+class ClientExceptionLog:
+    """Logs the undeclared exceptions that a node sends to clients, at a limited rate. All its replicas share one."""
+
+    def __init__(self) -> None:
+        self._origins: dict[Hashable, _Origin] = {}
+
+    def on_command_error(self, error: BaseException, index: int) -> bytes:
+        """Log the exception of a client's command, and return the trailer for its answer. The driver calls this."""
+        if (suffix := self._take_turn(error)) is not None:
+            log_apply_error(error, index, suffix)
+        return encode_trailer(error)
+
+    def encode_query_error(self, error: Exception) -> bytes:
+        """Return the outcome for the exception of a client's query. A `QueryBug` is logged, and gets its frames."""
+        if not isinstance(error, QueryBug):
+            return of_error(error)
+        if (suffix := self._take_turn(error.error)) is not None:
+            message = f"%s raised for a client or worker. {_ADVICE}%s"
+            _log.error(message, error.what, "query", suffix, exc_info=error.error)
+        return of_error(error.error) + encode_trailer(error.error)
+
+    def _take_turn(self, error: BaseException) -> str | None:
+        """Return the end of the log message for `error`, or None if one like it was logged recently."""
+        key = type(error).__qualname__, _sql_summary(error), *application_frames(error)[-1:]
+        now = runtime.monotonic()
+        origin = self._origins.get(key)
+        if origin is not None and now < origin.logged_at + _INTERVAL_S:
+            origin.unlogged += 1
+            return None
+        if origin is None and len(self._origins) >= _ORIGINS_MAX:
+            oldest = min(self._origins, key=lambda other: self._origins[other].logged_at)
+            if now < self._origins[oldest].logged_at + _INTERVAL_S:
+                return None
+            del self._origins[oldest]
+        self._origins[key] = _Origin(now)
+        if origin is None or not origin.unlogged:
+            return ""
+        return f" ({origin.unlogged} more like it were not logged)"
