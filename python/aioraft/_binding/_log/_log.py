@@ -170,8 +170,8 @@ class Log:
                     if self.can_move:  # the request is encoded again if the replica moves
                         request = backend.pin(request)
                     proposal = backend.encode(request)
-                    # The slow path encodes it again, by which time the caller may have changed its arguments.
-                    request = backend.pin(request) if proposal is None else proposal.request
+                    if proposal is None:  # the slow path may encode it only after a wait
+                        request = backend.pin(request)
 
                 # Submit at once unless the request must wait: for its encoding, for memory, for capacity
                 # (backpressure), or for the start of a subscription.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import re
@@ -47,8 +48,30 @@ class Exactly:
 class PinnedArguments(tuple[Any, ...]):
     """The positional arguments of a call that may wait before it is encoded, and so has encoded itself in advance."""
 
-    encodings: dict[Signature, bytes]
-    """All arguments, for each version that takes them. `Signature.encode` returns these."""
+    signature: Signature
+    """The method's newest version."""
+    encoded: bytes
+    """All arguments in that version, including those with a keyword."""
+
+    @classmethod
+    def of(cls, args: tuple[Any, ...], signature: Signature, encoded: bytes) -> PinnedArguments:
+        pinned = cls(args)
+        pinned.signature = signature
+        pinned.encoded = encoded
+        return pinned
+
+    def as_given(self, kwargs: dict[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Return the positional and the keyword arguments as they were when they were encoded, for another version.
+
+        The caller's own objects are preferred, because decoding converts values to the newest version's types.
+        """
+        args = tuple(self)
+        with contextlib.suppress(TypeError):
+            if self.signature.encode(args, kwargs) == self.encoded:
+                return args, kwargs
+        decoded = self.signature.decode(self.encoded)
+        by_name = dict(zip(self.signature.hints, decoded, strict=True))
+        return tuple(decoded[: len(args)]), {name: by_name[name] for name in kwargs}
 
 
 class Caller(Protocol):
@@ -164,8 +187,10 @@ class Signature:
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode the arguments of a call; raises TypeError if the method does not take them."""
-        if type(args) is PinnedArguments and self in args.encodings:
-            return args.encodings[self]
+        if type(args) is PinnedArguments:
+            if args.signature is self:
+                return args.encoded
+            args, kwargs = args.as_given(kwargs)
         rest = None if kwargs else self._missing_defaults.get(len(args))
         args = self.bind(args, kwargs) if rest is None else args + rest
         if self.expected_at is not None and type(args[self.expected_at]) is Exactly:

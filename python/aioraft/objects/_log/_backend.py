@@ -215,20 +215,17 @@ class Backend(abc.ABC):
 
 
 def pin_arguments(call: Call) -> Call:
-    """Encode a command or query now, in all its versions, because its caller may change the arguments during a wait."""
+    """Encode a command or query now, because its caller may change the arguments during a wait."""
     target, name, args, kwargs = call
     if type(args) is PinnedArguments:
         return call
     class_schema = target._schema()
-    signatures = class_schema.commands[name].values() if name in class_schema.commands else [class_schema.queries[name]]
-    pinned = PinnedArguments(args)
-    pinned.encodings = {}
-    for signature in signatures:
-        try:  # noqa: SIM105 - `suppress` is slow
-            pinned.encodings[signature] = signature.encode(args, kwargs)
-        except (TypeError, MemoryLimitError):
-            pass  # raised again if this version is chosen
-    return target, name, pinned, kwargs
+    versions = class_schema.commands.get(name)
+    newest = class_schema.queries[name] if versions is None else versions[max(versions)]
+    try:
+        return target, name, PinnedArguments.of(args, newest, newest.encode(args, kwargs)), kwargs
+    except (TypeError, MemoryLimitError):
+        return call  # raised again when it is sent. A retry with an idempotency key may not get that far
 
 
 def copy_arguments(call: Call) -> Call:

@@ -43,6 +43,7 @@ from ..._core import DriverHandle
 from .._apply_progress import Progress
 from .._classes._bound_command import Method
 from .._classes._replicated import Replicated, check_object_name, check_objects, check_target
+from .._classes._signature import PinnedArguments
 from .._classes._stale_read_guard import hide_state
 from .._evolution._rollout._session_type_ids import SessionTypeIds
 from .._log._backend import (
@@ -56,7 +57,6 @@ from .._log._backend import (
     ObjectRequest,
     ReplicaReader,
     back_off_for_admission,
-    pin_arguments,
 )
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
@@ -210,10 +210,7 @@ class RemoteBackend(Backend):
         if type(request) is Compound:
             return Proposal(request, entry_of(request.content), UNCHECKED_COMPOUND)
         target, name, args, kwargs = request
-        method, earlier = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
-        if earlier:  # if the host declines the newest version, the others are needed after that wait
-            request = pin_arguments((target, name, args, kwargs))
-            args = request[2]
+        method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
         arguments = method.signature.encode(args, kwargs)
         if len(arguments) > self.config.max_entry_bytes:
             self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
@@ -233,6 +230,8 @@ class RemoteBackend(Backend):
             await self._wait_for_introductions(method.signature.what, deadline)
             method, _ = self._look_up(target, name)  # the introduction may have changed its header
             return Proposal(request, method.head + arguments, UNCHECKED_COMMAND, method)
+        if arguments is not None and type(args) is not PinnedArguments:  # the caller may have changed them by now
+            args = PinnedArguments.of(args, self._look_up(target, name)[0].signature, arguments)
         method, arguments = await self._choose((target, name, args, kwargs), arguments, deadline, is_trial=False)
         return Proposal(request, method.head + arguments, CHECKED_COMMAND, method)
 
