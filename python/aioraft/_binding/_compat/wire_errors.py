@@ -7,6 +7,7 @@ Some errors have no code in those releases, so their sentences are part of the p
 
 from __future__ import annotations
 
+import functools
 import re
 from typing import Final
 
@@ -29,8 +30,13 @@ _MODULES: Final = {
 
 def module_on_wire(kind: type) -> str:
     """Return the module name under which an exception class is sent and stored: the one that released clients know."""
-    # `former_name` gives the module's name before the package was split into layers. `_MODULES` has the exceptions.
-    module = former_name(kind.__module__)
+    return _former_module(kind.__module__)
+
+
+@functools.lru_cache(256)
+def _former_module(current: str) -> str:
+    """Return a module's name before the package was split into layers. `_MODULES` has the exceptions."""
+    module = former_name(current)
     return _MODULES.get(module, module)
 
 

@@ -145,8 +145,9 @@ class Replica(Route):
         """If set, the driver calls it with each exception of `apply`, and stops the node for a fault of this host."""
         self.keep_outcome: Callable[[object, bool], bytes | None] | None = None
         """If set, the driver calls it for each command with a key, and keeps what it returns."""
-        self.on_exception: Callable[[BaseException, int, int], None] | None = None
-        """If set, the driver calls it with each exception that is a command's result, its index and its wall time."""
+        self.on_exception: Callable[[BaseException, int, int], bool] | None = None
+        """If set, the driver calls it with each exception that is a command's result, its index and its wall time.
+        It returns whether the exception is declared."""
         self.on_client_error: Callable[[BaseException, int], bytes] | None = None
         """The driver calls it with each undeclared exception that it sends to a client, and with its entry's index."""
         self.schedule: CommandScheduler | None = None

@@ -51,7 +51,7 @@ class MachineHealth:
         self._schedule_troubles: dict[object, str] = {}
         self._reported: MachineStatus | None = None
 
-    def add_machine(self, machine: StateMachine[Any], group: str | None) -> Callable[[BaseException, int, int], None]:
+    def add_machine(self, machine: StateMachine[Any], group: str | None) -> Callable[[BaseException, int, int], bool]:
         """Register a state machine of `group`, or of the main log with None.
 
         Return the function that its replica calls with each exception of `apply`, the entry's index and its wall time.
@@ -74,18 +74,19 @@ class MachineHealth:
 
     def _count_exception(
         self, declared: tuple[type, ...], group: str | None, error: BaseException, index: int, wall_ns: int
-    ) -> None:
+    ) -> bool:
         """Count an exception of `apply`, unless it is of a `declared` class, and remember it if it is the latest.
 
-        Only the class of `error` is shown, because its text may quote the command.
+        Return whether it is declared. Only its class is shown, because its text may quote the command.
         """
         if isinstance(error, declared):
-            return
+            return True
         self._exceptions += 1
         if wall_ns >= self._last_exception_ns or not self._has_recent_exception():  # a group may replay old entries
             of_group = "" if group is None else f" of group {group!r}"
             self._last_exception = f"{type(error).__name__} at entry {index}{of_group}"
             self._last_exception_ns = wall_ns
+        return False
 
     def set_schedule_trouble(self, schedule: object, trouble: str | None) -> None:
         """Record why the scheduled commands of one replica fail, or with None that they work.

@@ -24,7 +24,7 @@ from .._state_machine import declared_errors, refusals
 
 def is_declared(error: BaseException) -> bool:
     """Whether any `raises=` in this process has named the class of `error`, or one of its bases."""
-    return any(base in declared_errors for base in type(error).__mro__)
+    return not declared_errors.keys().isdisjoint(type(error).__mro__)
 
 
 def describe(error: BaseException) -> dict[str, Any]:

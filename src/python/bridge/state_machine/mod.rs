@@ -375,15 +375,17 @@ impl PyStateMachine {
         explain.call1((error.value(py),)).map(drop)
     }
 
-    /// Lets the node's status count `error`, which is the result of this entry.
+    /// Lets the node's status count `error`, which is the result of this entry. Returns true if that has shown it to be
+    /// a refusal, which saves the call of [`Self::is_refusal`].
     #[cold]
-    pub fn count_exception(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> PyResult<()> {
+    pub fn count_exception(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> PyResult<bool> {
         let header = applied.command.header();
-        let Some(on_exception) = &self.on_exception else { return Ok(()) };
-        if header.kind.is_for_application() {
-            on_exception.call1(py, (error.value(py), applied.index, header.wall_ns))?;
+        match &self.on_exception {
+            Some(on_exception) if header.kind.is_for_application() => {
+                on_exception.bind(py).call1((error.value(py), applied.index, header.wall_ns))?.is_truthy()
+            }
+            _ => Ok(false),
         }
-        Ok(())
     }
 
     /// A command as `apply` gets it, as a Python object. It may take the place of the `previous` one.

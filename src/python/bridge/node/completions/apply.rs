@@ -234,9 +234,6 @@ impl Dispatcher<'_> {
             _ => (None, None),
         };
         self.handle.state_machine.replay.add(py, applied.index, &outcome, self.handle.state_machine.is_batch);
-        if let Err(error) = &outcome {
-            self.reported(py, self.handle.state_machine.count_exception(py, &applied, error));
-        }
         if let Some(key) = applied.command.key() {
             let kept =
                 kept.or_else(|| self.reported(py, self.handle.state_machine.keep_outcome(py, &outcome))).flatten();

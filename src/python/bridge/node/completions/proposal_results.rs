@@ -37,8 +37,8 @@ enum Caller {
 }
 
 impl Dispatcher<'_> {
-    /// Keeps the `outcome` of an entry for its caller: in `proposals` if that is in this process. Logs an exception that
-    /// has no caller. `encoded_result` is the encoded result, if the state machine has encoded it.
+    /// Keeps the `outcome` of an entry for its caller: in `proposals` if that is in this process. `encoded_result` is the
+    /// encoded result, if the state machine has encoded it.
     #[inline(always)]
     pub(super) fn keep_for_caller<'py>(
         &mut self,
@@ -48,13 +48,14 @@ impl Dispatcher<'_> {
         encoded_result: Option<Bound<'py, PyAny>>,
         proposals: &mut Vec<AppliedProposal<'py>>,
     ) {
-        if let (Err(error), None) = (&outcome, applied.token) {
-            self.handle.log_apply_error(py, &applied, error);
+        let client = applied.command.client_header();
+        if let Some(client) = client {
+            self.keep_for_client(py, client, &applied, &outcome, encoded_result.as_ref());
         }
-        if let Some(client) = applied.command.client_header() {
-            return self.keep_for_client(py, client, &applied, &outcome, encoded_result);
+        if let Err(error) = &outcome {
+            self.report_exception(py, &applied, error);
         }
-        let Some(token) = applied.token else { return };
+        let (Some(token), None) = (applied.token, client) else { return };
         let outcome = match outcome {
             // The next entry may change the result. If it is not encoded here, the caller encodes it.
             Ok(result) if pending::wants_encoded_result(token) => {
@@ -67,6 +68,25 @@ impl Dispatcher<'_> {
         proposals.push(AppliedProposal { token, applied, outcome });
     }
 
+    /// Counts the exception of an entry, and logs it unless it is a refusal or goes to a caller in this process. A
+    /// client's host also adds the frames to its answer.
+    #[cold]
+    fn report_exception(&mut self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
+        let state_machine = &self.handle.state_machine;
+        if self.reported(py, state_machine.count_exception(py, applied, error)) == Some(true) {
+            return;
+        }
+        match (applied.token, applied.command.client_header()) {
+            (None, _) => self.handle.log_apply_error(py, applied, error),
+            (Some(_), None) => {}
+            (Some(_), Some(client)) => {
+                if let Some(trailer) = self.reported(py, state_machine.report_client_error(py, applied, error)) {
+                    self.app_channel.results.append_trailer(client, &trailer);
+                }
+            }
+        }
+    }
+
     /// Every node keeps a client's result, because the client may ask any of them for it again.
     fn keep_for_client<'py>(
         &mut self,
@@ -74,16 +94,13 @@ impl Dispatcher<'_> {
         client: ClientHeader,
         applied: &AppliedCommand,
         outcome: &ApplyOutcome<'py>,
-        encoded_result: Option<Bound<'py, PyAny>>,
+        encoded_result: Option<&Bound<'py, PyAny>>,
     ) {
         // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client gets an
         // empty answer, which means that its result is lost.
         let state_machine = &self.handle.state_machine;
-        let encode = || {
-            encoded_result
-                .as_ref()
-                .map_or_else(|| state_machine.encode(py, outcome), |it| state_machine.limit_length(it))
-        };
+        let encode =
+            || encoded_result.map_or_else(|| state_machine.encode(py, outcome), |it| state_machine.limit_length(it));
         let encoded = encode().or_else(|error| {
             self.report_error(py, error);
             encode()
@@ -91,11 +108,6 @@ impl Dispatcher<'_> {
         let index = applied.index;
         self.app_channel.results.insert(client, index, encoded.unwrap_or_default());
         // Only the client's host has a token. `None` makes its driver send the result from `results`.
-        if let (Err(error), Some(_)) = (outcome, applied.token) {
-            if let Some(trailer) = self.reported(py, state_machine.report_client_error(py, applied, error)) {
-                self.app_channel.results.append_trailer(client, &trailer);
-            }
-        }
         self.client_answers.extend(applied.token.map(|token| ApplicationAnswer { token, index, answer: None }));
     }
 
