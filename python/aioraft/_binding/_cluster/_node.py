@@ -330,6 +330,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """The task that announces this cluster to absent initial members, so that they do not bootstrap another."""
         self._faults: Faults | None = None
         """The network faults that a test cluster injects; None outside of such a cluster."""
+        self._aioraft_before_replica_opens: Callable[[Replica], None] | None = None
+        """Lets a test cluster record each replica: see `NodeParts.before_open`."""
         self._host: HostingWorker | None = None
         """The worker that runs this node under `Node.from_env`; otherwise None."""
         machine = None if state_machine is None else instantiate(state_machine)
@@ -739,6 +741,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             contextvars.copy_context(),
             MachineHealth(None if folder is None else folder.path),
             ClientExceptionLog(),
+            self._aioraft_before_replica_opens,
         )
         # The state machine's folder is closed and unlocked when the driver ends, for whatever reason.
         replica.on_end = None if folder is None else functools.partial(replica.close_state, folder.close)

@@ -86,6 +86,8 @@ class NodeParts(NamedTuple):
     call, whose context those tasks must not inherit."""
     health: MachineHealth
     client_exceptions: ClientExceptionLog
+    before_open: Callable[[Replica], None] | None
+    """Gets each replica before its driver looks up the applier's methods. Set by `aioraft.testing`."""
 
 
 class GroupPlacement(NamedTuple):
@@ -212,6 +214,8 @@ class Replica(Route):
         self.upgrades = Upgrades(self.state_machine, self.name, node.id, kind, applier)
         if has_schedule(self.state_machine):
             self.schedule = CommandScheduler(self, self.version_gate, self.state_machine.scheduled_command, node.health)
+        if node.before_open is not None:
+            node.before_open(self)
         for_driver = applier.open(self, self.replay, self.copies.raised)
         self.driver = driver = make_driver(for_driver, has_batch(machine), has_snapshot(machine))
         if isinstance(applier, DatabaseApplier):
