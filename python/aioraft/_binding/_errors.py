@@ -589,7 +589,8 @@ class UsageWarning(UserWarning):
 
 
 class DivergenceWarning(RuntimeWarning):
-    """When a test cluster shut down, replicas that had applied the same entries differed in their `state_digest`.
+    """When a test cluster shut down, replicas that had applied the same entries differed in their `state_digest`,
+    or in a field of a `Replicated` object.
 
     Make it an error in your tests, with `filterwarnings = error::aioraft.DivergenceWarning` in `pytest.ini`.
     """

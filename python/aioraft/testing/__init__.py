@@ -7,6 +7,7 @@ The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` create th
 |---|---|
 | `_cluster` | defines `Cluster` |
 | `_divergence_check` | compares the replicas of a `Cluster` when it closes |
+| `_cluster_checks` | looks for likely bugs at the teardown of `raft_cluster` |
 | `_findings` | describes likely bugs and skipped checks, for pytest's summary |
 | `_summary` | lists those in the summary |
 | `_time` | advances cluster time |

@@ -16,14 +16,17 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._binding._cluster._client import Client
 from .._binding._cluster._groups import Groups
+from .._binding._cluster._groups._state_factory import machine_of
 from .._binding._cluster._node import Node
 from .._binding._config import Config, Duration, as_seconds
 from .._binding._coordination._shards import names_of, parse_shard
-from .._binding._errors import FatalError, LockLostError, NodeClosedError, RaftError
+from .._binding._errors import DivergenceWarning, FatalError, LockLostError, NodeClosedError, RaftError
 from .._binding._state_machine import StateMachine
+from .._binding._usage_warnings import warn_of_usage
 from .._core import Faults
 from ..coordination import Present
-from ._divergence_check import wait_for_followers, warn_of_divergence
+from ._cluster_checks._checks import ClusterChecks, view_of
+from ._divergence_check import find_divergence, replicas_by_log, wait_for_followers
 from ._replicas import describe_difference
 from ._state_factory import GivenGroups, GivenObjects, state_factory
 from ._time import ClusterTime
@@ -71,7 +74,7 @@ class Cluster(Generic[R]):
     Network faults drop packets silently: connections stay up. `heal` clears all network faults.
 
     Leaving the `async with` block issues a `DivergenceWarning` if the nodes' state machines differ in their
-    `state_digest`.
+    `state_digest`, or their `Replicated` objects in a field. The fixture `raft_cluster` checks more.
     """
 
     def __init__(
@@ -103,6 +106,8 @@ class Cluster(Generic[R]):
         self._nodes: dict[int, Node[R]] = {}
         self._open = False
         self._loop: asyncio.AbstractEventLoop | None = None
+        self.__checks: ClusterChecks | None = None
+        self.__diverged_logs: dict[str, str] = {}
 
     # Start and end
 
@@ -187,9 +192,10 @@ class Cluster(Generic[R]):
     ) -> None:
         try:
             if kind is None:
-                await wait_for_followers(self._running_nodes(), self._are_in_touch)
+                compares_all = self.__checks is not None
+                await wait_for_followers(self._running_nodes(), self._are_in_touch, compares_all=compares_all)
                 self._compare_copies()
-                warn_of_divergence(self._running_nodes())
+                self.__warn_of_divergence()
         finally:
             with contextlib.suppress(*() if kind is None else [LockLostError]):  # the body's exception takes precedence
                 await self.aclose()
@@ -211,8 +217,36 @@ class Cluster(Generic[R]):
                     f"node {first.id} and node {node.id} differ at entry {driver.applied}: {difference}"
                 )
 
+    def __warn_of_divergence(self) -> None:
+        """Warn of each log whose replicas have diverged. Raises the warning if a filter makes it an error."""
+        view = view_of if self.__checks is None else self.__checks.view
+        self.__diverged_logs = find_divergence(self._running_nodes(), view)
+        for text in self.__diverged_logs.values():
+            warn_of_usage(text, DivergenceWarning)
+
+    def _aioraft_begin_checks(self) -> ClusterChecks:
+        """Turn on the checks of the fixture `raft_cluster`, before the cluster opens."""
+        self.__checks = ClusterChecks(self.__make_state)
+        return self.__checks
+
+    def __make_state(self, kind: str | None) -> StateMachine[Any]:
+        """Return a new state for a group of this kind, or for the main log."""
+        if kind is None:
+            return self._factory()
+        # The test may have called `Node.groups` itself.
+        state = next(node._groups.kinds[kind] for node in self.nodes if kind in node._groups.kinds)._states.make()
+        machine: StateMachine[Any] = state if issubclass(type(state), StateMachine) else machine_of(state)
+        return machine
+
+    def __collect_replicas(self) -> None:
+        """Hand the running replicas to the checks, just before they close."""
+        if self.__checks is not None and self._open:
+            with contextlib.suppress(RaftError):  # a node that is still starting has no replica to check
+                self.__checks.collect(replicas_by_log(self._running_nodes()), self.__diverged_logs)
+
     async def aclose(self) -> None:
         """Close all nodes that are not closed yet. Raises `LockLostError` if the calling task holds a lock."""
+        self.__collect_replicas()
         lost_locks = [name for node in self._nodes.values() for name in node._release_own_locks()]
         try:
             await asyncio.gather(*(node.aclose() for node in self._nodes.values()))
@@ -231,6 +265,7 @@ class Cluster(Generic[R]):
             self._loop.run_until_complete(self.aclose())
             return
         # Without its loop a node cannot be closed normally. It ends very soon, as if its process were killed.
+        self.__collect_replicas()
         for number in self._nodes:
             self._faults.crash(number)
         for port in self._ports:
@@ -247,6 +282,7 @@ class Cluster(Generic[R]):
             config=self._config,
         )
         node._use_in_test(self._faults)
+        node._aioraft_before_replica_opens = None if self.__checks is None else self.__checks.watch
         node._loops.test_time = self._time
         for kind, given in self._groups.items():
             make, replicas = (given, None) if callable(given) else given

@@ -316,7 +316,12 @@ def _run_teardown_checks(request: pytest.FixtureRequest, checks: Iterable[Callab
     usage.findings += findings
     likely_bugs = dict.fromkeys(finding.text for finding in findings if not finding.is_note)
     if likely_bugs and request.config.getini("raft_strict"):
-        pytest.fail("\n".join([*likely_bugs, "(This fails the test because raft_strict is set.)"]), pytrace=False)
+        _fail_with("\n".join([*likely_bugs, "(This fails the test because raft_strict is set.)"]))
+
+
+def _fail_with(findings: str) -> None:
+    # pytest shows the source of the innermost visible frame, so this function is short.
+    raise AssertionError(findings)
 
 
 @pytest.fixture
@@ -324,21 +329,28 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[RaftCluster]:
     """Create clusters of real nodes, each opened by the test: `async with raft_cluster(3, Stock) as cluster:`.
 
     Clusters that a test leaves open are closed at its end. If the test fails, its report includes the nodes' logs.
+
+    If it passes, the fixture compares the replicas' results and saved states, and tries snapshots on new instances from
+    the test's factory. It lists what it finds in pytest's summary, or fails the test if `raft_strict` is set.
     """
+    __tracebackhide__ = True
     from ._cluster import Cluster
 
     usage = _usage_of(request)
     usage.logs = NodeLogs()
+    checks: list[Callable[[], list[Finding]]] = []
 
     def make(*args: Any, **settings: Any) -> Cluster[Any]:
         cluster: Cluster[Any] = Cluster(*args, **settings)
         usage.clusters.append(cluster)
+        checks.append(cluster._aioraft_begin_checks().findings)
         return cluster
 
     with usage.logs.capturing():
         yield make
         for cluster in usage.clusters:
             cluster._close_from_outside()
+    _run_teardown_checks(request, checks)
 
 
 @pytest.fixture

@@ -222,6 +222,7 @@ async def test_the_state_is_compared_once_in_each_period(monkeypatch: pytest.Mon
 
 
 @pytest.mark.real_time
+@pytest.mark.filterwarnings("ignore::aioraft.DivergenceWarning")
 async def test_state_mutated_in_place_on_one_node_is_reported_as_a_difference(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

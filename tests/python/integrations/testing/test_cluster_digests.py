@@ -1,11 +1,12 @@
-"""A test cluster compares `state_digest` at its end."""
+"""A test cluster compares `state_digest`, and the fields of replicated objects, at its end."""
 
 import itertools
+import uuid
 
 import pytest
 
 import aioraft
-from aioraft.objects import Counter
+from aioraft.objects import Counter, Local, Table
 from aioraft.testing import Cluster
 from tests.support.machines import Kept
 
@@ -58,3 +59,54 @@ async def test_comparable_state_includes_the_last_proposal_too():
     kind = type("Whole", (machines(4, 2, 2),), {"comparable_state": lambda self: b"%d" % self.state_digest()})
     with pytest.raises(AssertionError, match="comparable_state"):
         await run(Cluster(3, kind))
+
+
+async def test_the_warning_names_the_attribute():
+    with pytest.warns(aioraft.DivergenceWarning, match="Scaled.factor is 4 on node 1, but 2 on node 2"):
+        await run(Cluster(3, machines(4, 2, 1)))
+
+
+class Login(aioraft.Replicated):
+    token: str = ""
+    tokens: Table[str, str]
+    order: dict[int, int]
+    trace: Local[str] = ""
+
+    @aioraft.command
+    def renew(self, attribute: str) -> None:
+        token = uuid.uuid4()
+        if attribute == "tokens":
+            self.tokens["ada"] = token.hex
+        elif attribute == "order":
+            self.order = dict.fromkeys(sorted(range(16), key=token.bytes.__getitem__), 0)
+        else:
+            setattr(self, attribute, token.hex)
+
+
+async def renew(cluster, attribute):
+    async with cluster:
+        cluster.delay(0.01)
+        await Login.on(cluster.nodes[0], "login").renew(attribute)
+
+
+@pytest.mark.parametrize(("attribute", "place"), [("token", r"token"), ("tokens", r"tokens\['ada'\]")])
+async def test_diverged_objects_cause_a_warning_that_names_the_field(attribute, place):
+    with pytest.warns(aioraft.DivergenceWarning, match=rf"objects\['login'\].{place} is '\w+' on node 1"):
+        await renew(Cluster(3, objects={"login": Login()}), attribute)
+
+
+async def test_with_the_fixture_the_warning_names_the_entry_and_is_the_only_report(raft_cluster):
+    with pytest.warns(aioraft.DivergenceWarning, match=r"first differed after entry \d+, login.renew"):
+        await renew(raft_cluster(3, objects={"login": Login()}), "token")
+
+
+async def test_diverged_objects_of_a_group_cause_a_warning():
+    with pytest.warns(aioraft.DivergenceWarning, match=r"(?s)logins.*token is"):
+        async with Cluster(3, groups={"logins": Login}) as cluster:
+            await (await cluster.groups(1, "logins").open("one")).state.renew("token")
+
+
+@pytest.mark.parametrize("attribute", ["trace", "order"])
+async def test_local_attributes_and_the_order_of_a_dict_cause_no_warning(attribute, recwarn):
+    await renew(Cluster(3, objects={"login": Login()}), attribute)
+    assert not recwarn

@@ -44,7 +44,7 @@ def test_raft_strict_fails_a_test_for_a_finding_but_not_for_a_note(run):
     """
     result = run(source, "-o", "raft_strict=true")
     result.assert_outcomes(passed=2, errors=1)
-    result.stdout.fnmatch_lines(["*ERROR at teardown of test_bug*", "stock is lost"])
+    result.stdout.fnmatch_lines(["*ERROR at teardown of test_bug*", "E * stock is lost"])
 
 
 def test_a_test_that_did_not_pass_has_no_findings(run):

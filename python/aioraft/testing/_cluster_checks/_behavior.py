@@ -1,0 +1,140 @@
+"""Observes what an instance does with further commands and queries, to tell whether a difference has a visible effect.
+
+Visible are the results of commands, the answers to queries, `state_digest`, and the state that a snapshot saves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from ..._binding._state_machine import has_snapshot
+from ..._core import Entry
+from ._history import Question, describe_command
+from ._instances import Instance, InstanceFactory, Snapshot, SnapshotFailure
+from ._states import state_differences
+from ._values import Difference, Frozen, find_difference
+
+_COMMANDS_MAX: Final = 16
+_SNAPSHOTS_AFTER: Final = (0, 1, 3)
+_ROUNDS: Final = 30
+"""Even a random choice between two answers does not repeat itself this often."""
+
+_RESULT: Final = "the result"
+DIGEST: Final = "state_digest()"
+_SNAPSHOT: Final = "the snapshot"
+
+Subject: TypeAlias = Question | str
+"""What is observed: a question, the results of commands, the digest, or the label of a saved attribute."""
+
+
+class Observation(NamedTuple):
+    """A result, an answer or a snapshot."""
+
+    subject: Subject
+    after: Entry | None
+    """The last command before it, if any."""
+    value: Frozen | Snapshot
+
+
+class Effect(NamedTuple):
+    """A visible difference between two instances."""
+
+    subject: Subject
+    after: Entry | None
+    difference: Difference
+
+    def describe(self, one_place: str, other_place: str) -> str:
+        """Return a clause that says what differs, and when."""
+        text = self.difference.describe(one_place, other_place)
+        return text if self.after is None else f"after the command {describe_command(self.after)}, {text}"
+
+
+def repeat_commands(commands: Sequence[Entry], after: Entry) -> list[Entry]:
+    """Return the test's first commands as new entries that follow the entry `after`, with the same intervals."""
+    repeated: list[Entry] = []
+    for number, command in enumerate(commands[:_COMMANDS_MAX], start=1):
+        delay_ns = command.timestamp_ns - commands[0].timestamp_ns + 1
+        repeated.append(
+            Entry(
+                after.index + number,
+                after.term,
+                command.data,
+                timestamp_ns=after.timestamp_ns + delay_ns,
+                wall_time=None if after.wall_time is None else after.wall_time + delay_ns / 1e9,
+                kind=command.kind,
+                version=after.version,
+            )
+        )
+    return repeated
+
+
+def steady_questions(instance: Instance, questions: Collection[Question]) -> list[Question]:
+    """Return the questions whose answers do not change by themselves or by asking, as statistics of a cache do."""
+    answers = {question: instance.ask(question) for question in questions}
+    for _ in range(_ROUNDS):
+        answers = {question: answer for question, answer in answers.items() if instance.ask(question) == answer}
+    return list(answers)
+
+
+def observe(instance: Instance, entries: Sequence[Entry], questions: Sequence[Question]) -> list[Observation]:
+    """Apply the entries, and return what is visible before the first and after each."""
+    observations: list[Observation] = []
+    for number, entry in enumerate([None, *entries]):
+        if entry is not None:
+            observations.append(Observation(_RESULT, entry, instance.apply(entry)))
+        observations += [Observation(question, entry, instance.ask(question)) for question in questions]
+        # Reading the whole state costs the most, and a difference in it usually lasts.
+        if number in _SNAPSHOTS_AFTER or number == len(entries):
+            observations.append(Observation(DIGEST, entry, instance.digest()))
+            if has_snapshot(instance.machine):
+                observations.append(Observation(_SNAPSHOT, entry, _snapshot_or_failure(instance)))
+    return observations
+
+
+def _snapshot_or_failure(instance: Instance) -> Snapshot | str:
+    try:
+        return instance.snapshot()
+    except SnapshotFailure as failure:
+        return f"a failure ({failure})"
+
+
+def find_effects(factory: InstanceFactory, ours: list[Observation], theirs: list[Observation]) -> list[Effect]:
+    """Return the first effect on each subject, given the observations of two instances for the same calls."""
+    effects: dict[Subject, Effect] = {}
+    for one, other in zip(ours, theirs, strict=True):
+        if one.value != other.value:
+            for subject, difference in _differences(factory, one, other):
+                effects.setdefault(subject, Effect(subject, one.after, difference))
+    return list(effects.values())
+
+
+def _differences(
+    factory: InstanceFactory, one: Observation, other: Observation
+) -> Iterator[tuple[Subject, Difference]]:
+    if isinstance(one.value, Snapshot) and isinstance(other.value, Snapshot):
+        found = state_differences(factory.saved_state(one.value), factory.saved_state(other.value))
+        for label in sorted(found.keys() - factory.unsteady_attributes(one.value) if found else ()):
+            yield label, found[label]
+        return
+    path = f"the answer to {one.subject}" if isinstance(one.subject, Question) else one.subject
+    values = ["taken" if isinstance(value, Snapshot) else value for value in (one.value, other.value)]
+    if difference := find_difference(path, *values):
+        yield one.subject, difference
+
+
+def is_bookkeeping(effect: Effect, changed_by_commands: Collection[str]) -> bool:
+    """Whether an effect is on a saved attribute that only snapshots and restores change, such as a count of them."""
+    is_attribute = not isinstance(effect.subject, Question) and effect.subject not in (DIGEST, _SNAPSHOT)
+    return is_attribute and effect.after is None and effect.subject not in changed_by_commands
+
+
+def without_noise(effects: list[Effect], noise: list[Effect], instance: Instance) -> list[Effect]:
+    """Return the effects that do not occur by themselves.
+
+    `noise` has the effects between two instances with the same past. `instance` is asked whether an answer is random.
+    """
+    noisy = {effect.subject for effect in noise}
+    questions = [effect.subject for effect in effects if isinstance(effect.subject, Question)]
+    noisy |= set(questions) - set(steady_questions(instance, questions))
+    return [effect for effect in effects if effect.subject not in noisy]
