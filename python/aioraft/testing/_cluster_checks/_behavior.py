@@ -138,3 +138,15 @@ def without_noise(effects: list[Effect], noise: list[Effect], instance: Instance
     questions = [effect.subject for effect in effects if isinstance(effect.subject, Question)]
     noisy |= set(questions) - set(steady_questions(instance, questions))
     return [effect for effect in effects if effect.subject not in noisy]
+
+
+def changed_by_queries(factory: InstanceFactory, questions: Collection[Question]) -> set[str]:
+    """Return the attributes that queries change, such as a cache and its counts of hits and misses.
+
+    A pickle may include them. They differ between correct replicas anyway, so an effect on them proves nothing.
+    """
+    instance = factory.new()
+    before = instance.state()
+    for question in [*questions, *questions]:
+        instance.ask(question)
+    return set(state_differences(before, instance.state()))

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from ..._binding._state_machine import StateMachine, has_snapshot
-from ._behavior import find_effects, observe, repeat_commands, steady_questions, without_noise
+from ._behavior import changed_by_queries, find_effects, observe, repeat_commands, steady_questions, without_noise
 from ._history import History, Question, describe_command
 from ._instances import Instance, InstanceFactory, Snapshot
 from ._states import State, state_differences
@@ -186,10 +186,12 @@ class AttributeComparison:
 
         expected = observe(self._factory.restored(snapshot), entries, questions)
         effects = find_effects(self._factory, expected, observe(reset, entries, questions))
-        if all(effect.subject in labels for effect in effects):
+        ignored = changed_by_queries(self._factory, questions).union(labels)
+        effects = [effect for effect in effects if effect.subject not in ignored]
+        if not effects:
             return False
         noise = find_effects(self._factory, expected, observe(self._factory.restored(snapshot), entries, questions))
-        return any(effect.subject not in labels for effect in without_noise(effects, noise, reset))
+        return bool(without_noise(effects, noise, reset))
 
     def _compare_answers(self) -> str | None:
         """Without snapshots, only the queries show which attributes belong to the replicated state."""

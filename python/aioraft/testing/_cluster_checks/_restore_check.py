@@ -15,6 +15,7 @@ from ._behavior import (
     DIGEST,
     Effect,
     Observation,
+    changed_by_queries,
     find_effects,
     is_bookkeeping,
     observe,
@@ -25,7 +26,7 @@ from ._history import History, Question
 from ._instances import Instance, InstanceFactory, Snapshot
 from ._isolation import CheckSkipped
 from ._shared_state import SharedStateCheck
-from ._states import State, application_machine, state_differences
+from ._states import State, application_machine, has_local_state, state_differences
 from ._values import Difference, Frozen, find_difference
 
 _SNAPSHOTS_MAX: Final = 4
@@ -112,6 +113,8 @@ class RestoreCheck:
         if text := self._describe_ignored_attribute(state_differences(state, restored_state)):
             return text
 
+        if not has_local_state(reference.machine):  # then aioraft itself replaces all of it
+            return self._check_middle(changes)
         self._catch_up_by_snapshots(used)
         used_state = used.state()
         # With the same attributes as `restored`, only a cache elsewhere can differ, such as an `lru_cache`.
@@ -123,12 +126,7 @@ class RestoreCheck:
                 effect,
                 "Let restore() replace every attribute, and clear the caches.",
             )
-
-        # The end of a test often has nothing pending, so a snapshot from its middle may lose more.
-        saved = self._factory.saved_state(self._snapshots[self._middle])
-        if state_differences(self._states[self._middle], saved, exact=True).keys() - changes.keys():
-            return self._check_restore_at(self._middle)
-        return None
+        return self._check_middle(changes)
 
     def _describe_ignored_attribute(self, losses: dict[str, Difference]) -> str | None:
         """Report an attribute that commands change and `snapshot` saves, but that `restore` never assigns.
@@ -155,7 +153,12 @@ class RestoreCheck:
                 )
         return None
 
-    def _check_restore_at(self, position: int) -> str | None:
+    def _check_middle(self, changed_at_end: Collection[str]) -> str | None:
+        """The end of a test often has nothing pending, so check a snapshot from its middle if that loses more."""
+        position = self._middle
+        saved = self._factory.saved_state(self._snapshots[position])
+        if not state_differences(self._states[position], saved, exact=True).keys() - changed_at_end:
+            return None
         entries = self._entries_after(position)
         reference = self._factory.replayed(self._log[:position])
         restored = self._factory.restored(self._snapshots[position])
@@ -185,6 +188,8 @@ class RestoreCheck:
         effects = find_effects(self._factory, expected, actual)
         effects = [effect for effect in effects if not is_bookkeeping(effect, self._changed_by_commands)]
         if effects:
+            ignored = changed_by_queries(self._factory, self._questions) - self._changed_by_commands
+            effects = [effect for effect in effects if effect.subject not in ignored]
             control = observe(self._factory.replayed(self._log[:position]), entries, self._questions)
             effects = without_noise(effects, find_effects(self._factory, expected, control), candidate)
         # A digest names nothing, so any other effect says more.

@@ -64,6 +64,13 @@ def owners_by_label(machine: StateMachine[Any]) -> dict[str, object]:
     return owners | {object_label(name): target for name, target in custom_objects(machine).items()}
 
 
+def has_local_state(machine: StateMachine[Any]) -> bool:
+    """Whether the application's code must restore anything: a state machine, or `Local` attributes of an object."""
+    schemas = [target._schema() for target in custom_objects(machine).values()]
+    has_local_names = any(name not in schema.state for schema in schemas for name in _declared_names(schema))
+    return has_local_names or application_machine(machine) is not None
+
+
 def object_label(name: str) -> str:
     """Return the label of a replicated object."""
     return f"objects[{name!r}]"

@@ -511,6 +511,22 @@ def test_a_correct_state_machine_has_no_finding(kind):
     assert run(kind).findings() == []
 
 
+def test_a_pickled_cache_is_correct_even_if_its_statistics_happen_to_be_equal():
+    class Counted(PickledCache):
+        misses = 0
+
+        def query(self, question):
+            self.misses += question.decode() not in self.extra
+            return super().query(question)
+
+    async def test(cluster):
+        await cluster.nodes[0].propose(b'["nut", 1]')
+        for node, item in zip(cluster.nodes, [b"nut", b"bolt", b"pin"], strict=True):
+            await node.query(item)
+
+    assert run(Counted, test).findings() == []
+
+
 def test_a_result_that_is_a_part_of_the_state_does_not_depend_on_the_batches():
     async def test(cluster):
         with cluster.pause_loop(3):
