@@ -136,7 +136,12 @@ class Query(Declared, Generic[P, R]):
     def method(self) -> Any:
         method = as_coroutine_method(query_caller(self.function), self.function, STALE, TIMEOUT)
         method.made_by = self
+        method.encode = self.encode
         return method
+
+    def encode(self, name: str, /, *args: P.args, **kwargs: P.kwargs) -> bytes:
+        """Encode a call on the object `name`, for the `query=` of a `Simulation`."""
+        return self._encode_for(None, name, *args, **kwargs)
 
 
 @overload
