@@ -10,13 +10,13 @@ import traceback
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
+from .._application_code import is_in_standard_library, is_installed
 from ._loop import Loop
 
 CallSite: TypeAlias = tuple[tuple[str, int], ...]
 """Files and lines, from the call outwards. So a helper function has a different call site for each of its callers."""
 
 _PACKAGE: Final = f"{pathlib.Path(__file__).parents[2]}{os.sep}"
-_PYTHON: Final = f"{pathlib.Path(inspect.__file__).parent}{os.sep}"
 
 
 def call_site_of_stack(frame: FrameType) -> CallSite:
@@ -25,7 +25,7 @@ def call_site_of_stack(frame: FrameType) -> CallSite:
     for caller, line in traceback.walk_stack(frame):
         if caller.f_code is Loop.take_turn.__code__:
             break
-        if not (file := caller.f_code.co_filename).startswith(_PACKAGE) and not _is_in_standard_library(file):
+        if not (file := caller.f_code.co_filename).startswith(_PACKAGE) and not is_in_standard_library(file):
             lines.append((file, line))
     return tuple(lines)
 
@@ -42,18 +42,10 @@ def call_site_of_function(function: Any) -> CallSite:
 def is_called_by_application(frame: FrameType) -> bool:
     """Whether the nearest frame outside the standard library (`asyncio.gather`, for example) is not aioraft's."""
     files = (it.f_code.co_filename for it, _ in traceback.walk_stack(frame))
-    return not next((it for it in files if not _is_in_standard_library(it)), _PACKAGE).startswith(_PACKAGE)
+    return not next((it for it in files if not is_in_standard_library(it)), _PACKAGE).startswith(_PACKAGE)
 
 
 def describe_call_site(call_site: CallSite) -> str:
     """Name the innermost line, if possible one outside of installed libraries."""
     file, line = next((it for it in call_site if not is_installed(it[0])), call_site[0])
     return f"{file.removeprefix(os.getcwd() + os.sep)}:{line}"
-
-
-def is_installed(file: str) -> bool:
-    return "site-packages" in file or "dist-packages" in file
-
-
-def _is_in_standard_library(file: str) -> bool:
-    return file.startswith((_PYTHON, "<frozen ")) and not is_installed(file)

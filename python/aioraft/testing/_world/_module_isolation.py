@@ -12,7 +12,7 @@ from types import ModuleType
 from typing import Final
 from unittest import mock
 
-from ._call_sites import is_installed
+from .._application_code import is_installed
 
 _STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
 
