@@ -14,11 +14,19 @@ The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` create th
 | `_time_listeners` | waits for the timers and queue consumers that this makes due |
 | `_state_factory` | creates the state machine of each node |
 | `_simulation` | defines `Simulation` |
+| `_program` | gives the simulator its commands and replicas |
+| `_simulation_findings` | collects a simulation's findings, and runs the checks that wait for the teardown |
 | `_second_process` | runs a simulation's test again, with other string hashes |
 | `_replicas` | checks that simulated replicas agree |
 | `_durable_replicas` | restarts simulated replicas from their files |
 | `_simulated_folders` | simulates what a crash leaves of those files |
 | `_snapshot_round_trip` | checks that `restore` reproduces a snapshot's state |
+| `_saved_state` | compares replicas whose snapshots may differ harmlessly |
+| `_query_check` | checks that queries change nothing, and agree after a restore |
+| `_undeclared_errors` | reports the exceptions that no `raises=` declares |
+| `_host_reads` | intercepts what `apply` reads from its host |
+| `_host_variation` | replays a log as on another host |
+| `_application_code` | finds the application's lines in a stack |
 | `_state_text` | formats results and states, to compare them and to show differences |
 | `_clocks` | gives each simulated node its own clock |
 | `_set_order` | reorders sets, as they would differ between hosts |

@@ -67,7 +67,8 @@ class Clocks:
         """Let the code of `machines` read the clock in `current`, or this machine's if that is None."""
         substitutes = {id(real): self._substitute(name, real) for name, real in REAL_FUNCTIONS.items()}
         bindings = [(time.__dict__, name, real) for name, real in REAL_FUNCTIONS.items()]
-        bindings += [(names, *it) for names in _globals(machines) for it in names.items() if id(it[1]) in substitutes]
+        for names in module_variables(machines):
+            bindings += [(names, name, value) for name, value in names.items() if id(value) in substitutes]
         with self._replacing(datetime.datetime) as stack:
             for names, name, real in bindings:
                 stack.callback(names.update, {name: names[name]})
@@ -172,7 +173,7 @@ def held_datetime_methods() -> list[BuiltinFunctionType]:
     return [it for it in found if type(it) is BuiltinFunctionType and it.__name__ in ("now", "utcnow")]
 
 
-def _globals(machines: Iterable[object]) -> Iterable[dict[str, Any]]:
+def module_variables(machines: Iterable[object]) -> Iterable[dict[str, Any]]:
     """Return the variables of the modules that define the state machines and their bases."""
     found: dict[int, dict[str, Any]] = {}
     for machine in machines:

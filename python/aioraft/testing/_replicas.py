@@ -24,6 +24,7 @@ from ..objects._wire._headers import ObjectCommand, split_header
 from ._clocks import Clock, Clocks
 from ._set_order import reorder_sets
 from ._state_text import format_difference, format_result
+from ._undeclared_errors import UndeclaredErrors
 
 R = TypeVar("R")
 
@@ -53,6 +54,11 @@ def as_command(command: bytes, rng: random.Random, objects: Objects) -> bytes:
 def own_machine(machine: StateMachine[Any]) -> StateMachine[Any]:
     """Return the application's state machine, even if it runs beside objects."""
     return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
+
+
+def parts_of(machine: StateMachine[Any]) -> list[object]:
+    """Return the instances that may have the application's code: the state machine, or its objects too."""
+    return machine.parts if isinstance(machine, Objects) else [machine]
 
 
 def upgrade_to_known_version(machine: StateMachine[R]) -> StateMachine[R]:
@@ -98,15 +104,19 @@ class Disagreement(Exception):
 class AgreementChecker:
     """Keeps the outcome of every entry, and raises `Disagreement` if a replica has a different outcome."""
 
-    def __init__(self) -> None:
+    def __init__(self, errors: UndeclaredErrors) -> None:
         self.log: list[Record] = []
+        self._errors = errors
         self.stops = 0
         self.last_stop: Disagreement | None = None
         self._stopped_at: set[tuple[int, int]] = set()
         self._next_state_position = 0
 
-    def check_outcome(self, replica: SimulatedReplica[Any], entry: Entry, outcome: str) -> None:
+    def check_outcome(
+        self, replica: SimulatedReplica[Any], entry: Entry, value: object, error: BaseException | None
+    ) -> None:
         """Check the outcome of an entry that `replica` has applied."""
+        outcome = format_result(value, error)
         position = replica.position
         replica.position += 1
         if position < len(self.log):
@@ -117,6 +127,7 @@ class AgreementChecker:
             return
         record = Record(entry, outcome, replica.where)
         self.log.append(record)
+        self._errors.record_entry(replica.machine, entry, error)
         if replica.can_be_compared and position >= self._next_state_position and not replica.is_mid_batch:
             record.state = replica.state(entry)
             self._next_state_position = position + 1 + len(record.state) // BYTES_PER_ENTRY
@@ -257,7 +268,7 @@ class SimulatedReplica(StateMachine[R]):
         """Called by `World` with the outcome of the next entry, as a node interprets it."""
         if isinstance(error, LostChange):
             raise Disagreement("no change is lost", self._pending[0], f"{error}.", error)
-        self._checker.check_outcome(self, self._pending.popleft(), format_result(value, error))
+        self._checker.check_outcome(self, self._pending.popleft(), value, error)
 
     def refuse(self, message: str, error: BaseException | None) -> None:
         """Called by `World` when the node stops instead of applying the next entry."""
@@ -276,7 +287,7 @@ def state_method(machine: StateMachine[Any]) -> str:
     return "snapshot" if find_hook(machine, "comparable_state") is None else "comparable_state"
 
 
-def _comparable_state(machine: StateMachine[Any]) -> bytes | None:
+def comparable_state(machine: StateMachine[Any]) -> bytes | None:
     hook = find_hook(machine, "comparable_state")
     return None if hook is None else hook()
 
@@ -287,7 +298,7 @@ def can_be_compared(machine: StateMachine[Any]) -> bool:
 
 def describe_difference(one: StateMachine[Any], other: StateMachine[Any]) -> str | None:
     """Say how two states differ by `comparable_state`. None if they do not, or do not have that method."""
-    ours, theirs = _comparable_state(one), _comparable_state(other)
+    ours, theirs = comparable_state(one), comparable_state(other)
     if ours is None or theirs is None or ours == theirs:
         return None
     return f"comparable_state() returned\n  {format_difference(ours, theirs)}, and\n  {format_difference(theirs, ours)}"
@@ -295,14 +306,22 @@ def describe_difference(one: StateMachine[Any], other: StateMachine[Any]) -> str
 
 def state_bytes(machine: StateMachine[Any], entry: Entry | None) -> bytes:
     """Return the whole state, in a form that is equal for equal states."""
-    return snapshot_bytes(machine, entry) if (state := _comparable_state(machine)) is None else state
+    return snapshot_bytes(machine, entry) if (state := comparable_state(machine)) is None else state
 
 
 def snapshot_bytes(machine: StateMachine[Any], entry: Entry | None) -> bytes:
     """Take a snapshot, and return it as bytes."""
+    snapshot = take_snapshot(machine, entry)
+    return snapshot if isinstance(snapshot, bytes) else b"".join(snapshot)
+
+
+def take_snapshot(machine: StateMachine[Any], entry: Entry | None) -> bytes | list[bytes]:
+    """Take a snapshot, and return it as one value or as chunks, whichever `restore` expects."""
     try:
         snapshot = machine.snapshot()
-        return b"".join(chunks_of(snapshot() if callable(snapshot) else snapshot))
+        if callable(snapshot):
+            snapshot = snapshot()
+        return _as_bytes(snapshot) if isinstance(snapshot, BYTES_TYPES) else list(chunks_of(snapshot))
     except Exception as error:
         raise Disagreement("snapshot works", entry, f"After this entry snapshot() raised {error!r}.", error) from error
 

@@ -5,13 +5,14 @@ In this module, `World` is the Rust simulator of `_core`, not `aioraft.testing.W
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import functools
 import hashlib
 import random
+import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
@@ -19,30 +20,18 @@ from .._binding._config import Duration, as_seconds
 from .._binding._errors import RaftError, safe_repr
 from .._binding._state_machine import (
     StateMachine,
-    already_claimed_error,
-    check_state_machine,
-    has_folder,
-    has_schedule,
-    has_snapshot,
-    is_durable,
 )
 from .._binding._usage_warnings import warn_of_usage
 from .._core import Entry, World
 from .._importing import publish_errors
-from ..objects._replica._objects import Objects
-from ._clocks import Clock, Clocks
-from ._durable_replicas import Disks, DurableReplica
+from ._application_code import innermost_application_line
 from ._findings import Finding
+from ._program import Program, seeded_random
 from ._replicas import (
-    AgreementChecker,
     Disagreement,
     Record,
-    SimulatedReplica,
-    as_command,
-    own_machine,
-    upgrade_to_known_version,
 )
-from ._snapshot_round_trip import check_snapshots
+from ._simulation_findings import SimulationFindings
 from ._state_factory import GivenObjects, state_factory
 from ._state_text import digest
 
@@ -52,15 +41,6 @@ R = TypeVar("R")
 
 CLUSTER_DURATION_S: Final = 60.0
 """How many virtual seconds each simulated cluster runs, up to the final comparison of its replicas."""
-
-START_TIME_S: Final = 1_735_689_000.0
-"""Ten minutes before the end of a year, in UTC, so that the clocks of the nodes differ even in the year."""
-
-CLOCK_OFFSET_S: Final = 1.5 * 86_400.0
-"""Seconds between the initial clocks of two nodes with consecutive ids, varied at random by up to a third."""
-
-CLOCK_SPEEDS: Final = (1, 60, 3600)
-"""The speeds of the nodes' clocks. They differ so much that the nodes disagree on whether a second or a day is over."""
 
 TRANSCRIPT_LINES: Final = 40
 
@@ -189,16 +169,21 @@ class Simulation(Generic[R]):
     a node starts. `command` returns the next command, and may choose it only with the `random.Random` that it receives;
     or it is a sequence of commands to choose from. docs/reference/testing.md lists the checks.
 
+    `query` generates queries in the same way. They must change nothing, and have the same answers after a restore.
+    To check that, `run` makes further state machines with `factory`, and replays the log on them.
+
     A state machine with `folder=True` restarts from its files: as a kill left them, or as they were at its last
     `make_durable`. For any other state machine with `durable_applied`, `run` warns that it checks neither method.
 
     Each cluster begins at the `version` of the state machine, and also gets the scheduled commands that are due.
 
-    `objects` are replicated objects as for `Cluster`, with commands like `Counter.add.encode("hits", 5)`.
+    `objects` are replicated objects as for `Cluster`, with commands like `Counter.add.encode("hits", 5)`, and queries
+    like `Counter.value.encode("hits")`.
 
     Exceptions in `apply` have the same effect as in a `Node`: an Exception is a result; OSError, MemoryError,
     RecursionError and exception groups with one of them stop that node, which is restarted. Others, such as
-    KeyboardInterrupt, abort `run`.
+    KeyboardInterrupt, abort `run`. If every command, or every query, raises an exception that no `raises=` declares,
+    `run` issues a `UsageWarning`. The fixture `raft_simulation` also reports likely bugs, in pytest's summary.
     """
 
     def __init__(
@@ -209,19 +194,26 @@ class Simulation(Generic[R]):
         *,
         objects: GivenObjects | None = None,
         command: Command | Sequence[bytes],
+        query: Command | Sequence[bytes] | None = None,
     ) -> None:
         """Nothing runs before `run`."""
         if not 0 <= seed < 1 << 64:
             raise ValueError(f"a seed of {seed}: it must be between 0 and 2**64 - 1")
         if not callable(command) and not command:
             raise ValueError("an empty sequence of commands: give at least one")
+        if query is not None and not callable(query) and not query:
+            raise ValueError("an empty sequence of queries: give at least one, or leave out query=")
         if factory is None and objects is None:
             raise ValueError("there is nothing to simulate: give a state machine factory, or objects=")
         World(seed, n)
         self._seed = seed
         self._n = n
         self._factory = state_factory(factory, objects, has_node=False)
-        self._command: Command = command if callable(command) else _random_choice_of(command)
+        self._command = _as_generator(command)
+        self._query = None if query is None else _as_generator(query)
+        self._findings = SimulationFindings()
+        self._was_run = False
+        self._created_at = innermost_application_line(traceback.walk_stack(sys._getframe()))
         self._logs: list[ClusterLog] | None = None  # kept only if the pytest plugin sets a list
         self._repeat_template = f"Simulation(SEED, {n}, ...).run()"
 
@@ -238,6 +230,7 @@ class Simulation(Generic[R]):
         which errors report. Ctrl-C stops the simulation promptly.
         """
         __tracebackhide__ = True  # pytest shows the test instead
+        self._was_run = True
         began = time.monotonic()
         seeds = list(self._seeds(as_seconds(seconds)))
         total = dict.fromkeys(("applied", "starts", "leaders", "entries", "stops"), 0)
@@ -246,9 +239,9 @@ class Simulation(Generic[R]):
         log_digest = hashlib.blake2b(digest_size=8)
         with simulation_lock:
             for seed in seeds:
-                program = _Program(seed, self._factory, self._command)
+                program = Program(seed, self._factory, self._command, self._findings)
                 figures = self._run_cluster(program)
-                log = program.cluster_log()
+                log = _cluster_log(seed, program.checker.log)
                 log_digest.update("\n".join(log.lines).encode(errors="replace"))
                 if self._logs is not None:
                     self._logs.append(log)
@@ -259,6 +252,9 @@ class Simulation(Generic[R]):
                     faults[kind] = faults.get(kind, 0) + count
                 if program.has_snapshot:
                     snapshots = (snapshots or 0) + program.snapshots
+        for errors in (self._findings.command_errors, self._findings.query_errors):
+            if (warning := errors.total_failure_text()) is not None:
+                warn_of_usage(warning)
         return SimulationReport(
             seed=self._seed,
             seconds=CLUSTER_DURATION_S * len(seeds),
@@ -270,6 +266,13 @@ class Simulation(Generic[R]):
             **total,
         )
 
+    def _findings_at_teardown(self) -> list[Finding]:
+        """Return what belongs into pytest's summary. The fixture calls this after the test's own assertions."""
+        if not self._was_run:
+            return [Finding(f"The simulation at {self._created_at} was never run, so it checked nothing: call run().")]
+        with simulation_lock, seeded_random(self._seed):
+            return self._findings.finish(self._factory)
+
     def _seeds(self, seconds: float) -> Generator[int, None, None]:
         if not 0 < seconds < 1e9:
             raise ValueError(f"seconds = {seconds}: it must be a positive number below 1e9")
@@ -278,13 +281,15 @@ class Simulation(Generic[R]):
         for _ in range(-int(-seconds // CLUSTER_DURATION_S) - 1):
             yield rng.getrandbits(48)
 
-    def _run_cluster(self, program: _Program[R]) -> dict[str, Any]:
+    def _run_cluster(self, program: Program[R]) -> dict[str, Any]:
         __tracebackhide__ = True
         figures: dict[str, Any] | None = None
         try:
             with program.simulated_environment():
                 figures = World(program.seed, self._n).run(program)
                 program.check_snapshots()
+                if self._query is not None:
+                    program.check_queries(self._query)
         except Disagreement as disagreement:
             raise self._error(disagreement, program.seed, is_over=figures is not None) from disagreement.cause
         except RaftError:
@@ -293,6 +298,7 @@ class Simulation(Generic[R]):
             if program.checker.last_stop is None:
                 raise
             raise self._error(program.checker.last_stop, program.seed) from program.checker.last_stop.cause
+        self._findings.add_host_reads(program.host_reads.found, program.checker.log)
         return figures
 
     def _error(self, disagreement: Disagreement, seed: int, *, is_over: bool = False) -> SimulationError:
@@ -309,7 +315,7 @@ class Simulation(Generic[R]):
         )
 
     def _transcript(self, disagreement: Disagreement, seed: int) -> list[str]:
-        program = _Program(seed, self._factory, self._command)
+        program = Program(seed, self._factory, self._command, SimulationFindings())
         world = World(seed, self._n)
         try:
             with simulation_lock, program.simulated_environment():
@@ -321,107 +327,9 @@ class Simulation(Generic[R]):
             pass
         return []
 
-    def _findings_at_teardown(self) -> list[Finding]:
-        """Return the findings for pytest's summary. The fixture calls this after a test that has passed."""
-        return []
 
-
-class _Program(Generic[R]):
-    """The application in one simulated cluster, with the methods that `World` calls."""
-
-    def __init__(self, seed: int, factory: Callable[[], StateMachine[R]], command: Command) -> None:
-        self.seed = seed
-        self.checker = AgreementChecker()
-        self.snapshots = 0
-        self.has_snapshot = False
-        self._objects: Objects | None = None
-        self._disks: Disks | None = None
-        self._factory = factory
-        self._command = command
-        self._clocks = Clocks()
-        self._starts: dict[int, int] = {}
-        self._replicas: dict[int, SimulatedReplica[R]] = {}
-        self._rng = random.Random(seed)
-        self._command_rng = random.Random(self._rng.getrandbits(64))
-        self._client_clock = Clock(START_TIME_S)
-
-    @contextlib.contextmanager
-    def simulated_environment(self) -> Generator[None, None, None]:
-        """Replace the clocks, and seed `random`, so that a failure can be repeated."""
-        with self._clocks.at(self._client_clock):
-            machine = self._factory()
-        self._objects = machine if isinstance(machine, Objects) else None
-        with contextlib.ExitStack() as stack:
-            if has_folder(machine):
-                self._disks = stack.enter_context(Disks(self._factory, self.checker))
-            elif is_durable(machine):
-                warn_of_usage(
-                    f"{type(machine).__name__} has durable_applied() and no folder=True, so the simulation cannot "
-                    "restart it from its database, and checks neither that position nor make_durable(): set "
-                    "folder=True, and keep its files in the directory passed to open_folder()"
-                )
-            stack.callback(random.setstate, random.getstate())
-            random.seed(self.seed)
-            stack.enter_context(self._clocks.installed(*(machine.parts if isinstance(machine, Objects) else [machine])))
-            yield
-
-    def command(self, now: int) -> bytes:
-        """Return the next command. Called by `World`."""
-        self._client_clock.set(now)
-        if (command := self._due_command()) is None:
-            with self._clocks.at(self._client_clock):
-                command = self._command(self._command_rng)
-        if not isinstance(command, bytes):
-            raise TypeError(f"command returned {type(command).__name__}: a command is bytes")
-        return command if self._objects is None else as_command(command, self._command_rng, self._objects)
-
-    def _due_command(self) -> bytes | None:
-        """Sometimes return a scheduled command that is due. It comes from any replica, so it may be outdated."""
-        replicas = [it for it in self._replicas.values() if has_schedule(own_machine(it.machine))]
-        if not replicas or self._command_rng.random() < 0.5:
-            return None
-        return self._command_rng.choice(replicas).due_command()
-
-    def start(self, now: int, node: int) -> SimulatedReplica[R]:
-        """Start a replica on `node`. Called by `World`."""
-        self._starts[node] = self._starts.get(node, 0) + 1
-        clock = self._make_clock(node)
-        clock.set(now)
-        with self._clocks.at(clock):
-            machine = self._factory()
-        check_state_machine(machine)
-        # `_state_machine.claim` makes the same check, but keeps a weak reference. A Ctrl-C during the callback of that
-        # reference would be lost, because Python ignores exceptions there.
-        if any(machine is other.machine for other in self._replicas.values()):
-            raise already_claimed_error(machine)
-        self.has_snapshot = has_snapshot(machine)
-        rng = random.Random(self._rng.getrandbits(64))
-        kind = SimulatedReplica[R] if self._disks is None else DurableReplica[R]
-        replica = kind(self.checker, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
-        with self._clocks.at(clock):
-            if self._disks is not None and isinstance(replica, DurableReplica):
-                replica.continue_on(*self._disks.restart(node, machine, loses_power=rng.random() < 0.5), rng)
-            else:
-                upgrade_to_known_version(machine)
-        self._replicas[node] = replica
-        return replica
-
-    def _make_clock(self, node: int) -> Clock:
-        return Clock(
-            START_TIME_S + CLOCK_OFFSET_S * (node - 2 + self._rng.uniform(0, 1 / 3)),
-            CLOCK_SPEEDS[node % len(CLOCK_SPEEDS)],
-        )
-
-    def cluster_log(self) -> ClusterLog:
-        log = self.checker.log
-        return ClusterLog(self.seed, [record.entry for record in log], list(map(_format_record, log)))
-
-    def check_snapshots(self) -> None:
-        with self._clocks.at(self._make_clock(0)):
-            if self._disks is not None:
-                self._disks.compare_at_end(self._replicas.values())
-            factory = self._factory if self._disks is None else self._disks.make_machine
-            self.snapshots = check_snapshots(factory, self.checker.log, self._rng)
+def _cluster_log(seed: int, log: list[Record]) -> ClusterLog:
+    return ClusterLog(seed, [record.entry for record in log], list(map(_format_record, log)))
 
 
 def _format_entry(entry: Entry) -> str:
@@ -434,8 +342,9 @@ def _format_record(record: Record) -> str:
     return f"{record.entry.index} {record.entry.term} {digest(record.entry.data)} {state} {record.outcome}"
 
 
-def _random_choice_of(commands: Sequence[bytes]) -> Command:
-    return lambda rng: rng.choice(commands)
+def _as_generator(given: Command | Sequence[bytes]) -> Command:
+    """Return the function that generates commands or queries. From a sequence, it chooses at random."""
+    return given if callable(given) else lambda rng: rng.choice(given)
 
 
 publish_errors("aioraft.testing", [SimulationError])

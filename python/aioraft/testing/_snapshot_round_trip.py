@@ -1,4 +1,4 @@
-"""The check that `restore` reproduces the state that `snapshot` has returned."""
+"""The check that `restore` reproduces the state that `snapshot` has returned, and that the state then stays equal."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from .._binding._replica._checks._snapshot_check import lost_state_text, state_d
 from .._binding._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot, restore_at_once
 from .._core import Entry
 from ._replicas import (
+    BYTES_PER_ENTRY,
     BYTES_TYPES,
     LIKELY_CAUSES,
     Disagreement,
@@ -21,6 +22,7 @@ from ._replicas import (
     state_method,
     upgrade_to_known_version,
 )
+from ._saved_state import SavedState, UnequalSnapshots, attribute_texts, describe_attributes
 from ._state_text import format_difference, format_result
 
 SNAPSHOTS_PER_CLUSTER: Final = 6
@@ -28,6 +30,16 @@ SNAPSHOTS_PER_CLUSTER: Final = 6
 
 ENTRIES_AFTER_RESTORE: Final = 32
 """How many later entries a restored state machine applies at least, unless the log ends first."""
+
+ENTRIES_PER_COMPARISON: Final = 4
+"""How often a small restored state is compared meanwhile. A later entry may overwrite a difference."""
+
+RESTORE_LABELS: Final = "in the replica", "in the restored one"
+_RESTORE_CHECK: Final = "restore brings back what snapshot took"
+_RESTORE_ADVICE: Final = (
+    "`restore` must bring back the same types and order, and rebuild what the snapshot omits. JSON, for example,\n"
+    "turns integer keys into strings, and tuples into lists."
+)
 
 
 class Replayer:
@@ -45,29 +57,40 @@ class Replayer:
         if self.position < len(self._log):
             record = self._log[self.position]
             self.position += 1
-            compare_outcome(record, self._outcome(record.entry), self._where)
+            compare_outcome(record, format_result(*self.outcome(record.entry)), self._where)
+
+    @property
+    def last_entry(self) -> Entry:
+        """The entry that was applied last."""
+        return self._log[self.position - 1].entry
 
     def advance_to(self, position: int) -> None:
         while self.position < min(position, len(self._log)):
             self.step()
 
-    def _outcome(self, entry: Entry) -> str:
-        value: object = None
+    def outcome(self, entry: Entry) -> tuple[object, Exception | None]:
+        """Apply an entry without any comparison, and return its result or its exception. Raises `LOCAL_ERRORS`."""
         try:
             value = self.machine.apply_batch([entry])[0] if self._is_batch else self.machine.apply(entry)
         except LOCAL_ERRORS:
             raise
         except Exception as error:
-            return format_result(None, error)
-        return (
-            format_result(None, value)
-            if isinstance(value, Exception) and self._is_batch
-            else format_result(value, None)
-        )
+            return None, error
+        if self._is_batch and isinstance(value, Exception):
+            return None, value
+        return value, None
 
 
-def check_snapshots(factory: Callable[[], StateMachine[Any]], log: list[Record], rng: random.Random) -> int:
-    """Take snapshots after random entries of a log and restore them. Return how many. Raises `Disagreement`."""
+def check_snapshots(
+    factory: Callable[[], StateMachine[Any]],
+    log: list[Record],
+    rng: random.Random,
+    on_unequal: Callable[[UnequalSnapshots], None],
+) -> int:
+    """Take snapshots after random entries of a log and restore them. Return how many. Raises `Disagreement`.
+
+    `on_unequal` gets the differences that may be harmless.
+    """
     if not log:
         return 0
     replayer = Replayer(upgrade_to_known_version(factory()), log, "a replica that replayed the log")
@@ -80,18 +103,20 @@ def check_snapshots(factory: Callable[[], StateMachine[Any]], log: list[Record],
             continue
         try:
             replayer.advance_to(position)
-            _round_trip(replayer, factory, log, rng)
+            unequal = _round_trip(replayer, factory, log, rng)
         except LOCAL_ERRORS:
             break
+        if unequal is not None:
+            on_unequal(unequal)
         checked += 1
     return checked
 
 
 def _round_trip(
     replayer: Replayer, factory: Callable[[], StateMachine[Any]], log: list[Record], rng: random.Random
-) -> None:
+) -> UnequalSnapshots | None:
     position = replayer.position
-    entry = log[position - 1].entry
+    entry = replayer.last_entry
     expected = state_bytes(replayer.machine, entry)
     expected_digest = state_digest_of(own_machine(replayer.machine))
     chunks, is_single_chunk = _take_interleaved_snapshot(replayer, entry)
@@ -114,14 +139,7 @@ def _round_trip(
     )
     if lag < position:  # a node that starts from a snapshot calls no `upgrade` before it
         Replayer(upgrade_to_known_version(restored), log, "").advance_to(position - lag)
-    try:
-        restore_at_once(restored, chunks[0] if is_single_chunk else iter(chunks))
-    except LOCAL_ERRORS:
-        raise
-    except NotImplementedError as error:
-        raise _restore_failure(entry, "The state machine defines snapshot(), but no restore().", error) from error
-    except Exception as error:
-        raise _restore_failure(entry, f"restore() raised {error!r}.", error) from error
+    restore(restored, chunks[0] if is_single_chunk else chunks, entry)
     if state_digest_of(own_machine(restored)) != expected_digest:
         raise _restore_failure(entry, f"{lost_state_text(own_machine(restored))}.")
     has_equality = type(restored).__eq__ is not object.__eq__
@@ -130,11 +148,74 @@ def _round_trip(
     restored_replayer = Replayer(
         restored, log, f"a state machine restored from a snapshot after the entry at index {entry.index}", position
     )
-    end = max(replayer.position, position + ENTRIES_AFTER_RESTORE)
+    end = min(len(log), max(replayer.position, position + ENTRIES_AFTER_RESTORE))
+    if not has_equality:
+        stride = ENTRIES_PER_COMPARISON * (1 + len(expected) // BYTES_PER_ENTRY)
+        return _compare_while_applying(replayer, restored_replayer, entry, end, stride)
     restored_replayer.advance_to(end)
     replayer.advance_to(end)
-    if has_equality and restored != replayer.machine:
+    if restored != replayer.machine:
         raise _restore_failure(entry, "The restored state machine differs from the replica according to its own ==.")
+    return None
+
+
+def restore(machine: StateMachine[Any], snapshot: bytes | list[bytes], entry: Entry) -> None:
+    """Restore a snapshot that was taken after `entry`. Raises `Disagreement`, and `LOCAL_ERRORS`."""
+    try:
+        restore_at_once(machine, snapshot if isinstance(snapshot, bytes) else iter(snapshot))
+    except LOCAL_ERRORS:
+        raise
+    except NotImplementedError as error:
+        raise _restore_failure(entry, "The state machine defines snapshot(), but no restore().", error) from error
+    except Exception as error:
+        raise _restore_failure(entry, f"restore() raised {error!r}.", error) from error
+
+
+def _compare_while_applying(
+    original: Replayer, restored: Replayer, snapshot_entry: Entry, end: int, stride: int
+) -> UnequalSnapshots | None:
+    """Advance both to the position `end`, and compare their states after every `stride` entries.
+
+    Right after `restore`, the keys 1 and "1" give the same JSON. They differ only once `apply` has used them.
+    """
+    unequal = None
+    for position in [*range(original.position + stride, end, stride), end]:
+        restored.advance_to(position)
+        original.advance_to(position)
+        unequal = _compare_states(original, restored, snapshot_entry) or unequal
+    # With equal attributes, only the encoding differs.
+    return unequal if unequal is not None and _attribute_difference(original, restored) else None
+
+
+def _compare_states(original: Replayer, restored: Replayer, snapshot_entry: Entry) -> UnequalSnapshots | None:
+    """Raise `Disagreement` if the states certainly differ. Return their snapshots if they may."""
+    entry = original.last_entry
+    expected = SavedState.of(original.machine, entry)
+    try:
+        found = SavedState.of(restored.machine, entry)
+    except Disagreement as failure:
+        details = f"After the entry at index {entry.index}, snapshot() of the restored one raised {failure.cause!r}."
+        raise _restore_failure(snapshot_entry, f"{details}\n{_RESTORE_ADVICE}", failure.cause) from failure.cause
+    if found == expected:
+        return None
+    method = expected.declared_difference(found) or ("snapshot" if expected.has_other_values(found) else None)
+    if method is None:
+        event = (
+            f"A replica that was restored after the entry at index {snapshot_entry.index} has another state than the "
+            f"original after the entry at index {entry.index}."
+        )
+        return UnequalSnapshots(event, _RESTORE_ADVICE, (expected, found), RESTORE_LABELS)
+    lines = [f"Both then applied the entries up to index {entry.index}, after which {method}() differs."]
+    if method != "state_digest":
+        lines.append(f"  {format_difference(expected.data, found.data)}  {RESTORE_LABELS[0]},")
+        lines.append(f"  {format_difference(found.data, expected.data)}  {RESTORE_LABELS[1]}.")
+    if attributes := _attribute_difference(original, restored):
+        lines.append(attributes)
+    raise _restore_failure(snapshot_entry, "\n".join([*lines, _RESTORE_ADVICE]))
+
+
+def _attribute_difference(original: Replayer, restored: Replayer) -> str:
+    return describe_attributes(attribute_texts(original.machine), attribute_texts(restored.machine), RESTORE_LABELS)
 
 
 def _take_interleaved_snapshot(replayer: Replayer, entry: Entry) -> tuple[list[bytes], bool]:
@@ -169,6 +250,4 @@ def _state_mismatch_text(method: str, one: bytes, other: bytes) -> str:
 
 
 def _restore_failure(entry: Entry, details: str, cause: BaseException | None = None) -> Disagreement:
-    return Disagreement(
-        "restore brings back what snapshot took", entry, f"The snapshot was taken after this entry. {details}", cause
-    )
+    return Disagreement(_RESTORE_CHECK, entry, f"The snapshot was taken after this entry. {details}", cause)

@@ -24,6 +24,7 @@ import aioraft
 from aioraft.testing import Simulation, SimulationError, SimulationReport
 from aioraft.testing._set_order import reorder_sets
 from tests.support.machines import Adder, BatchAdder
+from tests.support.simulations import QUICK_SEED, OutOfStock
 
 NUMBERS = [b"1", b"20", b"300"]
 
@@ -32,7 +33,7 @@ def changes(rng: random.Random) -> bytes:
     return json.dumps([rng.choice(["bolt", "nut", "screw", "washer"]), rng.randrange(-9, 10)]).encode()
 
 
-class Stock(aioraft.StateMachine[Any]):
+class Stock(aioraft.StateMachine[Any], raises=OutOfStock):
     """A correct, deterministic state machine. The faulty ones are subclasses that override a method."""
 
     def __init__(self) -> None:
@@ -42,7 +43,7 @@ class Stock(aioraft.StateMachine[Any]):
         sku, delta = json.loads(entry.data)
         left = self.items.get(sku, 0) + delta
         if left < 0:
-            raise ValueError(f"no {sku} left")
+            raise OutOfStock(sku)
         self.items[sku] = left
         if not left:
             del self.items[sku]
@@ -53,10 +54,6 @@ class Stock(aioraft.StateMachine[Any]):
 
     def restore(self, data: Any) -> None:
         self.items = json.loads(data)
-
-
-QUICK_SEED = 5
-"""Its clusters have a few hundred entries, where most have thousands."""
 
 
 def run(

@@ -1,0 +1,177 @@
+"""`Program`: the application in one simulated cluster. `World` here is the Rust simulator of `_core`."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections.abc import Callable, Generator
+from typing import Any, Final, Generic, TypeVar
+
+from .._binding._state_machine import (
+    StateMachine,
+    already_claimed_error,
+    check_state_machine,
+    has_folder,
+    has_schedule,
+    has_snapshot,
+    is_durable,
+)
+from .._binding._usage_warnings import warn_of_usage
+from ..objects._replica._objects import Objects
+from ._clocks import Clock, Clocks
+from ._durable_replicas import Disks, DurableReplica
+from ._findings import Finding
+from ._host_reads import HostReads
+from ._query_check import QueryCheck
+from ._replicas import (
+    AgreementChecker,
+    SimulatedReplica,
+    as_command,
+    own_machine,
+    parts_of,
+    upgrade_to_known_version,
+)
+from ._simulation_findings import SimulationFindings
+from ._snapshot_round_trip import check_snapshots
+
+R = TypeVar("R")
+
+START_TIME_S: Final = 1_735_689_000.0
+"""Ten minutes before the end of a year, in UTC, so that the clocks of the nodes differ even in the year."""
+
+CLOCK_OFFSET_S: Final = 1.5 * 86_400.0
+"""Seconds between the initial clocks of two nodes with consecutive ids, varied at random by up to a third."""
+
+CLOCK_SPEEDS: Final = (1, 60, 3600)
+"""The speeds of the nodes' clocks. They differ so much that the nodes disagree on whether a second or a day is over."""
+
+_APPLY_CALLERS: Final = SimulatedReplica[Any].apply.__code__, SimulatedReplica[Any].apply_batch.__code__
+
+
+class Program(Generic[R]):
+    """The application in one simulated cluster, with the methods that `World` calls."""
+
+    def __init__(
+        self,
+        seed: int,
+        factory: Callable[[], StateMachine[R]],
+        command: Callable[[random.Random], bytes],
+        findings: SimulationFindings,
+    ) -> None:
+        self.seed = seed
+        self.checker = AgreementChecker(findings.command_errors)
+        self.host_reads = HostReads(_APPLY_CALLERS)
+        self._findings = findings
+        self.snapshots = 0
+        self.has_snapshot = False
+        self._objects: Objects | None = None
+        self._disks: Disks | None = None
+        self._factory = factory
+        self._command = command
+        self._clocks = Clocks()
+        self._starts: dict[int, int] = {}
+        self._replicas: dict[int, SimulatedReplica[R]] = {}
+        self._rng = random.Random(seed)
+        self._command_rng = random.Random(self._rng.getrandbits(64))
+        self._client_clock = Clock(START_TIME_S)
+
+    @contextlib.contextmanager
+    def simulated_environment(self) -> Generator[None, None, None]:
+        """Replace the clocks, and seed `random`, so that a failure can be repeated. Record what `apply` reads from the
+        host.
+        """
+        with self._clocks.at(self._client_clock):
+            machine = self._factory()
+        self._objects = machine if isinstance(machine, Objects) else None
+        self._findings.is_durable = is_durable(machine)
+        with contextlib.ExitStack() as stack:
+            if has_folder(machine):
+                self._disks = stack.enter_context(Disks(self._factory, self.checker))
+            elif is_durable(machine):
+                warn_of_usage(
+                    f"{type(machine).__name__} has durable_applied() and no folder=True, so the simulation cannot "
+                    "restart it from its database, and checks neither that position nor make_durable(): set "
+                    "folder=True, and keep its files in the directory passed to open_folder()"
+                )
+            stack.enter_context(seeded_random(self.seed))
+            stack.enter_context(self._clocks.installed(*parts_of(machine)))
+            stack.enter_context(self.host_reads.installed(parts_of(machine)))
+            yield
+
+    def command(self, now: int) -> bytes:
+        """Return the next command. Called by `World`."""
+        self._client_clock.set(now)
+        if (command := self._due_command()) is None:
+            with self._clocks.at(self._client_clock):
+                command = self._command(self._command_rng)
+        if not isinstance(command, bytes):
+            raise TypeError(f"command returned {type(command).__name__}: a command is bytes")
+        return command if self._objects is None else as_command(command, self._command_rng, self._objects)
+
+    def _due_command(self) -> bytes | None:
+        """Sometimes return a scheduled command that is due. It comes from any replica, so it may be outdated."""
+        replicas = [it for it in self._replicas.values() if has_schedule(own_machine(it.machine))]
+        if not replicas or self._command_rng.random() < 0.5:
+            return None
+        return self._command_rng.choice(replicas).due_command()
+
+    def start(self, now: int, node: int) -> SimulatedReplica[R]:
+        """Start a replica on `node`. Called by `World`."""
+        self._starts[node] = self._starts.get(node, 0) + 1
+        clock = self._make_clock(node)
+        clock.set(now)
+        with self._clocks.at(clock):
+            machine = self._factory()
+        check_state_machine(machine)
+        # `_state_machine.claim` makes the same check, but keeps a weak reference. A Ctrl-C during the callback of that
+        # reference would be lost, because Python ignores exceptions there.
+        if any(machine is other.machine for other in self._replicas.values()):
+            raise already_claimed_error(machine)
+        self.has_snapshot = has_snapshot(machine)
+        rng = random.Random(self._rng.getrandbits(64))
+        kind = SimulatedReplica[R] if self._disks is None else DurableReplica[R]
+        replica = kind(self.checker, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
+        with self._clocks.at(clock):
+            if self._disks is not None and isinstance(replica, DurableReplica):
+                replica.continue_on(*self._disks.restart(node, machine, loses_power=rng.random() < 0.5), rng)
+            else:
+                upgrade_to_known_version(machine)
+        self._replicas[node] = replica
+        return replica
+
+    def _make_clock(self, node: int) -> Clock:
+        return Clock(
+            START_TIME_S + CLOCK_OFFSET_S * (node - 2 + self._rng.uniform(0, 1 / 3)),
+            CLOCK_SPEEDS[node % len(CLOCK_SPEEDS)],
+        )
+
+    def check_snapshots(self) -> None:
+        with self._clocks.at(self._make_clock(0)):
+            if self._disks is not None:
+                self._disks.compare_at_end(self._replicas.values())
+            self.snapshots = check_snapshots(
+                self._make_machine, self.checker.log, self._rng, self._findings.add_unequal
+            )
+
+    def check_queries(self, query: Callable[[random.Random], bytes]) -> None:
+        if self._findings.is_durable and self._disks is None:  # a further instance might share the database
+            note = "The queries were not checked, because the state machine has durable_applied() and no folder=True."
+            self._findings.add("queries", Finding(note, is_note=True))
+            return
+        with self._clocks.at(self._make_clock(0)):
+            QueryCheck(query, self.seed, self._clocks, self._findings).run(self._make_machine, self.checker.log)
+
+    def _make_machine(self) -> StateMachine[Any]:
+        """Return a state machine that belongs to no node."""
+        return self._factory() if self._disks is None else self._disks.make_machine()
+
+
+@contextlib.contextmanager
+def seeded_random(seed: int) -> Generator[None, None, None]:
+    """Seed the module `random` for the duration of the block."""
+    state = random.getstate()
+    random.seed(seed)
+    try:
+        yield
+    finally:
+        random.setstate(state)

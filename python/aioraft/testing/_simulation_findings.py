@@ -1,0 +1,81 @@
+"""`SimulationFindings`: what a simulation has noticed without a proof of a bug, for pytest's summary.
+
+Some of it needs further calls of the factory, `restore` or `apply`. A test may count those, or have only a few state
+machines to give. So they wait for the fixture's teardown, and happen only if the run has shown a reason for them.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from .._binding._errors import safe_repr
+from .._binding._state_machine import StateMachine
+from ._application_code import Line
+from ._findings import Finding
+from ._host_reads import Source
+from ._host_variation import HostVariation, distinct_sources
+from ._replicas import Record
+from ._saved_state import UnequalSnapshots
+from ._undeclared_errors import UndeclaredErrors
+
+_KEPT_SNAPSHOT_PAIRS_MAX: Final = 8
+"""For each cause. With a pickle, nearly every comparison may have unequal bytes."""
+
+
+class SimulationFindings:
+    """Collects the findings of all clusters of one simulation."""
+
+    def __init__(self) -> None:
+        self.command_errors = UndeclaredErrors("commands")
+        self.query_errors = UndeclaredErrors("queries")
+        self.is_durable = False
+        """Whether the state machine has its own storage, which a further instance might change."""
+        self._by_subject: dict[str, Finding] = {}
+        self._unequal_by_advice: dict[str, list[UnequalSnapshots]] = {}
+        self._host_sources: set[Source] = set()
+        self._host_variations: list[HostVariation] = []
+
+    def add(self, subject: str, finding: Finding) -> None:
+        """Keep the first finding about each subject."""
+        self._by_subject.setdefault(subject, finding)
+
+    def add_unequal(self, unequal: UnequalSnapshots) -> None:
+        kept = self._unequal_by_advice.setdefault(unequal.advice, [])
+        if len(kept) < _KEPT_SNAPSHOT_PAIRS_MAX:
+            kept.append(unequal)
+
+    def add_host_reads(self, reads: Iterable[tuple[Source, Line]], log: list[Record]) -> None:
+        """Keep a cluster's log if `apply` has read something there that it had not read before."""
+        sources = {source: line for source, line in distinct_sources(reads).items() if source not in self._host_sources}
+        if sources:
+            self._host_sources.update(sources)
+            self._host_variations.append(HostVariation(log, sources))
+
+    def finish(self, factory: Callable[[], StateMachine[Any]]) -> list[Finding]:
+        """Run the checks that need further state machines, and return all findings."""
+        findings = [*self.command_errors.findings(), *self.query_errors.findings(), *self._by_subject.values()]
+        for pairs in self._unequal_by_advice.values():
+            question = "Whether unequal snapshots contain different states"
+            findings += self._unless_skipped(question, functools.partial(_first_finding, pairs, factory))
+        for variation in self._host_variations:
+            question = f"Whether it matters that `apply` reads {variation}"
+            findings += self._unless_skipped(question, functools.partial(variation.check, factory))
+        return findings
+
+    def _unless_skipped(self, question: str, check: Callable[[], list[Finding]]) -> list[Finding]:
+        """Return the findings of a check, or a note that says why it could not run."""
+        if self.is_durable:
+            return [Finding(f"{question} was not checked, because the state machine is durable.", is_note=True)]
+        try:
+            return check()
+        except Exception as error:  # such as from a factory that has no further state machine
+            return [Finding(f"{question} was not checked: {safe_repr(error)}", is_note=True)]
+
+
+def _first_finding(pairs: list[UnequalSnapshots], factory: Callable[[], StateMachine[Any]]) -> list[Finding]:
+    for unequal in pairs:
+        if (finding := unequal.check(factory)) is not None:
+            return [finding]
+    return []
