@@ -97,6 +97,7 @@ class RaftSimulation(Protocol):
         *,
         objects: GivenObjects | None = None,
         command: Command | Sequence[bytes],
+        query: Command | Sequence[bytes] | None = None,
     ) -> Simulation[R]:
         """Create a simulation with the test's seed, to be `run`."""
         ...
