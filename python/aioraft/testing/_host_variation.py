@@ -60,7 +60,7 @@ class HostVariation:
         return ", ".join(f"{source} at {line}" for source, line in self._sources.items())
 
     def check(self, factory: Callable[[], StateMachine[Any]]) -> list[Finding]:
-        """Return a finding for each source that changes an outcome or the state.
+        """Return a finding for each line that reads a source which changes an outcome or the state.
 
         Raises TimeoutError or what the application raises, if a replay without any variation fails.
         """
@@ -68,29 +68,28 @@ class HostVariation:
         # The test's other fixtures may have ended. Only what disappears without the variation is its effect.
         if (difference := self._replay(factory, None, deadline)) is not None:
             raise RuntimeError(f"even without a variation, {difference}")
-        findings: list[Finding] = []
+        findings: dict[Line, Finding] = {}
         with tempfile.TemporaryDirectory(prefix="aioraft-") as scratch:
             for source, line in self._sources.items():
-                try:
-                    findings += self._vary(factory, source, line, scratch, deadline)
-                except TimeoutError:
-                    findings.append(
-                        Finding(f"`apply` reads {source} at {line}. Varying it took too long.", is_note=True)
-                    )
-        return findings
+                if line not in findings and (finding := self._vary(factory, source, line, scratch, deadline)):
+                    findings[line] = finding
+        return list(findings.values())
 
     def _vary(
         self, factory: Callable[[], StateMachine[Any]], source: Source, line: Line, scratch: str, deadline: float
-    ) -> list[Finding]:
+    ) -> Finding | None:
         for value in _other_values(source, scratch):
-            if (difference := self._replay(factory, Variation(source, value), deadline)) is not None:
+            try:
+                difference = self._replay(factory, Variation(source, value), deadline)
+            except TimeoutError:
+                return Finding(f"`apply` reads {source} at {line}. Varying it took too long.", is_note=True)
+            if difference is not None:
                 change = "Without it" if value is None else f"If it is {value!r}"
-                text = (
+                return Finding(
                     f"`apply` depends on {source}, which it reads at {line}. {change}, {difference}\n"
                     "Replicas on hosts that differ in this would diverge: put the value into the command."
                 )
-                return [Finding(text)]
-        return []
+        return None
 
     def _replay(
         self, factory: Callable[[], StateMachine[Any]], variation: Variation | None, deadline: float

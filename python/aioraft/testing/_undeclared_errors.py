@@ -43,7 +43,11 @@ class _Origin:
     """The exceptions of one class from one line. It keeps none of them, because they would keep replicas alive."""
 
     kind: type[BaseException]
+    place: str
+    """Such as " at shop.py:12". An exception that `apply_batch` returns may have none."""
     first_text: str
+    needs_event_loop: bool
+    """Whether the code has asked for the running event loop, which a node has, but a simulation has not."""
     count: int = 0
     inputs: set[int] = dataclasses.field(default_factory=set[int])
     """The hashes of the commands or queries that have raised here."""
@@ -75,13 +79,14 @@ class UndeclaredErrors:
         if key not in self._origins:
             place = "" if line is None else f" at {line}"
             text = f"{_describe(undeclared)}{place}, first for {safe_repr(data)}"
-            self._origins[key] = _Origin(type(undeclared), text)
+            needs_event_loop = type(undeclared) is RuntimeError and undeclared.args == ("no running event loop",)
+            self._origins[key] = _Origin(type(undeclared), place, text, needs_event_loop)
         self._origins[key].count += 1
         _remember(self._origins[key].inputs, data)
 
     def total_failure_text(self) -> str | None:
         """Return a warning if every call has raised an undeclared exception."""
-        origins = self._origins.values()
+        origins = [origin for origin in self._origins.values() if not origin.needs_event_loop]
         if not origins or sum(origin.count for origin in origins) < self._count:
             return None
         most_frequent = max(origins, key=lambda origin: origin.count)
@@ -91,16 +96,21 @@ class UndeclaredErrors:
         )
 
     def findings(self) -> list[Finding]:
-        """Return a finding for each line that has raised. For malformed input, it is only a note."""
+        """Return a finding for each line that has raised. It is only a note if the code may well be correct."""
         findings: list[Finding] = []
         for origin in self._origins.values():
-            share = f"{origin.count} of {self._count} {self._calls}"
-            if self._is_malformed_input(origin):
-                text = f"{share} seem malformed, and so were not checked further: {origin.first_text}."
-                findings.append(Finding(text, is_note=True))
+            # A note has nothing that depends on the seed, so the summary lists it once for all seeds.
+            note = f"Some {self._calls} raised {origin.kind.__name__}{origin.place}"
+            if origin.needs_event_loop:
+                findings.append(Finding(f"{note}, because a simulation has no event loop.", is_note=True))
+            elif self._is_malformed_input(origin):
+                findings.append(Finding(f"{note}. They seem malformed, and so checked nothing.", is_note=True))
             else:
-                advice = "Fix the code, or declare the exception with raises= if it is an intended rejection."
-                findings.append(Finding(f"{share} raised an undeclared exception: {origin.first_text}. {advice}"))
+                text = (
+                    f"{origin.count} of {self._count} {self._calls} raised an undeclared exception: "
+                    f"{origin.first_text}.\nFix the code, or declare the exception with raises= if it is a rejection."
+                )
+                findings.append(Finding(text))
         return findings
 
     def _is_malformed_input(self, origin: _Origin) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import Any
 
@@ -46,7 +47,7 @@ def test_an_exception_that_apply_batch_returns_is_reported() -> None:
 def test_malformed_commands_give_only_a_note(machine: Any, valid: bytes) -> None:
     [note] = findings_of(machine, command=[valid, b"garbage"])
     assert note.is_note
-    assert "b'garbage'" in note.text
+    assert "malformed" in note.text
 
 
 @pytest.mark.slow
@@ -58,6 +59,16 @@ def test_a_value_error_that_depends_on_the_state_is_no_malformed_command() -> No
 
     [finding] = findings_of(Removes, command=[b'["bolt", 1]', b'["bolt", 0]', b'["bolt", 0]'])
     assert not finding.is_note
+
+
+@pytest.mark.slow
+def test_the_lack_of_an_event_loop_gives_only_a_note() -> None:
+    class Notifies(Stock):
+        def note(self, item: str, change: int) -> None:
+            asyncio.get_running_loop().call_soon(print, item)
+
+    [note] = findings_of(Notifies, command=[b'["bolt", 1]'])
+    assert note.is_note
 
 
 class Till(aioraft.Replicated):
