@@ -210,10 +210,10 @@ class Simulation(Generic[R]):
         self._n = n
         self._factory = state_factory(factory, objects, has_node=False)
         self._command = _as_generator(command)
-        self._query = None if query is None else _as_generator(query)
-        self._findings = SimulationFindings()
-        self._was_run = False
-        self._created_at = innermost_application_line(traceback.walk_stack(sys._getframe()))
+        self.__query = None if query is None else _as_generator(query)
+        self.__findings = SimulationFindings()
+        self.__was_run = False
+        self.__created_at = innermost_application_line(traceback.walk_stack(sys._getframe()))
         self._logs: list[ClusterLog] | None = None  # kept only if the pytest plugin sets a list
         self._repeat_template = f"Simulation(SEED, {n}, ...).run()"
 
@@ -230,7 +230,7 @@ class Simulation(Generic[R]):
         which errors report. Ctrl-C stops the simulation promptly.
         """
         __tracebackhide__ = True  # pytest shows the test instead
-        self._was_run = True
+        self.__was_run = True
         began = time.monotonic()
         seeds = list(self._seeds(as_seconds(seconds)))
         total = dict.fromkeys(("applied", "starts", "leaders", "entries", "stops"), 0)
@@ -239,7 +239,7 @@ class Simulation(Generic[R]):
         log_digest = hashlib.blake2b(digest_size=8)
         with simulation_lock:
             for seed in seeds:
-                program = Program(seed, self._factory, self._command, self._findings)
+                program = Program(seed, self._factory, self._command, self.__findings)
                 figures = self._run_cluster(program)
                 log = _cluster_log(seed, program.checker.log)
                 log_digest.update("\n".join(log.lines).encode(errors="replace"))
@@ -252,7 +252,7 @@ class Simulation(Generic[R]):
                     faults[kind] = faults.get(kind, 0) + count
                 if program.has_snapshot:
                     snapshots = (snapshots or 0) + program.snapshots
-        for errors in (self._findings.command_errors, self._findings.query_errors):
+        for errors in (self.__findings.command_errors, self.__findings.query_errors):
             if (warning := errors.total_failure_text()) is not None:
                 warn_of_usage(warning)
         return SimulationReport(
@@ -268,10 +268,10 @@ class Simulation(Generic[R]):
 
     def _findings_at_teardown(self) -> list[Finding]:
         """Return what belongs into pytest's summary. The fixture calls this after the test's own assertions."""
-        if not self._was_run:
-            return [Finding(f"The simulation at {self._created_at} was never run, so it checked nothing: call run().")]
+        if not self.__was_run:
+            return [Finding(f"The simulation at {self.__created_at} was never run, so it checked nothing: call run().")]
         with simulation_lock, seeded_random(self._seed):
-            return self._findings.finish(self._factory)
+            return self.__findings.finish(self._factory)
 
     def _seeds(self, seconds: float) -> Generator[int, None, None]:
         if not 0 < seconds < 1e9:
@@ -288,8 +288,8 @@ class Simulation(Generic[R]):
             with program.simulated_environment():
                 figures = World(program.seed, self._n).run(program)
                 program.check_snapshots()
-                if self._query is not None:
-                    program.check_queries(self._query)
+                if self.__query is not None:
+                    program.check_queries(self.__query)
         except Disagreement as disagreement:
             raise self._error(disagreement, program.seed, is_over=figures is not None) from disagreement.cause
         except RaftError:
@@ -298,7 +298,7 @@ class Simulation(Generic[R]):
             if program.checker.last_stop is None:
                 raise
             raise self._error(program.checker.last_stop, program.seed) from program.checker.last_stop.cause
-        self._findings.add_host_reads(program.host_reads.found, program.checker.log)
+        self.__findings.add_host_reads(program.host_reads.found, program.checker.log)
         return figures
 
     def _error(self, disagreement: Disagreement, seed: int, *, is_over: bool = False) -> SimulationError:

@@ -120,7 +120,7 @@ class OmitsZeros(Counted):
 @pytest.mark.parametrize("machine", [Pickled, OmitsZeros])
 def test_unequal_bytes_of_equal_states_are_not_reported(machine: type[Stock]) -> None:
     simulation = simulate(machine)
-    assert simulation._findings._unequal_by_advice, "the snapshots never differed"
+    assert simulation._Simulation__findings._unequal_by_advice, "the snapshots never differed"
     assert simulation._findings_at_teardown() == []
 
 
