@@ -64,7 +64,7 @@ def simulate(factory: Callable[[], aioraft.StateMachine[Any]] | None = None, **o
 
 def findings_of(factory: Callable[[], aioraft.StateMachine[Any]] | None = None, **options: Any) -> list[Finding]:
     """Run a short simulation, and return what `raft_simulation` would add to pytest's summary."""
-    return simulate(factory, **options)._findings_at_teardown()
+    return simulate(factory, **options)._aioraft_findings_at_teardown()
 
 
 def marked_line(file: str, mark: str) -> str:

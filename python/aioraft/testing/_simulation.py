@@ -266,7 +266,7 @@ class Simulation(Generic[R]):
             **total,
         )
 
-    def _findings_at_teardown(self) -> list[Finding]:
+    def _aioraft_findings_at_teardown(self) -> list[Finding]:
         """Return what belongs into pytest's summary. The fixture calls this after the test's own assertions."""
         if not self.__was_run:
             return [Finding(f"The simulation at {self.__created_at} was never run, so it checked nothing: call run().")]

@@ -381,7 +381,7 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> Iterator[
         return simulation
 
     yield make
-    _run_teardown_checks(request, [simulation._findings_at_teardown for simulation in usage.simulations])
+    _run_teardown_checks(request, [simulation._aioraft_findings_at_teardown for simulation in usage.simulations])
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ CONFTEST = """
     def report(raft_simulation):
         def report(text, is_note=False):
             simulation = raft_simulation(3, objects={}, command=[b""])
-            simulation._findings_at_teardown = lambda: [Finding(text, is_note)]
+            simulation._aioraft_findings_at_teardown = lambda: [Finding(text, is_note)]
 
         return report
 """

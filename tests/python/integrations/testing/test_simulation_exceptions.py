@@ -95,6 +95,6 @@ def test_a_warning_says_that_every_command_has_raised() -> None:
 
 def test_a_simulation_that_was_never_run_is_reported_with_its_line() -> None:
     simulation = Simulation(1, 3, Stock, command=[b""])  # forgotten
-    [finding] = simulation._findings_at_teardown()
+    [finding] = simulation._aioraft_findings_at_teardown()
     assert not finding.is_note
     assert marked_line(__file__, "forgotten") in finding.text

@@ -113,7 +113,7 @@ def test_the_factory_is_not_called_again_unless_apply_reads_from_its_host() -> N
 
     simulation = simulate(factory)
     made.clear()
-    assert simulation._findings_at_teardown() == []
+    assert simulation._aioraft_findings_at_teardown() == []
     assert made == []
 
 
@@ -121,7 +121,7 @@ def test_the_factory_is_not_called_again_unless_apply_reads_from_its_host() -> N
 def test_a_difference_that_remains_without_the_variation_gives_a_note(monkeypatch: pytest.MonkeyPatch) -> None:
     simulation = simulate(storing(lambda: os.getenv("SHOP_REGION")))
     monkeypatch.delenv("SHOP_REGION")  # as when the test's fixture has ended first
-    [note] = simulation._findings_at_teardown()
+    [note] = simulation._aioraft_findings_at_teardown()
     assert note.is_note
 
 
@@ -145,7 +145,7 @@ def test_the_replays_write_no_files(tmp_path: pathlib.Path) -> None:
 
     simulation = simulate(calling(audit))
     files = {path: path.read_text() for path in tmp_path.iterdir()}
-    assert simulation._findings_at_teardown() == []
+    assert simulation._aioraft_findings_at_teardown() == []
     assert {path: path.read_text() for path in tmp_path.iterdir()} == files
 
 

@@ -121,7 +121,7 @@ class OmitsZeros(Counted):
 def test_unequal_bytes_of_equal_states_are_not_reported(machine: type[Stock]) -> None:
     simulation = simulate(machine)
     assert simulation._Simulation__findings._unequal_by_advice, "the snapshots never differed"
-    assert simulation._findings_at_teardown() == []
+    assert simulation._aioraft_findings_at_teardown() == []
 
 
 @pytest.mark.slow
@@ -147,6 +147,6 @@ def test_a_factory_that_is_used_up_gives_a_note() -> None:
 
     simulation = simulate(factory)
     is_used_up = True
-    [note] = simulation._findings_at_teardown()
+    [note] = simulation._aioraft_findings_at_teardown()
     assert note.is_note
     assert "StopIteration" in note.text
