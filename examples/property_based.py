@@ -14,7 +14,11 @@ import aioraft
 from aioraft.testing import Simulation
 
 
-class Stock(aioraft.StateMachine[int]):
+class OutOfStock(Exception):
+    pass
+
+
+class Stock(aioraft.StateMachine[int], raises=OutOfStock):
     def __init__(self) -> None:
         self.items: dict[str, int] = {}
 
@@ -22,7 +26,7 @@ class Stock(aioraft.StateMachine[int]):
         sku, delta = json.loads(entry.data)
         left: int = self.items.get(sku, 0) + delta
         if left < 0:
-            raise ValueError(f"only {self.items.get(sku, 0)} of {sku} left")
+            raise OutOfStock(f"only {self.items.get(sku, 0)} of {sku} left")
         self.items[sku] = left
         return left
 
