@@ -18,19 +18,14 @@ from typing import Any, Final, Generic, TypeVar
 
 from .._binding._config import Duration, as_seconds
 from .._binding._errors import RaftError, safe_repr
-from .._binding._state_machine import (
-    StateMachine,
-)
+from .._binding._state_machine import StateMachine
 from .._binding._usage_warnings import warn_of_usage
 from .._core import Entry, World
 from .._importing import publish_errors
 from ._application_code import innermost_application_line
 from ._findings import Finding
 from ._program import Program, seeded_random
-from ._replicas import (
-    Disagreement,
-    Record,
-)
+from ._replicas import Disagreement, Record
 from ._simulation_findings import SimulationFindings
 from ._state_factory import GivenObjects, state_factory
 from ._state_text import digest

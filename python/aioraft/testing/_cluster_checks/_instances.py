@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import pickle
 import struct
-import sys
 import traceback
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, NamedTuple
@@ -23,6 +22,7 @@ from ..._binding._wire._entries import UPGRADE
 from ..._binding._wire._version_reports import encode_upgrade
 from ..._core import Entry
 from ...objects._replica._objects import Objects
+from .._application_code import innermost_application_line
 from .._replicas import BYTES_TYPES, chunks_of, own_machine
 from ._history import Question, freeze_outcome
 from ._isolation import CheckSkipped, stop_if_abandoned
@@ -177,13 +177,11 @@ def _read(chunks: Iterable[bytes]) -> tuple[bytes, ...]:
 def _failure(method: str, error: Exception) -> SnapshotFailure | CheckSkipped:
     """Return what to raise for an exception of `snapshot` or `restore`."""
     text = f"{method}() raised {safe_repr(error)}"
-    package = ""
-    line = ""
-    for frame, number in traceback.walk_tb(error.__traceback__):
-        package = str(frame.f_globals.get("__name__")).partition(".")[0]
-        if package != "aioraft" and package not in sys.stdlib_module_names:
-            line = f" at {frame.f_code.co_filename}:{number}"
-    lacks_variable = package == "os"  # the test's `monkeypatch` may have been undone
+    stack = list(traceback.walk_tb(error.__traceback__))[::-1]
+    place = innermost_application_line(stack)
+    line = "" if place is None else f" at {place}"
+    innermost, _ = stack[0]
+    lacks_variable = innermost.f_globals.get("__name__") == "os"  # the test's `monkeypatch` may have been undone
     if not isinstance(error, _MISTAKES) or lacks_variable or any(sign in text for sign in _SIGNS_OF_A_LACK):
         return CheckSkipped(text + line)
     failure = SnapshotFailure(text + line)

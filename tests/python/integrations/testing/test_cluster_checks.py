@@ -345,7 +345,7 @@ def test_a_snapshot_that_raises_is_reported_with_its_line():
 
     text = finding(Sets)
     assert "snapshot() raised TypeError" in text
-    assert f"{__file__}:" in text
+    assert "test_cluster_checks.py:" in text
 
 
 class Names(aioraft.Replicated):
