@@ -8,19 +8,20 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Hashable
+import sys
+from collections.abc import Hashable, Mapping
 from typing import Final
 
 from .._errors import FatalError, MemoryLimitError, NodeClosedError, ReadTimeoutError, UnreadableValueError
 from .._runtime import runtime
 from .._wire._outcomes import of_error
-from .._wire._remote_tracebacks import application_frames, encode_trailer
+from .._wire._remote_tracebacks import application_frames, encode_trailer, format_frames
 
 _INTERVAL_S: Final = 60.0
-"""How often an exception of one class from one line is logged, if clients keep causing it."""
+"""How often an exception with one class and one traceback is logged, if clients keep causing it."""
 
 _ORIGINS_MAX: Final = 256
-"""How many such pairs of a class and a line are remembered."""
+"""How many of these are remembered."""
 
 _NO_BUGS: Final = (FatalError, MemoryLimitError, NodeClosedError, ReadTimeoutError, UnreadableValueError)
 """Errors about the node or its data, which aioraft may raise below a correct query."""
@@ -40,11 +41,23 @@ def log_apply_error(error: BaseException, index: int, suffix: str = "") -> None:
         _log.error(message, index, summary, suffix, extra=extra)
     else:
         message = f"apply raised for the entry at index %d; the entry counts as applied. {_ADVICE}%s"
-        _log.error(message, index, "command", suffix, exc_info=error, extra=extra)
+        _log_with_traceback(error, message, (index, "command", suffix), extra)
+
+
+def _log_with_traceback(
+    error: BaseException, message: str, arguments: tuple[object, ...], extra: Mapping[str, object] | None = None
+) -> None:
+    """Log an error with its traceback. That of an `sqlite3.Error` lacks its text, which may quote a parameter."""
+    if isinstance(error, getattr(sys.modules.get("sqlite3"), "Error", ())):
+        code = getattr(error, "sqlite_errorname", "no error code")
+        _log.error(f"{message}\n%s (%s)", *arguments, format_frames(error), code, extra=extra)
+    else:
+        # A tuple, because `logging` would skip an exception that is false, such as an empty collection of errors.
+        _log.error(message, *arguments, exc_info=(type(error), error, error.__traceback__), extra=extra)
 
 
 def _sql_summary(error: BaseException) -> str | None:
-    """Return what to log instead of an SQL error, whose text may quote a parameter. None for any other exception."""
+    """Return what to log instead of a `Database`'s error, whose text may quote a parameter. Otherwise None."""
     summarize = getattr(type(error), "_aioraft_log_summary", None)
     return None if summarize is None else str(summarize(error))
 
@@ -74,7 +87,7 @@ def raise_if_bug(error: Exception, what: str, declared: tuple[type[Exception], .
 
 @dataclasses.dataclass(slots=True)
 class _Origin:
-    """The exceptions of one class from one line."""
+    """The exceptions with one class and one traceback."""
 
     logged_at: float
     unlogged: int = 0
@@ -98,12 +111,12 @@ class ClientExceptionLog:
             return of_error(error)
         if (suffix := self._take_turn(error.error)) is not None:
             message = f"%s raised for a client or worker. {_ADVICE}%s"
-            _log.error(message, error.what, "query", suffix, exc_info=error.error)
+            _log_with_traceback(error.error, message, (error.what, "query", suffix))
         return of_error(error.error) + encode_trailer(error.error)
 
     def _take_turn(self, error: BaseException) -> str | None:
         """Return the end of the log message for `error`, or None if one like it was logged recently."""
-        key = type(error).__qualname__, _sql_summary(error), *application_frames(error)[-1:]
+        key = type(error).__qualname__, _sql_summary(error), frozenset(application_frames(error))
         now = runtime.monotonic()
         origin = self._origins.get(key)
         if origin is not None and now < origin.logged_at + _INTERVAL_S:

@@ -57,7 +57,7 @@ def encode_trailer(error: BaseException) -> bytes:
     """Return the trailer with the frames of `error` and of its causes. It is empty without `application_frames`."""
     if not application_frames(error):
         return b""
-    text = "\n\nwhich led to:\n\n".join(_format(link) for link in reversed(_chain_of(error)))
+    text = "\n\nwhich led to:\n\n".join(format_frames(link) for link in reversed(_chain_of(error)))
     return zlib.compress(text.encode(errors="backslashreplace")).hex().translate(_FROM_HEX).encode()
 
 
@@ -73,7 +73,7 @@ def _chain_of(error: BaseException) -> list[BaseException]:
     return chain
 
 
-def _format(error: BaseException) -> str:
+def format_frames(error: BaseException) -> str:
     """Return the frames and the class of one exception. Its message is left out, because that may quote any value."""
     frames = application_frames(error)[-_FRAMES_MAX:]
     lines = [f'  File "{frame.file}", line {frame.line}, in {frame.function}' for frame in frames]

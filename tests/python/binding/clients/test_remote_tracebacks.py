@@ -11,8 +11,8 @@ import pytest
 import aioraft
 from aioraft._binding._wire._outcomes import error_of, of_error
 from aioraft._binding._wire._remote_tracebacks import decode_trailer, encode_trailer
-from aioraft.objects import wait_until, watch_query
-from aioraft.sqlite import Database, connect
+from aioraft.objects import Table, wait_until, watch_query
+from aioraft.sqlite import Database, SQLiteStateMachine, connect
 from aioraft.testing import Cluster
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
@@ -113,6 +113,41 @@ async def test_a_repeated_bug_is_logged_once_a_minute_with_its_count(caplog):
     assert "19 more like it" in second
 
 
+async def test_two_bugs_that_raise_in_the_same_library_line_are_both_logged(caplog):
+    class Theater(aioraft.Replicated):
+        seats: Table[str, int]
+
+        @aioraft.command
+        def buy(self) -> int:
+            return self.seats["a"]
+
+        @aioraft.command
+        def refund(self) -> int:
+            return self.seats["b"]
+
+    async with Cluster(1, objects={"theater": Theater()}) as cluster, cluster.connect() as client:
+        theater = Theater.on(client, "theater")
+        await raised_by(theater.buy())
+        await raised_by(theater.refund())
+    first, second = (logging.Formatter().format(record) for record in logged(caplog))
+    assert ("in buy" in first, "in refund" in second) == (True, True)
+
+
+async def test_an_exception_that_is_false_is_logged_with_its_line(caplog):
+    class ProblemsError(Exception):
+        def __len__(self):
+            return 0
+
+    class Form(aioraft.StateMachine):
+        def apply(self, entry):
+            raise ProblemsError
+
+    async with Cluster(1, Form) as cluster, cluster.connect() as client:
+        await raised_by(client.propose(b""))
+    [record] = logged(caplog)
+    assert "raise ProblemsError" in logging.Formatter().format(record)
+
+
 async def test_a_follower_logs_the_line_of_a_state_machine(caplog):
     class Till(aioraft.StateMachine):
         def apply(self, entry):
@@ -140,6 +175,25 @@ async def test_an_sql_error_is_logged_without_its_parameters(caplog):
                 await call
     [record] = logged(caplog)
     assert "OperationalError" in record.getMessage()
+    assert "secret" not in caplog.text
+
+
+@pytest.mark.real_time
+async def test_the_sql_error_of_a_state_machine_is_logged_with_its_line_but_not_its_parameter(caplog):
+    class Notes(SQLiteStateMachine):
+        schema = {1: "CREATE TABLE note (text)"}  # noqa: RUF012
+
+        def apply(self, entry):
+            return self.query(entry.data)
+
+        def query(self, path):
+            return self.db.execute("SELECT json_extract('{}', ?)", [path.decode()]).fetchall()
+
+    async with Cluster(1, Notes) as cluster, cluster.connect() as client:
+        for call in client.propose, client.query:
+            with pytest.raises(Exception, match="secret path"):
+                await call(b"secret path")
+    assert [", in query" in record.getMessage() for record in logged(caplog)] == [True, True]
     assert "secret" not in caplog.text
 
 
