@@ -308,7 +308,7 @@ def on_leader(
     method.
 
     `on_response_prepare` handlers run on the leader, and again on the forwarding node. There they can add or remove
-    headers, but those that the leader has set keep their values, and an exception is ignored.
+    headers, but those that the leader has set keep their values, and an exception does not fail the response.
 
     Calls such as `propose` work on every node without this decorator. Use it for work that is faster on the leader, or
     needs data in the leader's memory. Two nodes may briefly both act as the leader: use `propose` or a lock for work

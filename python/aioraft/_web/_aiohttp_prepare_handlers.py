@@ -13,6 +13,11 @@ from typing import Any, Final, cast
 from aiohttp import web
 from multidict import CIMultiDict
 
+_REPEATABLE: Final = frozenset({"content-security-policy", "link", "server-timing", "set-cookie", "vary", "via"})
+"""The headers of which a response may have several. A second value of any other would contradict the leader's."""
+
+_failed_handlers: Final[set[str]] = set()
+
 _log: Final = logging.getLogger("aioraft.web")
 
 
@@ -37,13 +42,38 @@ class _ForwardedRequest:
             for handler in app.on_response_prepare:
                 try:
                     await handler(self._request, response)
+                except (AssertionError, KeyError):
+                    pass  # it has found a header that the leader's handler has added, or missed one that it has removed
                 except Exception as error:
-                    # The leader has done the work, so its answer must arrive. It logs a handler that fails there too.
-                    _log.debug(
-                        "an on_response_prepare handler raised %s for a forwarded response", type(error).__name__
-                    )
+                    # The leader has done the work, so its answer must arrive.
+                    _log_failure(handler, error)
         for name in self._leader_headers:
-            values = self._leader_headers.getall(name)
-            if response.headers.getall(name, values) != values:
+            leader_values = self._leader_headers.getall(name)
+            values = response.headers.getall(name, leader_values)
+            if values != leader_values:
                 del response.headers[name]
-                response.headers.extend((name, value) for value in values)
+                kept = leader_values + _additions(name.lower(), leader_values, values)
+                response.headers.extend((name, value) for value in kept)
+
+
+def _additions(name: str, leader_values: list[str], values: list[str]) -> list[str]:
+    """Return the `values` that the handlers have added to the leader's, and that are no duplicates."""
+    if name not in _REPEATABLE or values[: len(leader_values)] != leader_values:
+        return []
+    if name == "set-cookie":
+        cookies = {value.partition("=")[0] for value in leader_values}
+        return [value for value in values if value.partition("=")[0] not in cookies]
+    return [value for value in values if value not in leader_values]
+
+
+def _log_failure(handler: object, error: Exception) -> None:
+    """Log the first exception of each handler."""
+    name = getattr(handler, "__qualname__", type(handler).__qualname__)
+    if name not in _failed_handlers:
+        _failed_handlers.add(name)
+        _log.error(
+            "the on_response_prepare handler %s raised for a forwarded response, which was sent anyway. Its further "
+            "exceptions are not logged",
+            name,
+            exc_info=error,
+        )

@@ -81,6 +81,32 @@ async def test_the_handlers_of_both_nodes_give_the_headers_that_those_of_one_wou
         assert await answer_of(follower) == await answer_of(leader)
 
 
+async def test_a_follower_keeps_the_cookie_that_it_adds_and_logs_a_failing_handler_once(caplog):
+    async def page(request):
+        return web.Response(headers={"Set-Cookie": "cart=1", "Via": "1.1 leader", "ETag": '"leader"'})
+
+    async def add_headers(request, response):
+        response.headers.extend([("Set-Cookie", "node=2"), ("Via", "1.1 follower"), ("ETag", '"follower"')])
+
+    async def divide(request, response):
+        response.headers["X-Share"] = str(1 / 0)
+
+    async with (
+        leader_with(page) as leader,
+        follower_of(leader, divide, add_headers) as (follower, _),
+        ClientSession() as http,
+    ):
+        for _ in range(2):
+            async with http.get(follower) as response:
+                assert [response.headers.getall(name) for name in ("Set-Cookie", "Via", "ETag")] == [
+                    ["cart=1", "node=2"],
+                    ["1.1 leader", "1.1 follower"],
+                    ['"leader"'],
+                ]
+    [record] = [it for it in caplog.records if it.levelno >= logging.WARNING]
+    assert "1 / 0" in logging.Formatter().format(record)
+
+
 @pytest.mark.parametrize(
     "answer", [b"HTTP/1.1 200 OK\r\nSet-Cookie : secret\r\n\r\n", b"HTTP/1.1 200 OK\r\nX: secret\r\n"]
 )
