@@ -29,7 +29,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, cast
 
 from .._binding._errors import NodeClosedError, ProposalTimeoutError, RaftError, ReentrantCallError
-from .._binding._input_copies import copy_data
+from .._binding._input_copies import copy_data, copy_deeply
 from .._binding._log._log import Log
 from .._binding._runtime import runtime
 from .._binding._runtime._cancel_scope import act_for
@@ -41,6 +41,7 @@ from .._binding._usage_warnings import WAITING_THREAD
 from .._core import CallQueue
 from ..coordination import Grant
 from ..objects._classes._help_and_mock_support import as_plain_method
+from ..objects._classes._replicated import GUARDS, is_declared
 from ..objects._log._transaction_context import DIRECT_CALLS
 from ..objects._tables._scan import Scan
 from ._process import (
@@ -478,14 +479,19 @@ def wrapped(method: Callable[..., Any], copy_input: Callable[[Any], Any] | None 
     """Wrap a method of any kind.
 
     `copy_input` is for a method that sends its arguments. It copies them on the calling thread, because other threads
-    and greenlets run, and may reuse them, while the call waits for the loop or for a connection.
+    may reuse them while the call waits for the loop or for a connection.
     """
     name, add_timeout = method.__name__, _timeout_adder(method)
+    takes_objects = is_declared(method)
 
     def call(proxy: Proxy, /, *args: Any, **kwargs: Any) -> Any:
         if copy_input is not None:
             args = copy_input(args)
             kwargs = kwargs and copy_input(kwargs)
+            if takes_objects and not proxy._per_process.runner().is_open:
+                # Only the wait for a connection is long enough to be worth the copy of dataclasses and models.
+                args = copy_deeply(args)
+                kwargs |= {name: copy_deeply(kwargs[name]) for name in kwargs.keys() - {"holding", GUARDS}}
         kwargs = add_timeout(args, kwargs)
         return proxy._run(lambda target: getattr(target, name)(*args, **kwargs))
 

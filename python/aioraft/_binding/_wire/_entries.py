@@ -11,7 +11,8 @@ from .._errors import (
 )
 
 Data: TypeAlias = bytes | bytearray | memoryview
-"""The types that can be proposed. A call copies mutable data when it begins, so a buffer can then be reused."""
+"""The types that can be proposed. A call copies mutable data before it first waits, so the buffer can then be reused.
+`asyncio.create_task` does not run the call yet: pass a task its own `bytes`."""
 
 APPLICATION: Final = 1
 """The kind of an entry that `Node.propose` has written."""

@@ -1,6 +1,7 @@
 """The arguments of a call that is encoded again after a wait: for an earlier version, another route, or in steps."""
 
 import asyncio
+import contextlib
 import dataclasses
 
 import pytest
@@ -12,6 +13,7 @@ from aioraft.objects import Dict, List, Objects
 from aioraft.sqlite import Database, Statement, connect
 from aioraft.sync._wrapping import LoopThread
 from aioraft.testing import Cluster
+from tests.support.processes import reserved_addresses
 
 
 class OldCart(aioraft.Replicated):
@@ -119,3 +121,22 @@ def test_a_blocking_connection_copies_parameters_on_the_calling_thread(tmp_path,
         ):
             buffer[:] = b"given"
             assert call() == [{"data": b"given"}]
+
+
+@pytest.mark.slow
+def test_a_blocking_call_that_has_to_connect_copies_a_dataclass(monkeypatch):
+    note, hand_over = Note("given"), LoopThread.call
+
+    def change_first(thread, *args, **kwargs):
+        note.text = "changed"
+        return hand_over(thread, *args, **kwargs)
+
+    with (
+        reserved_addresses(1) as members,
+        aioraft.sync.Node(id=1, members=members, data_dir=None, objects={"notes": Dict[Note]()}),
+        contextlib.closing(aioraft.sync.connect([members[1]])) as client,
+    ):
+        notes = client.object(Dict[Note], "notes")
+        monkeypatch.setattr(LoopThread, "call", change_first)
+        notes.put("a", note)
+        assert notes.get("a") == Note("given")
