@@ -237,7 +237,8 @@ class RemoteBackend(Backend):
 
     async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
         """Wait until the host has answered the `Introduce` requests that hold commands back."""
-        with before_sending(what, lambda: "no node responded in time"):
+        describe_failure = self._session.log_id.home.describe_node_failure
+        with before_sending(what, lambda: f"no node responded in time{describe_failure()}"):
             async with asyncio.timeout(deadline.seconds()):
                 await self._type_ids.command_order.wait()
 

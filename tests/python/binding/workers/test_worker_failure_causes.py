@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import aioraft
-from aioraft.objects import Counter
+from aioraft.objects import Counter, Dict
 from aioraft.testing import World
 
 
@@ -40,19 +40,22 @@ def test_the_timeouts_of_every_worker_name_the_exception():
     workers = {}
 
     async def main(process):
-        worker = aioraft.Node.from_env(state_machine=Importer, objects={"hits": Counter()})
+        worker = aioraft.Node.from_env(state_machine=Importer, objects={"hits": Counter(), "unused": Dict[int]()})
         rooms = worker.groups("rooms", Counter)
         async with worker:
-            workers[process] = worker, await rooms.open("lobby")
+            workers[process] = worker, rooms, await rooms.open("lobby")
             await asyncio.Event().wait()
 
-    async def failing_calls(worker, lobby, data):
+    async def failing_calls(worker, rooms, lobby, data):
         return [
             await message_of(worker.propose(data, timeout=0.2)),
             await message_of(worker.propose(b"", key="once", timeout=0.2)),
             await message_of(worker.query(b"", timeout=0.2)),
             await message_of(worker.objects["hits"].add(timeout=0.2)),
             await message_of(aioraft.using(worker.objects["hits"], key="once").add(timeout=0.2)),
+            await message_of(worker.objects["unused"].put("a", 1, timeout=0.2)),
+            await message_of(rooms.open("hall", timeout=0.2)),
+            await message_of(rooms.remove("hall", timeout=0.2)),
             await message_of(lobby.state.add(timeout=0.2)),
             await message_of(enter(worker.lock("printer", timeout=0.2))),
         ]

@@ -15,10 +15,21 @@ from ..._errors import (
 )
 
 
-async def remove_group(table: _core.Groups, kind: str, name: str, seconds: float | None, *, force: bool) -> None:
+async def remove_group(
+    table: _core.Groups,
+    kind: str,
+    name: str,
+    seconds: float | None,
+    *,
+    force: bool,
+    describe_node_failure: Callable[[], str] = lambda: "",
+) -> None:
     """Remove a group, and wait until it is gone."""
-    advice = "call remove() again, with force=True if a majority of its replicas is permanently lost"
-    async with outcome_timeout(seconds, f"{kind} {name!r} may still be removed: {advice}"):
+    advice = (
+        f"{kind} {name!r} may still be removed: call remove() again, with force=True if a majority of its replicas is "
+        "permanently lost"
+    )
+    async with outcome_timeout(seconds, lambda: advice + describe_node_failure()):
         removing = table.remove(kind, name, force)
         while True:
             # This error means that the command was applied, but that its result is not known here.
@@ -37,12 +48,10 @@ def check_group_id(group_id: int) -> int:
 
 
 @contextlib.asynccontextmanager
-async def outcome_timeout(
-    seconds: float | None, what: str, obstacle: Callable[[], str | None] = lambda: None
-) -> AsyncGenerator[None]:
+async def outcome_timeout(seconds: float | None, explain: Callable[[], str]) -> AsyncGenerator[None]:
     """Raise `OutcomeUnknownError` if the body, which creates or removes a group, takes longer than `seconds`.
 
-    The message ends with the reason that `obstacle` returns, or else with `what`, which says what may still happen.
+    The message ends with the text that `explain` returns: the reason, or what may still happen.
     """
     try:
         async with asyncio.timeout(seconds):
@@ -51,4 +60,4 @@ async def outcome_timeout(
         # One of aioraft's own timeouts has come from the body, and already states its outcome.
         if isinstance(error, RaftError):
             raise
-        raise OutcomeUnknownError(f"there was no response within {seconds:g} s, and {obstacle() or what}") from error
+        raise OutcomeUnknownError(f"there was no response within {seconds:g} s, and {explain()}") from error

@@ -52,7 +52,8 @@ class ClientGroups(Generic[S]):
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
         advice = f"{self._kind} {name!r} may still be created: call open() again"
-        async with outcome_timeout(seconds, advice, lambda: self._connections.obstacle(name)):
+        describe_failure = self._client._loops.describe_node_failure
+        async with outcome_timeout(seconds, lambda: (self._connections.obstacle(name) or advice) + describe_failure()):
             while True:
                 driver = self._client._log.running_driver()
                 if (group := self._connections.get_open(name)) is not None:
@@ -73,7 +74,9 @@ class ClientGroups(Generic[S]):
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
         opened = self._connections.get_open(name)
-        await remove_group(_core.Groups(self._client._log.running_driver()), self._kind, name, seconds, force=force)
+        table = _core.Groups(self._client._log.running_driver())
+        describe_failure = self._client._loops.describe_node_failure
+        await remove_group(table, self._kind, name, seconds, force=force, describe_node_failure=describe_failure)
         if opened is not None:  # it can still look open, because its node may report the removal later
             self._connections.forget(opened)
 

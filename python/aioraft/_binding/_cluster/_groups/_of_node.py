@@ -178,7 +178,7 @@ class Kind(Generic[S]):
         `Groups.open`.
         """
         advice = f"{self.name} {name!r} may still be created: call open() again"
-        async with outcome_timeout(seconds, advice, lambda: self.connections.obstacle(name)):
+        async with outcome_timeout(seconds, lambda: self.connections.obstacle(name) or advice):
             while True:
                 driver = self.node_groups.driver  # raises if the node has ended, also for a group that exists
                 # Only groups with `replicas=` move between nodes, so only they need an up-to-date table.
