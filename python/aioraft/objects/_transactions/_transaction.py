@@ -72,6 +72,10 @@ class _View:
     def __init__(self, attempt: Attempt, target: Replicated) -> None:
         self._bound_to = attempt, target
 
+    def __repr__(self) -> str:
+        _, target = self._bound_to
+        return f"<{type(target).__name__} {target._name!r} in a transaction>"
+
     def __getattr__(self, name: str) -> Any:
         _, target = self._bound_to
         if not callable(getattr(type(target), name, None)):

@@ -63,6 +63,17 @@ async def test_the_repr_of_a_ready_made_object_has_its_type_name_and_owner():
             assert repr(kind.on(cluster.nodes[0], name)) == f"<{name} {name!r} of node 1>"
 
 
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_the_repr_of_an_object_in_a_transaction_has_its_name():
+    async def function(t):
+        return repr(t.on(Dict[int].on(node, "stock")))
+
+    async with Cluster(1, objects={"stock": Dict[int]()}) as cluster:
+        node = cluster.nodes[0]
+        assert "'stock' in a transaction" in await node.transact(function)
+
+
 def test_the_repr_of_a_mixin_takes_precedence():
     class Named:
         def __repr__(self):
