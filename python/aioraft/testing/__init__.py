@@ -26,6 +26,8 @@ The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` create th
 | `_undeclared_errors` | reports the exceptions that no `raises=` declares |
 | `_host_reads` | intercepts what `apply` reads from its host |
 | `_host_variation` | replays a log as on another host |
+| `_patches` | notices that a test's mocks have ended before the teardown |
+| `_offline` | keeps the teardown's checks off the network |
 | `_application_code` | finds the application's lines in a stack |
 | `_state_text` | formats results and states, to compare them and to show differences |
 | `_clocks` | gives each simulated node its own clock |

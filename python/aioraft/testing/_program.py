@@ -42,6 +42,10 @@ START_TIME_S: Final = 1_735_689_000.0
 CLOCK_OFFSET_S: Final = 1.5 * 86_400.0
 """Seconds between the initial clocks of two nodes with consecutive ids, varied at random by up to a third."""
 
+REPLAY_SHIFTS_S: Final = (-5 * 365 * 86_400.0, 10 * 365 * 86_400.0)
+"""What is added to the clock of a replica that replays the log, in turn. So that happens both before and long after any
+deadline that `apply` has computed from an entry."""
+
 CLOCK_SPEEDS: Final = (1, 60, 3600)
 """The speeds of the nodes' clocks. They differ so much that the nodes disagree on whether a second or a day is over."""
 
@@ -83,7 +87,7 @@ class Program(Generic[R]):
         with self._clocks.at(self._client_clock):
             machine = self._factory()
         self._objects = machine if isinstance(machine, Objects) else None
-        self._findings.is_durable = is_durable(machine)
+        self._findings.begin_cluster(machine)
         with contextlib.ExitStack() as stack:
             if has_folder(machine):
                 self._disks = stack.enter_context(Disks(self._factory, self.checker))
@@ -118,7 +122,8 @@ class Program(Generic[R]):
     def start(self, now: int, node: int) -> SimulatedReplica[R]:
         """Start a replica on `node`. Called by `World`."""
         self._starts[node] = self._starts.get(node, 0) + 1
-        clock = self._make_clock(node)
+        restarts = sum(self._starts.values()) - len(self._starts)
+        clock = self._make_clock(node, REPLAY_SHIFTS_S[restarts % 2] if self._starts[node] > 1 else 0.0)
         clock.set(now)
         with self._clocks.at(clock):
             machine = self._factory()
@@ -139,14 +144,14 @@ class Program(Generic[R]):
         self._replicas[node] = replica
         return replica
 
-    def _make_clock(self, node: int) -> Clock:
+    def _make_clock(self, node: int, shift_s: float = 0.0) -> Clock:
         return Clock(
-            START_TIME_S + CLOCK_OFFSET_S * (node - 2 + self._rng.uniform(0, 1 / 3)),
+            START_TIME_S + shift_s + CLOCK_OFFSET_S * (node - 2 + self._rng.uniform(0, 1 / 3)),
             CLOCK_SPEEDS[node % len(CLOCK_SPEEDS)],
         )
 
     def check_snapshots(self) -> None:
-        with self._clocks.at(self._make_clock(0)):
+        with self._clocks.at(self._make_clock(0, REPLAY_SHIFTS_S[0])):
             if self._disks is not None:
                 self._disks.compare_at_end(self._replicas.values())
             self.snapshots = check_snapshots(

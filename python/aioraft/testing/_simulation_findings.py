@@ -11,12 +11,14 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from .._binding._errors import safe_repr
-from .._binding._state_machine import StateMachine
+from .._binding._state_machine import StateMachine, is_durable
 from ._application_code import Line
 from ._findings import Finding
 from ._host_reads import Source
 from ._host_variation import HostVariation, distinct_sources
-from ._replicas import Record
+from ._offline import NetworkUse, offline
+from ._patches import Patches
+from ._replicas import Record, parts_of
 from ._saved_state import UnequalSnapshots
 from ._undeclared_errors import UndeclaredErrors
 
@@ -32,10 +34,18 @@ class SimulationFindings:
         self.query_errors = UndeclaredErrors("queries")
         self.is_durable = False
         """Whether the state machine has its own storage, which a further instance might change."""
+        self._patches: Patches | None = None
         self._by_subject: dict[str, Finding] = {}
         self._unequal_by_advice: dict[str, list[UnequalSnapshots]] = {}
         self._host_sources: set[Source] = set()
         self._host_variations: list[HostVariation] = []
+
+    def begin_cluster(self, machine: StateMachine[Any]) -> None:
+        """Note what decides whether the teardown may make further instances like `machine`."""
+        self.is_durable = is_durable(machine)
+        if self._patches is None:
+            self._patches = Patches(map(type, parts_of(machine)))
+        self._patches.observe()
 
     def add(self, subject: str, finding: Finding) -> None:
         """Keep the first finding about each subject."""
@@ -68,8 +78,13 @@ class SimulationFindings:
         """Return the findings of a check, or a note that says why it could not run."""
         if self.is_durable:
             return [Finding(f"{question} was not checked, because the state machine is durable.", is_note=True)]
+        if self._patches is not None and (obstacle := self._patches.obstacle()) is not None:
+            return [Finding(f"{question} was not checked, because {obstacle}.", is_note=True)]
         try:
-            return check()
+            with offline():
+                return check()
+        except NetworkUse:
+            return [Finding(f"{question} was not checked, because that would use the network.", is_note=True)]
         except Exception as error:  # such as from a factory that has no further state machine
             return [Finding(f"{question} was not checked: {safe_repr(error)}", is_note=True)]
 

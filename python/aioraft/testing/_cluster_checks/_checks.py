@@ -13,6 +13,7 @@ from typing import Any, Final
 from ..._binding._replica._replica import Replica
 from ..._binding._state_machine import StateMachine, has_snapshot, is_durable
 from .._findings import Finding
+from .._patches import Patches
 from ._history import History
 from ._instances import InstanceFactory, SnapshotFailure
 from ._isolation import CheckSkipped, run_isolated
@@ -53,12 +54,15 @@ class ClusterChecks:
         self._make_state = make_state
         self._histories: weakref.WeakValueDictionary[int, History] = weakref.WeakValueDictionary()
         """By the `id` of the state. Only its replica keeps a history alive, so that a removed group is freed."""
+        self._patches: dict[tuple[type, ...], Patches] = {}
         self._logs: list[_ClosedLog] = []
 
     def watch(self, replica: Replica) -> None:
         """Begin to record a replica that has no driver yet, if it runs any of the application's code."""
-        if classes_of(replica.machine):
-            self._histories[id(replica.machine)] = record(replica)
+        if classes := classes_of(replica.machine):
+            if classes not in self._patches:
+                self._patches[classes] = Patches(classes)
+            self._histories[id(replica.machine)] = record(replica, self._patches[classes].observe)
 
     def view(self, replica: Replica) -> ReplicaView:
         """Return the present state of a running replica, with its history."""
@@ -87,6 +91,7 @@ class ClusterChecks:
         """Check the collected replicas. This calls the test's factory and the methods of the application."""
         logs_by_kind: dict[str | None, list[_ClosedLog]] = collections.defaultdict(list)
         for log in self._logs:
+            log.obstacle = log.obstacle or self._patches[classes_of(log.replicas[0].machine)].obstacle()
             logs_by_kind[log.kind].append(log)
         self._logs = []
         return [finding for logs in logs_by_kind.values() for finding in self._check_kind(logs)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from ..._binding._errors import safe_repr
@@ -50,8 +50,10 @@ def freeze_outcome(outcome: object, freezer: Freezer) -> Frozen:
 class History:
     """The start of one replica's run. No method raises, because that would change the outcome of a command."""
 
-    def __init__(self, machine: StateMachine[Any]) -> None:
+    def __init__(self, machine: StateMachine[Any], on_use: Callable[[], None] = lambda: None) -> None:
+        """`on_use` is called for each query or batch of entries that is recorded."""
         self._machine = machine
+        self._on_use = on_use
         self.entries: list[Entry] = []
         """The first entries that the replica has applied, without a gap."""
         self.last_entry: Entry | None = None
@@ -71,10 +73,13 @@ class History:
         """Record a query."""
         if len(self.questions) < _QUESTIONS_MAX and len(question.data) <= _QUESTION_BYTES_MAX:
             self.questions[question] = None
+            self._on_use()
 
     def add_entries(self, entries: Sequence[Entry]) -> None:
         """Record entries that the replica has applied."""
         self.last_entry = entries[-1]
+        if len(self.entries) < _ENTRIES_MAX:
+            self._on_use()
         for entry in entries[: _ENTRIES_MAX - len(self.entries)]:
             self._entry_bytes += len(entry.data)
             if self._entry_bytes <= _ENTRY_BYTES_MAX:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Generator
 from typing import Final
 
 from ..._binding._errors import safe_repr
+from .._offline import NetworkUse, offline
 from ._values import TooLargeError
 
 _TIMEOUT_S: Final = 1.0
@@ -41,10 +42,12 @@ def run_isolated(experiment: Callable[[], str | None]) -> str | None:
             reasons.append(str(skipped))
         except TooLargeError:
             reasons.append("the state or the results are too large")
+        except NetworkUse:
+            reasons.append("a new instance would use the network")
         except BaseException as error:  # such as that of `pytest.fail`, in a method that the test expects no call of
             reasons.append(f"a new instance raised {safe_repr(error)}")
 
-    with _silence():
+    with _silence(), offline():
         thread = threading.Thread(target=contextvars.copy_context().run, args=[run], name="aioraft checks", daemon=True)
         try:
             thread.start()

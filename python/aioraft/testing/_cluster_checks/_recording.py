@@ -23,10 +23,10 @@ from ._history import History, Question
 from ._states import is_custom
 
 
-def record(replica: Replica) -> History:
-    """Return the history of a replica that has no driver yet."""
+def record(replica: Replica, on_use: Callable[[], None]) -> History:
+    """Return the history of a replica that has no driver yet. For `on_use`, see `History`."""
     machine = replica.machine
-    history = History(machine)
+    history = History(machine, on_use)
     _wrap(replica, "query_machine", _query, history)
     if isinstance(machine, Objects):
         _wrap(machine, "_apply_step", _apply_to_objects, history, machine)

@@ -12,6 +12,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable
 from socket import gethostname
 from typing import Any
@@ -19,6 +20,7 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft.testing import SimulationError
 from tests.support.simulations import OutOfStock, Stock, findings_of, marked_line, simulate
 
 
@@ -182,3 +184,13 @@ def test_the_real_functions_are_back_afterwards() -> None:
     before = functions()
     findings_of(storing(lambda: gethostname()))
     assert functions() == before
+
+
+@pytest.mark.parametrize("days", [0.01, 7, 3 * 365])
+def test_a_deadline_that_is_compared_with_the_local_clock_is_found(days: float) -> None:
+    class Expires(Stock):
+        def apply(self, entry: aioraft.Entry) -> Any:
+            return time.time() < entry.wall_time + days * 86_400
+
+    with pytest.raises(SimulationError, match="apply is deterministic"):
+        simulate(Expires)
