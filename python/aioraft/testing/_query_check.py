@@ -22,7 +22,15 @@ from ..objects._tables._large_results import Listing
 from ..objects._wire._headers import ObjectCommand, split_header
 from ._clocks import Clock, Clocks
 from ._findings import Finding
-from ._replicas import BYTES_PER_ENTRY, Disagreement, Record, own_machine, take_snapshot, upgrade_to_known_version
+from ._replicas import (
+    BYTES_PER_ENTRY,
+    Disagreement,
+    Record,
+    own_machine,
+    take_snapshot,
+    upgrade_to_known_version,
+    without_advice,
+)
 from ._saved_state import SavedState, UnequalSnapshots
 from ._simulation_findings import SimulationFindings
 from ._snapshot_round_trip import RESTORE_LABELS, SNAPSHOTS_PER_CLUSTER, Replayer, restore
@@ -121,7 +129,8 @@ class QueryCheck:
         method = before.declared_difference(after)
         if method is None:  # the snapshot may contain a cache, which `restore` discards
             event = f"The query {safe_repr(question)} has changed the state that snapshot() saves."
-            unequal = UnequalSnapshots(event, _CHANGE_ADVICE, (before, after), ("before it", "after it"))
+            labels = "before it", "after it"
+            unequal = UnequalSnapshots(event, _CHANGE_ADVICE, (before, after), labels, is_order_relevant=True)
             self._findings.add_unequal(unequal)
             return
         details = f"After this entry, the query {safe_repr(question)} changed the result of {method}().\n"
@@ -219,7 +228,7 @@ def _advance(replayer: Replayer, position: int) -> None:
     try:
         replayer.advance_to(position)
     except Disagreement as disagreement:
-        outcomes = disagreement.details.rpartition("\n")[0]
+        outcomes = without_advice(disagreement)
         raise Disagreement(_CHANGE_CHECK, disagreement.entry, f"{outcomes}\n{_CHANGE_ADVICE}") from None
 
 

@@ -161,21 +161,32 @@ class AgreementChecker:
         )
 
 
+UNEQUAL_BYTES_CAUSE: Final = (
+    "`snapshot` writes equal states as different bytes (sort unordered collections, or define `comparable_state`)."
+)
 LIKELY_CAUSES: Final = (
     "`apply` depends on more than the state and the entry (a local clock, randomness, the order of a set?), or\n"
-    "`snapshot` writes equal states as different bytes (sort unordered collections)."
+    + UNEQUAL_BYTES_CAUSE
 )
+
+
+OUTCOME_CHECK: Final = "apply is deterministic"
 
 
 def compare_outcome(record: Record, outcome: str, where: str) -> None:
     """Raise `Disagreement` if an entry has another outcome than on the replica that applied it first."""
     if outcome != record.outcome:
         raise Disagreement(
-            "apply is deterministic",
+            OUTCOME_CHECK,
             record.entry,
             f"The outcome was\n  {record.outcome}  on {record.where},\n  {outcome}  on {where}.\n"
             "`apply` depends on more than the state and the entry: a local clock, randomness, the order of a set?",
         )
+
+
+def without_advice(disagreement: Disagreement) -> str:
+    """Return the two outcomes in a `Disagreement` of `compare_outcome`, for a caller that knows their cause."""
+    return disagreement.details.rpartition("\n")[0]
 
 
 class SimulatedReplica(StateMachine[R]):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import dataclasses
+import functools
 import json
 from collections.abc import Callable, Iterator
 from typing import Any, Final, cast
@@ -95,26 +96,27 @@ def _decoded(data: bytes) -> object:
     return None
 
 
-def attribute_texts(machine: StateMachine[Any]) -> dict[str, str]:
+def attribute_texts(machine: StateMachine[Any], *, sorts_mappings: bool = True) -> dict[str, str]:
     """Return the attributes of a state machine and the replicated ones of its objects, as texts that equal values
     share.
     """
+    text_of = functools.partial(_bounded_text, sorts_mappings=sorts_mappings)
     if not isinstance(machine, Objects):
         attributes = {name: value for name, value in fields_of(machine).items() if not name.startswith(_HIDDEN)}
-        return {f"{type(machine).__name__}.{name}": _bounded_text(value) for name, value in attributes.items()}
-    texts = {} if machine.own is None else attribute_texts(machine.own)
+        return {f"{type(machine).__name__}.{name}": text_of(value) for name, value in attributes.items()}
+    texts = {} if machine.own is None else attribute_texts(machine.own, sorts_mappings=sorts_mappings)
     for name, target in machine.targets.items():
         attributes = {field: getattr(target, field) for field in target._schema().fields}
         attributes |= {table: dict(rows.items()) for table, rows in tables_of(target).items()}
         attributes["save()"] = target.save()
-        texts |= {f"{name}.{field}": _bounded_text(value) for field, value in attributes.items()}
+        texts |= {f"{name}.{field}": text_of(value) for field, value in attributes.items()}
     return texts
 
 
-def _bounded_text(value: object) -> str:
+def _bounded_text(value: object, *, sorts_mappings: bool) -> str:
     """Format an attribute. It may lead to the whole program, or be a graph with countless paths."""
     try:
-        return format_value(value, budget=iter(range(_ATTRIBUTE_PARTS_MAX)))
+        return format_value(value, budget=iter(range(_ATTRIBUTE_PARTS_MAX)), sorts_mappings=sorts_mappings)
     except Exception:  # also from a `__repr__` of the application
         return "(not shown)"
 
@@ -142,20 +144,21 @@ class UnequalSnapshots:
     advice: str
     states: tuple[SavedState, SavedState]
     labels: tuple[str, str]
+    is_order_relevant: bool = False
+    """Whether the order of a mapping counts. A restore may change it, but a query may not."""
 
     def check(self, factory: Callable[[], StateMachine[Any]]) -> Finding | None:
         """Restore both snapshots, and return a finding if the attributes differ. Raises what the application raises."""
         machine = factory()  # one instance, so that whatever `__init__` sets is equal
         first, second = self.states
-        earlier = _restored_attributes(machine, first)
-        one = _restored_attributes(machine, first)
-        other = _restored_attributes(machine, second)
+        earlier = self._restored_attributes(machine, first)
+        one = self._restored_attributes(machine, first)
+        other = self._restored_attributes(machine, second)
         for name in [name for name in one if one[name] != earlier.get(name)]:  # such as a count of the restores
             other[name] = one[name]
         difference = describe_attributes(one, other, self.labels)
         return Finding(f"{self.event}\n{difference}\n{self.advice}") if difference else None
 
-
-def _restored_attributes(machine: StateMachine[Any], state: SavedState) -> dict[str, str]:
-    restore_at_once(machine, state.snapshot if isinstance(state.snapshot, bytes) else iter(state.snapshot))
-    return attribute_texts(machine)
+    def _restored_attributes(self, machine: StateMachine[Any], state: SavedState) -> dict[str, str]:
+        restore_at_once(machine, state.snapshot if isinstance(state.snapshot, bytes) else iter(state.snapshot))
+        return attribute_texts(machine, sorts_mappings=not self.is_order_relevant)

@@ -132,7 +132,7 @@ def _different_outcome_error(item: pytest.Item, seed: int, entry: Entry, line: s
         check, what, one, two = "replicas agree on the state", "left a snapshot() of digest", state, other_state
     details = (
         f"`apply` {what}\n  {one}  in this process,\n  {two}  in one with another PYTHONHASHSEED and time zone.\n"
-        "It depends on the order of a set, on `hash`, or on something else that processes do not share."
+        "It depends on the order of a set, on `hash`, on local time, or on something else that processes do not share."
     )
     return _error(item, check, seed, entry, details)
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import Any, Final, cast
 
 from .._binding._replica._checks._snapshot_check import lost_state_text, state_digest_of
@@ -12,7 +13,8 @@ from .._core import Entry
 from ._replicas import (
     BYTES_PER_ENTRY,
     BYTES_TYPES,
-    LIKELY_CAUSES,
+    OUTCOME_CHECK,
+    UNEQUAL_BYTES_CAUSE,
     Disagreement,
     Record,
     chunks_of,
@@ -21,6 +23,7 @@ from ._replicas import (
     state_bytes,
     state_method,
     upgrade_to_known_version,
+    without_advice,
 )
 from ._saved_state import SavedState, UnequalSnapshots, attribute_texts, describe_attributes
 from ._state_text import format_difference, format_result
@@ -40,6 +43,7 @@ _RESTORE_ADVICE: Final = (
     "`restore` must bring back the same types and order, and rebuild what the snapshot omits. JSON, for example,\n"
     "turns integer keys into strings, and tuples into lists."
 )
+_LOST_STATE_ADVICE: Final = f"Only the restored one has this outcome: does `snapshot` omit a field?\n{_RESTORE_ADVICE}"
 
 
 class Replayer:
@@ -149,14 +153,32 @@ def _round_trip(
         restored, log, f"a state machine restored from a snapshot after the entry at index {entry.index}", position
     )
     end = min(len(log), max(replayer.position, position + ENTRIES_AFTER_RESTORE))
-    if not has_equality:
-        stride = ENTRIES_PER_COMPARISON * (1 + len(expected) // BYTES_PER_ENTRY)
-        return _compare_while_applying(replayer, restored_replayer, entry, end, stride)
-    restored_replayer.advance_to(end)
+    with _explaining_outcomes(restored_replayer, factory, log):
+        if not has_equality:
+            stride = ENTRIES_PER_COMPARISON * (1 + len(expected) // BYTES_PER_ENTRY)
+            return _compare_while_applying(replayer, restored_replayer, entry, end, stride)
+        restored_replayer.advance_to(end)
     replayer.advance_to(end)
     if restored != replayer.machine:
         raise _restore_failure(entry, "The restored state machine differs from the replica according to its own ==.")
     return None
+
+
+@contextlib.contextmanager
+def _explaining_outcomes(
+    restored: Replayer, factory: Callable[[], StateMachine[Any]], log: list[Record]
+) -> Generator[None, None, None]:
+    """Blame the restore for a different outcome, and name the attributes, if a replay without it has the right one."""
+    try:
+        yield
+    except Disagreement as disagreement:
+        if disagreement.check == OUTCOME_CHECK and disagreement.entry is restored.last_entry:
+            with contextlib.suppress(Exception):
+                original = Replayer(upgrade_to_known_version(factory()), log, "")
+                original.advance_to(restored.position)
+                lines = without_advice(disagreement), _attribute_difference(original, restored), _LOST_STATE_ADVICE
+                disagreement.details = "\n".join(filter(None, lines))
+        raise
 
 
 def restore(machine: StateMachine[Any], snapshot: bytes | list[bytes], entry: Entry) -> None:
@@ -245,7 +267,7 @@ def _state_mismatch_text(method: str, one: bytes, other: bytes) -> str:
     return (
         f"{method}() returned\n  {format_difference(one, other)}  in the replica,\n"
         f"  {format_difference(other, one)}  in the restored one.\n"
-        "`restore` does not replace the whole state, or " + LIKELY_CAUSES.partition("or\n")[2]
+        f"`restore` does not replace the whole state, or\n{UNEQUAL_BYTES_CAUSE}"
     )
 
 

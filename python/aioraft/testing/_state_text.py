@@ -26,7 +26,13 @@ def format_result(value: object, error: BaseException | None) -> str:
     return text
 
 
-def format_value(value: object, ancestors: frozenset[int] = frozenset(), budget: Iterator[int] | None = None) -> str:
+def format_value(
+    value: object,
+    ancestors: frozenset[int] = frozenset(),
+    budget: Iterator[int] | None = None,
+    *,
+    sorts_mappings: bool = True,
+) -> str:
     """Return a text for a value, which is the same for equal values.
 
     Numbers, strings and bytes are shown by their `repr`. Sets and mappings are sorted, because equal ones may differ in
@@ -42,15 +48,17 @@ def format_value(value: object, ancestors: frozenset[int] = frozenset(), budget:
         return "..."
     if budget is not None and next(budget, None) is None:
         raise OverflowError("the value has too many parts")
-    part_text = functools.partial(format_value, ancestors=ancestors | {id(value)}, budget=budget)
+    part_text = functools.partial(
+        format_value, ancestors=ancestors | {id(value)}, budget=budget, sorts_mappings=sorts_mappings
+    )
     name = kind.__qualname__
     if isinstance(value, enum.Enum):
         return f"{name}.{value.name}"
     opening, closing = BRACKETS.get(kind, (f"{name}(", ")"))
     if isinstance(value, Mapping):
         mapping = cast("dict[Any, Any]", value)
-        items = sorted(f"{part_text(key)}: {part_text(item)}" for key, item in mapping.items())
-        return f"{opening}{', '.join(items)}{closing}"
+        items = [f"{part_text(key)}: {part_text(item)}" for key, item in mapping.items()]
+        return f"{opening}{', '.join(sorted(items) if sorts_mappings else items)}{closing}"
     if isinstance(value, Set):
         members = cast("Iterable[Any]", value)
         return f"{opening}{', '.join(sorted(part_text(item) for item in members))}{closing}"

@@ -5,6 +5,8 @@ A differing attribute is reported only if a snapshot saves it, and then only in 
 - It was equal before a command, and differed after it. So the command is not deterministic.
 - It came to differ elsewhere, and commands or queries depend on it. A cache that a pickle happens to include comes to
   differ in a query too, but nothing changes if it is emptied.
+
+The order of a mapping counts only if a query changes it, as in an LRU. A correct restore may change it too.
 """
 
 from __future__ import annotations
@@ -26,6 +28,8 @@ _LISTED_ATTRIBUTES_MAX: Final = 3
 _DETERMINISM_ADVICE: Final = (
     "A command must depend only on the state and its entry: not on a clock, randomness, a global variable or a cache."
 )
+_OUTSIDE_ADVICE: Final = "Only commands may change the state: not a query, and not the caller of one."
+_SAVED_STATES_DIFFER: Final = "The replicas have applied the same entries, but their snapshots save different states."
 
 
 @dataclasses.dataclass(frozen=True)
@@ -96,10 +100,10 @@ def describe_attributes(one: ReplicaView, other: ReplicaView, labels: Collection
     ]
 
 
-def _attribute_differences(one: ReplicaView, other: ReplicaView) -> dict[str, Difference]:
+def _attribute_differences(one: ReplicaView, other: ReplicaView, *, exact: bool = False) -> dict[str, Difference]:
     if one.state is None or other.state is None or one.applied != other.applied:
         return {}
-    return state_differences(one.state, other.state)
+    return state_differences(one.state, other.state, exact=exact)
 
 
 def describe_different_results(replicas: Sequence[ReplicaView]) -> str | None:
@@ -126,7 +130,7 @@ def differing_pairs(replicas: Sequence[ReplicaView]) -> Iterator[tuple[ReplicaVi
         first, *others = same_index
         seen = [first.state]
         for other in others:
-            if other.state not in seen and _attribute_differences(first, other):
+            if other.state not in seen and _attribute_differences(first, other, exact=True):
                 seen.append(other.state)
                 yield first, other
 
@@ -155,21 +159,41 @@ class AttributeComparison:
         snapshots = [self._instance(replica).snapshot() for replica in (self._one, self._other)]
         if snapshots[0] == snapshots[1]:
             return None
-        saved = state_differences(*map(self._factory.saved_state, snapshots)).keys() & self._origins.keys()
+        states = [self._factory.saved_state(snapshot) for snapshot in snapshots]
+        saved = state_differences(*states).keys() & self._origins.keys()
         saved -= self._factory.unsteady_attributes(snapshots[0])
         if by_commands := [label for label in saved if self._origins[label].is_command]:
             return self._report(by_commands, _DETERMINISM_ADVICE)
         if saved and any(self._is_essential(saved, snapshot) for snapshot in snapshots):
-            return self._report(saved, "Only commands may change the state: not a query, and not the caller of one.")
+            return self._report(saved, _OUTSIDE_ADVICE)
+        return self._compare_order(snapshots, state_differences(*states, exact=True))
+
+    def _compare_order(self, snapshots: list[Snapshot], saved: Collection[str]) -> str | None:
+        """Describe an attribute among `saved` that has the same items on both replicas, but that a query reorders."""
+        for label, difference in _attribute_differences(self._one, self._other, exact=True).items():
+            if label in self._origins or label not in saved:
+                continue
+            for snapshot in snapshots:
+                if self._is_changed_by_queries(label, snapshot) and self._is_essential([label], snapshot):
+                    line = f"  {difference.describe(self._one.place, self._other.place)}. A query changes it."
+                    return f"{_SAVED_STATES_DIFFER}\n{line}\n{_OUTSIDE_ADVICE}"
         return None
+
+    def _is_changed_by_queries(self, label: str, snapshot: Snapshot) -> bool:
+        instance = self._factory.restored(snapshot)
+        before = instance.state().get(label)
+        for question in self._questions:
+            instance.ask(question)
+            if instance.state().get(label) != before:
+                return True
+        return False
 
     def _instance(self, replica: ReplicaView) -> Instance:
         last = replica.history.last_entry
         return self._factory.adopt(replica.machine, 1 if last is None else last.version)
 
     def _report(self, labels: Collection[str], advice: str) -> str:
-        summary = "The replicas have applied the same entries, but their snapshots save different states."
-        return "\n".join([summary, *describe_attributes(self._one, self._other, labels), advice])
+        return "\n".join([_SAVED_STATES_DIFFER, *describe_attributes(self._one, self._other, labels), advice])
 
     def _is_essential(self, labels: Collection[str], snapshot: Snapshot) -> bool:
         """Whether a state behaves differently once these attributes are reset to their initial values."""

@@ -635,6 +635,31 @@ def test_a_factory_that_is_bound_to_one_path_leads_to_a_note(tmp_path):
     assert "perhaps a file" in note(Journal)
 
 
+def reordering(attribute):
+    """Return a state machine whose query moves an item to the end of a saved dict, as an LRU does."""
+
+    class Reorders(Stock):
+        saved = ("recent",)
+
+        def begin(self):
+            self.recent = {"bolt": None, "pin": None}
+
+        def query(self, question):
+            mapping = getattr(self, attribute)
+            if "bolt" in mapping and question == b"bolt":
+                mapping["bolt"] = mapping.pop("bolt")
+
+    return Reorders
+
+
+def test_a_query_that_reorders_the_state_is_found():
+    assert "the order of Reorders.items is" in finding(reordering("items"))
+
+
+def test_a_query_that_reorders_a_saved_cache_is_not_reported():
+    assert run(reordering("recent")).findings() == []
+
+
 def test_a_large_state_leads_to_a_note():
     class Large(OmitsField):
         def begin(self):

@@ -257,3 +257,13 @@ def test_invalid_queries_are_refused() -> None:
         simulate(Stock, query=["text"])
     with pytest.raises(aioraft.ConfigError, match="'cupboard'"):
         simulate(objects={"shelf": Shelf()}, command=SHELF_COMMANDS, query=[Shelf.left.encode("cupboard", "nut")])
+
+
+def test_a_query_that_reorders_the_state_is_found() -> None:
+    class MovesToEnd(Stock):
+        def query(self, question: bytes) -> Any:
+            if (item := question.decode()) in self.items:
+                self.items[item] = self.items.pop(item)
+
+    [finding] = findings_of(MovesToEnd, query=ITEMS)
+    assert (finding.is_note, "MovesToEnd.items is" in finding.text) == (False, True)

@@ -150,3 +150,16 @@ def test_a_factory_that_is_used_up_gives_a_note() -> None:
     [note] = simulation._aioraft_findings_at_teardown()
     assert note.is_note
     assert "StopIteration" in note.text
+
+
+def test_a_result_that_differs_after_a_restore_names_the_omitted_field() -> None:
+    class Numbered(Stock):
+        number = 0
+
+        def apply(self, entry: aioraft.Entry) -> Any:
+            self.number += 1
+            return self.number
+
+    with pytest.raises(SimulationError, match=r"(?s)Numbered\.number is.*does `snapshot` omit a field") as caught:
+        simulate(Numbered)
+    assert caught.value.check == "apply is deterministic"
