@@ -3,10 +3,13 @@
 import asyncio
 
 import pytest
+from aiohttp import test_utils
 
 import aioraft
+import aioraft.aiohttp
 from aioraft.objects import Counter, Dict
 from aioraft.testing import World
+from tests.support.waiting import until
 
 
 class Importer(aioraft.StateMachine):
@@ -69,3 +72,17 @@ def test_the_timeouts_of_every_worker_name_the_exception():
         assert [message for message in messages if "prices.csv is missing" not in message] == []
 
     World(1, processes=1, workers=2, main=main, restarts_after=[aioraft.FatalError]).play(script)
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_a_probe_shows_the_class_of_the_exception_but_not_its_text(tmp_path):
+    worker = aioraft.Node.from_env(state_machine=Importer, data_dir=tmp_path)
+    async with worker, test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker))) as http:
+        await message_of(worker.propose(b"import", timeout=0.2))
+        text = ""
+        async with asyncio.timeout(30):
+            while "FileNotFoundError" not in text:  # the node may be starting again
+                await until(worker._why_down, "the node has stopped")
+                text = await (await http.get("/healthz")).text()
+    assert "prices.csv" not in text

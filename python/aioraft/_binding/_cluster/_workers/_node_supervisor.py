@@ -74,10 +74,11 @@ def _for_probes(error: Exception) -> str:
 
     A probe needs no authentication.
     """
-    cause = error.__cause__
-    if isinstance(cause, Exception) and not isinstance(cause, RaftError) and application_frames(cause):
+    cause, text = error.__cause__, str(error)
+    is_quoted = type(cause).__name__ in text  # for a full disk, for example, aioraft has a text of its own
+    if is_quoted and isinstance(cause, Exception) and not isinstance(cause, RaftError) and application_frames(cause):
         return f"the application's code raised {type(cause).__name__}, which has stopped the node: see the log"
-    return str(error)
+    return text
 
 
 class NodeSupervisor:
