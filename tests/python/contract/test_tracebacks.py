@@ -37,7 +37,7 @@ async def test_a_bug_of_a_state_machine_shows_its_line(way, caplog):
         lines = [line for line in (await shown(call())).splitlines() if 'declared.py", line ' in line]
         assert lines[-1].endswith(f", in {function}")
     if {"from_env", "client", "remote group"} & set(way.labels) and type(way) is not OtherWorker:
-        assert [it.exc_info[0] for it in logged(caplog)] == [ValueError, Jammed, KeyError]
+        assert [it.exc_info[0] for it in logged(caplog)] == [ValueError, Jammed, Jammed, KeyError]
         assert all("declared.py" in logging.Formatter().format(it) for it in logged(caplog))
 
 
