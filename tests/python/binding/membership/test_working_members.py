@@ -45,6 +45,8 @@ async def test_a_voter_that_catches_up_does_not_count_and_a_drain_waits_for_it(t
         await cluster.crash(late.id)
         await leader.propose(b"1")
         await until(lambda: impairment_of(late.id, other) == "disconnected", "the loss to be seen")
+        # The leader notes the lag at its next tick, which no status shows while the voter is disconnected.
+        await asyncio.sleep(10 * STEADY.heartbeat_interval)
 
         # It connects, but gets none of the entries that it lacks.
         cluster.cut(leader.id, late.id)
