@@ -5,9 +5,9 @@ from __future__ import annotations
 import inspect
 import os
 import pathlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 from types import FrameType
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 _PACKAGE: Final = f"{pathlib.Path(__file__).parents[1]}{os.sep}"
 _PYTHON: Final = f"{pathlib.Path(inspect.__file__).parent}{os.sep}"
@@ -35,6 +35,21 @@ def innermost_application_line(stack: Iterable[tuple[FrameType, int]]) -> Line |
         if not is_installed(line.file) and not line.file.startswith("<"):
             return line
     return lines[0] if lines else None
+
+
+def is_application_code(file: str, variables: Mapping[str, Any], packages: Collection[str]) -> bool:
+    """Whether the code in `file`, whose module has these global `variables`, is the application's own.
+
+    Installed code counts only if it is in one of the `packages`, which define the application's classes.
+    """
+    if is_in_aioraft(file) or is_in_standard_library(file):
+        return False
+    return not is_installed(file) or package_name(variables) in packages
+
+
+def package_name(variables: Mapping[str, Any]) -> str:
+    """Return the top-level package of the module that has these global variables."""
+    return str(variables.get("__name__")).partition(".")[0]
 
 
 def is_in_aioraft(file: str) -> bool:

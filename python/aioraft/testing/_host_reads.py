@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Generator, Sequence
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, cast
 
-from ._application_code import Line, is_in_aioraft, is_in_standard_library, is_installed
+from ._application_code import Line, is_application_code, package_name
 from ._clocks import module_variables
 
 _WRAPPER_PACKAGES: Final = frozenset(
@@ -98,7 +98,7 @@ class HostReads:
     def installed(self, machines: Sequence[object]) -> Generator[None, None, None]:
         """Replace the functions in their modules, and where the modules of `machines` have imported them by name."""
         modules = list(module_variables(machines))
-        self._packages = {str(names.get("__name__")).partition(".")[0] for names in modules}
+        self._packages = {package_name(names) for names in modules}
         handlers: list[tuple[object, str, Callable[..., Any]]] = [
             (socket, "gethostname", self._host_name),
             (platform, "node", self._host_name),
@@ -181,24 +181,14 @@ class HostReads:
         frame: FrameType | None = sys._getframe()
         while frame is not None and frame.f_globals is globals():
             frame = frame.f_back
-        while frame is not None and _package_of(frame) in _WRAPPER_PACKAGES:
+        while frame is not None and package_name(frame.f_globals) in _WRAPPER_PACKAGES:
             frame = frame.f_back
-        if frame is None or not self._is_application(frame):
+        # A library's reads are left alone, because it may cache them beyond the simulation.
+        if frame is None or not is_application_code(frame.f_code.co_filename, frame.f_globals, self._packages):
             return None
         for caller, _ in traceback.walk_stack(frame):
             if caller.f_code in self._apply_callers:
                 return Line(frame.f_code.co_filename, frame.f_lineno)
-            if f"{_package_of(caller)}.".startswith(_TOOL_PREFIXES):
+            if f"{package_name(caller.f_globals)}.".startswith(_TOOL_PREFIXES):
                 break
         return None
-
-    def _is_application(self, frame: FrameType) -> bool:
-        """Whether a frame runs the application's code. A library may cache what it reads, beyond the simulation."""
-        file = frame.f_code.co_filename
-        if is_in_aioraft(file) or is_in_standard_library(file):
-            return False
-        return not is_installed(file) or _package_of(frame) in self._packages
-
-
-def _package_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]

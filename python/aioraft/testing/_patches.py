@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
 from typing import Any, Final, NamedTuple, cast
 
-from ._application_code import is_in_aioraft, is_in_standard_library, is_installed
+from ._application_code import is_application_code
 
 _VALUES_MAX: Final = 500
 """The search ends after this many functions, classes and other objects. It could lead through the whole program."""
@@ -142,9 +142,8 @@ class _Search:
             self._pending.append(attributes["__wrapped__"])
 
     def _visit_function(self, function: FunctionType) -> None:
-        file, variables = function.__code__.co_filename, function.__globals__
-        is_library = is_installed(file) and str(variables.get("__name__")).partition(".")[0] not in self._packages
-        if is_library or is_in_aioraft(file) or is_in_standard_library(file):
+        variables = function.__globals__
+        if not is_application_code(function.__code__.co_filename, variables, self._packages):
             return
         names = _names_in(function.__code__)
         attributes = names["LOAD_ATTR"] | names["LOAD_METHOD"] | names["IMPORT_FROM"]

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import functools
 import inspect
-import os
-import pathlib
 import traceback
 from types import FrameType
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
-from .._application_code import is_in_standard_library, is_installed
+from .._application_code import Line, is_in_aioraft, is_in_standard_library, is_installed
 from ._loop import Loop
 
 CallSite: TypeAlias = tuple[tuple[str, int], ...]
 """Files and lines, from the call outwards. So a helper function has a different call site for each of its callers."""
-
-_PACKAGE: Final = f"{pathlib.Path(__file__).parents[2]}{os.sep}"
 
 
 def call_site_of_stack(frame: FrameType) -> CallSite:
@@ -25,7 +21,7 @@ def call_site_of_stack(frame: FrameType) -> CallSite:
     for caller, line in traceback.walk_stack(frame):
         if caller.f_code is Loop.take_turn.__code__:
             break
-        if not (file := caller.f_code.co_filename).startswith(_PACKAGE) and not is_in_standard_library(file):
+        if not is_in_aioraft(file := caller.f_code.co_filename) and not is_in_standard_library(file):
             lines.append((file, line))
     return tuple(lines)
 
@@ -34,7 +30,7 @@ def call_site_of_function(function: Any) -> CallSite:
     """Return where a handler is defined. It stands in for the call site, because aioraft itself calls handlers."""
     function = inspect.unwrap(function.func if isinstance(function, functools.partial) else function)
     code = getattr(function, "__code__", None) or getattr(function.__call__, "__code__", None)
-    if code is not None and code.co_filename.startswith(_PACKAGE) and "function" in code.co_freevars:
+    if code is not None and is_in_aioraft(code.co_filename) and "function" in code.co_freevars:
         return call_site_of_function(inspect.getclosurevars(function).nonlocals["function"])  # as from `transactional`
     return (("a builtin function", 0) if code is None else (code.co_filename, code.co_firstlineno),)
 
@@ -42,10 +38,11 @@ def call_site_of_function(function: Any) -> CallSite:
 def is_called_by_application(frame: FrameType) -> bool:
     """Whether the nearest frame outside the standard library (`asyncio.gather`, for example) is not aioraft's."""
     files = (it.f_code.co_filename for it, _ in traceback.walk_stack(frame))
-    return not next((it for it in files if not is_in_standard_library(it)), _PACKAGE).startswith(_PACKAGE)
+    nearest = next((it for it in files if not is_in_standard_library(it)), None)
+    return nearest is not None and not is_in_aioraft(nearest)
 
 
 def describe_call_site(call_site: CallSite) -> str:
     """Name the innermost line, if possible one outside of installed libraries."""
     file, line = next((it for it in call_site if not is_installed(it[0])), call_site[0])
-    return f"{file.removeprefix(os.getcwd() + os.sep)}:{line}"
+    return str(Line(file, line))
