@@ -8,6 +8,7 @@ import functools
 import socket
 from collections.abc import Callable, Generator
 from typing import Any, Final
+from unittest import mock
 
 _is_offline: Final = contextvars.ContextVar("aioraft: offline", default=False)
 _SOCKET: Final = socket.socket
@@ -23,11 +24,8 @@ def offline() -> Generator[None, None, None]:
     with contextlib.ExitStack() as stack:
         stack.callback(_is_offline.reset, _is_offline.set(True))
         for name in ("connect", "connect_ex", "sendto"):
-            if name in vars(_SOCKET):
-                stack.callback(setattr, _SOCKET, name, vars(_SOCKET)[name])
-            else:
-                stack.callback(delattr, _SOCKET, name)
-            setattr(_SOCKET, name, functools.partialmethod(_call_if_online, getattr(_SOCKET, name)))
+            substitute = functools.partialmethod(_call_if_online, getattr(_SOCKET, name))
+            stack.enter_context(mock.patch.object(_SOCKET, name, substitute))
         yield
 
 
