@@ -12,6 +12,7 @@ from .. import __version__
 from .._binding._cluster._calls import Calls
 from .._binding._cluster._groups._arrival import CopiesMissingError
 from .._binding._cluster._node import Node
+from .._binding._cluster._workers._recent_failures import without_node_failure
 from .._binding._cluster._workers._roaming import AwayError
 from .._binding._errors import RaftError, ReadTimeoutError
 from .._binding._log._claims import LockHolder, holder_from_driver
@@ -113,7 +114,8 @@ async def why_not_serving(calls: Calls[Any], given: HasReadinessChecks) -> str |
     reason = reason or calls._loops.why_not_ready()
     for check in list(given._aioraft_readiness_checks.values()):
         reason = reason or await calls._on_own_loop(functools.partial(check, calls))
-    return reason
+    # A check may return the text of a worker's timeout, and a probe needs no authentication.
+    return reason and without_node_failure(reason)
 
 
 async def why_not_ready(node: Calls[Any]) -> str | None:

@@ -424,6 +424,7 @@ class Log:
         except TimeoutError as error:
             raise ReadTimeoutError(
                 f"no node responded to the request for the list of locks within {seconds} s"
+                f"{self.id.home.describe_node_failure()}"
             ) from error
 
     async def wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:

@@ -7,8 +7,9 @@ from aiohttp import test_utils
 
 import aioraft
 import aioraft.aiohttp
+from aioraft._web._report import why_not_serving
 from aioraft.objects import Counter, Dict
-from aioraft.testing import World
+from aioraft.testing import Cluster, World
 from tests.support.waiting import until
 
 
@@ -60,6 +61,7 @@ def test_the_timeouts_of_every_worker_name_the_exception():
             await message_of(rooms.open("hall", timeout=0.2)),
             await message_of(rooms.remove("hall", timeout=0.2)),
             await message_of(lobby.state.add(timeout=0.2)),
+            await message_of(worker.locks()),
             await message_of(enter(worker.lock("printer", timeout=0.2))),
         ]
 
@@ -86,3 +88,24 @@ async def test_a_probe_shows_the_class_of_the_exception_but_not_its_text(tmp_pat
                 await until(worker._why_down, "the node has stopped")
                 text = await (await http.get("/healthz")).text()
     assert "prices.csv" not in text
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_a_readiness_check_that_has_timed_out_does_not_show_the_exception(tmp_path):
+    async with aioraft.Node.from_env(state_machine=Importer, data_dir=tmp_path) as worker:
+        await message_of(worker.propose(b"import", timeout=0.2))
+        await until(worker._why_down, "the node has stopped")
+        message = ""
+        async with asyncio.timeout(30):
+            while "prices.csv" not in message:
+                message = await message_of(worker.query(b"", timeout=0.2))
+
+    async def check(_):
+        return message
+
+    async with Cluster(1) as cluster:
+        await cluster.nodes[0].ready()
+        cluster.nodes[0]._aioraft_readiness_checks["migrations"] = check
+        reason = await why_not_serving(cluster.nodes[0], cluster.nodes[0])
+    assert (message.startswith(reason), "prices.csv" in reason) == (True, False)
