@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from .._binding._cluster._calls import Calls
+from .._binding._cluster._public_errors import public_text
 from .._binding._cluster._workers import Worker
 from .._binding._config import is_loopback
 from .._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError, safe_repr
@@ -189,7 +190,7 @@ class Admin:
         try:
             answer = await self._read(request)
         except RaftError as error:  # for example, the node has not started
-            answer = json_answer(503, {"error": str(error)})
+            answer = json_answer(503, {"error": public_text(error)})
         request_origin = request.headers.get("origin")
         if request_origin is not None and is_allowed_origin(self._node, request_origin, self._origins):
             answer.headers["Access-Control-Allow-Origin"] = request_origin

@@ -12,7 +12,7 @@ from .. import __version__
 from .._binding._cluster._calls import Calls
 from .._binding._cluster._groups._arrival import CopiesMissingError
 from .._binding._cluster._node import Node
-from .._binding._cluster._workers._recent_failures import without_node_failure
+from .._binding._cluster._public_errors import public_text
 from .._binding._cluster._workers._roaming import AwayError
 from .._binding._errors import RaftError, ReadTimeoutError
 from .._binding._log._claims import LockHolder, holder_from_driver
@@ -114,8 +114,7 @@ async def why_not_serving(calls: Calls[Any], given: HasReadinessChecks) -> str |
     reason = reason or calls._loops.why_not_ready()
     for check in list(given._aioraft_readiness_checks.values()):
         reason = reason or await calls._on_own_loop(functools.partial(check, calls))
-    # A check may return the text of a worker's timeout, and a probe needs no authentication.
-    return reason and without_node_failure(reason)
+    return reason
 
 
 async def why_not_ready(node: Calls[Any]) -> str | None:
@@ -130,7 +129,7 @@ async def why_not_ready(node: Calls[Any]) -> str | None:
     except ReadTimeoutError:
         return _why_read_timed_out(node.status())
     except RaftError as error:  # not started, closed, or stopped
-        return str(error)
+        return public_text(error)
 
 
 async def _why_not_caught_up(node: Calls[Any]) -> str | None:
@@ -139,7 +138,7 @@ async def _why_not_caught_up(node: Calls[Any]) -> str | None:
     try:
         await node._on_own_loop(lambda: node.ready(timeout=_READY_TIMEOUT_S))
     except (CopiesMissingError, AwayError) as error:
-        return str(error)
+        return public_text(error)
     except ReadTimeoutError:
         return _why_read_timed_out(node.status())
     return None

@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Final
 
 from .._binding._cluster._calls import Calls
+from .._binding._cluster._public_errors import public_text
 from .._binding._errors import RaftError
 from .._binding._log._leadership import Leadership, LeadershipChanges
 from .._binding._runtime._accept_sync_nodes import SyncCalls, post_to, unwrapped
@@ -158,7 +159,7 @@ class Recorder:
         try:
             state, clients = report(node), dataclasses.asdict(_own_metrics(node).clients)
         except RaftError as error:
-            state, clients = {"trouble": str(error)}, {}
+            state, clients = {"trouble": public_text(error)}, {}
         now = time.time()
         self._steady_epoch_s = now - _steady_s()
         self._state = {

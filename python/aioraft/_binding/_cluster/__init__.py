@@ -22,6 +22,7 @@
 | `_voter_policy` | checks `voters=` and related settings, and hands a closing node's votes over |
 | `_removed_node_archive` | moves a removed node's files away, so that it can rejoin |
 | `_failure_log` | logs a repeated failure of a worker's node only once |
+| `_public_errors` | keeps the text of the application's exceptions out of probes and the dashboard |
 | `_object_inventory` | lists a node's objects, timers and builds for operators |
 | `_backup_replay` | restores a backup into a state machine, without a node |
 """

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from ..._binding._background._handler_loops import retry_delay_s
 from ..._binding._cluster._calls import Calls
+from ..._binding._cluster._public_errors import public_text
 from ..._binding._errors import (
     AppliedWithoutResultError,
     ApplyError,
@@ -189,7 +190,7 @@ class Migrator:
                 return str(error)
             return f"migration {error.name!r} has failed: see the log of aioraft.sqlite"  # the cause may quote data
         except RaftError as error:
-            return None if self.is_deferred else str(error)
+            return None if self.is_deferred else public_text(error)
         return None
 
     async def _migrate(self) -> None:

@@ -9,6 +9,7 @@ import aioraft
 import aioraft.aiohttp
 from aioraft._web._report import why_not_serving
 from aioraft.objects import Counter, Dict
+from aioraft.sqlite import connect
 from aioraft.testing import Cluster, World
 from tests.support.waiting import until
 
@@ -92,20 +93,40 @@ async def test_a_probe_shows_the_class_of_the_exception_but_not_its_text(tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_readiness_check_that_has_timed_out_does_not_show_the_exception(tmp_path):
-    async with aioraft.Node.from_env(state_machine=Importer, data_dir=tmp_path) as worker:
+async def test_the_list_of_locks_does_not_show_the_exception(tmp_path):
+    worker = aioraft.Node.from_env(state_machine=Importer, data_dir=tmp_path, config=aioraft.Config(read_timeout=0.2))
+    async with worker, test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker))) as http:
         await message_of(worker.propose(b"import", timeout=0.2))
-        await until(worker._why_down, "the node has stopped")
-        message = ""
+        text = ""
         async with asyncio.timeout(30):
-            while "prices.csv" not in message:
-                message = await message_of(worker.query(b"", timeout=0.2))
+            while "no node responded" not in text:  # the node may be starting again
+                await until(worker._why_down, "the node has stopped")
+                text = await (await http.get("/locks")).text()
+    assert "prices.csv" not in text
 
-    async def check(_):
-        return message
 
-    async with Cluster(1) as cluster:
-        await cluster.nodes[0].ready()
-        cluster.nodes[0]._aioraft_readiness_checks["migrations"] = check
-        reason = await why_not_serving(cluster.nodes[0], cluster.nodes[0])
-    assert (message.startswith(reason), "prices.csv" in reason) == (True, False)
+@pytest.mark.asyncio
+@pytest.mark.virtual(always=True)
+async def test_a_probe_that_is_waiting_when_the_node_stops_does_not_show_the_exception():
+    async with Cluster(3, Importer) as cluster:
+        leader = await cluster.leader()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        cluster.isolate(follower.id)
+        await asyncio.gather(leader.propose(b"import"), return_exceptions=True)
+        probe = asyncio.create_task(why_not_serving(follower, follower))
+        cluster.heal()
+        reason = await probe
+    assert ("FileNotFoundError" in reason, "prices.csv" in reason) == (True, False), reason
+
+
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_the_readiness_check_of_migrations_does_not_show_the_exception():
+    async with Cluster(1, Importer) as cluster:
+        [node] = cluster.nodes
+        connect(node, migrations={"1_items": "CREATE TABLE items (name TEXT)"})
+        with pytest.raises(aioraft.FatalError, match=r"prices\.csv"):
+            await node.propose(b"import")
+        [check] = node._aioraft_readiness_checks.values()
+        reason = await check(node)
+    assert ("FileNotFoundError" in reason, "prices.csv" in reason) == (True, False), reason

@@ -15,7 +15,7 @@ import math
 import weakref
 from typing import Any, Final
 
-from ..._errors import BuildRefusal, ConfigError, FatalError, RaftError, RemovedError
+from ..._errors import BuildRefusal, ConfigError, FatalError, RemovedError
 from ..._replica._machine_record import MachineMissing, MachineRecord, MachineSuspected
 from ..._runtime import runtime
 from ..._runtime._cross_loop_calls import post, run_on_thread
@@ -24,9 +24,9 @@ from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._shortages import mentions_shortage
 from ..._system.server_detection import SOCKET_SCANS_S, listener_of
-from ..._wire._remote_tracebacks import application_frames
 from .._failure_log import log_stops_once
 from .._node import Node
+from .._public_errors import public_text
 from .._voter_policy import MembershipIntent
 from ._data_directory import is_log_locked, prepare_directory
 from ._declared_state import Build
@@ -67,18 +67,6 @@ def may_run_node_here() -> bool:
         return bool(_supervisor_counts.get(asyncio.get_running_loop()))
     except RuntimeError:
         return False
-
-
-def _for_probes(error: Exception) -> str:
-    """Return why the node has failed, without the application's own text, which may quote a command.
-
-    A probe needs no authentication.
-    """
-    cause, text = error.__cause__, str(error)
-    is_quoted = type(cause).__name__ in text  # for a full disk, for example, aioraft has a text of its own
-    if is_quoted and isinstance(cause, Exception) and not isinstance(cause, RaftError) and application_frames(cause):
-        return f"the application's code raised {type(cause).__name__}, which has stopped the node: see the log"
-    return text
 
 
 class NodeSupervisor:
@@ -435,7 +423,7 @@ class NodeSupervisor:
         """
         self._backoff_s = max(0.5, 0 if ran_s > _STABLE_S else 2 * self._backoff_s)
         self._failed_at = self._loop.time()
-        self.trouble = _for_probes(error)
+        self.trouble = public_text(error)
         failure = str(error)[:_FAILURE_CHARS_MAX]
         self._host_lock.publish(has_failed=True, failure=failure, failed_at_ns=runtime.wall_ns())
         if isinstance(error.__cause__, BuildRefusal):  # dozens of lines of aioraft's own code would hide the reason

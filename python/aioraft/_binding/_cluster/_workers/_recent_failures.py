@@ -9,6 +9,7 @@ import math
 from typing import Final
 
 from ..._runtime import runtime
+from .._public_errors import NODE_FAILURE_INTRODUCTION
 from ._host_lock import read_profiles
 
 _RECENT_NS: Final = 60 * 10**9
@@ -16,13 +17,6 @@ _RECENT_NS: Final = 60 * 10**9
 
 _CACHE_S: Final = 0.1
 """Thousands of calls may time out together, and should not each read the profiles."""
-
-_INTRODUCTION: Final = ". This machine's node has failed within the last minute: "
-
-
-def without_node_failure(message: str) -> str:
-    """Return a message without the end that `RecentFailures.describe` has added, which may quote a command."""
-    return message.partition(_INTRODUCTION)[0]
 
 
 class RecentFailures:
@@ -39,7 +33,7 @@ class RecentFailures:
             self._read_at = now
             last = max(read_profiles(self._data_dir), key=lambda profile: profile.failed_at_ns, default=None)
             if last is not None and last.failure and abs(runtime.wall_ns() - last.failed_at_ns) < _RECENT_NS:
-                self._clause = _INTRODUCTION + last.failure
+                self._clause = NODE_FAILURE_INTRODUCTION + last.failure
             else:
                 self._clause = ""
         return self._clause
