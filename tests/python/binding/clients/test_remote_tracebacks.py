@@ -113,6 +113,14 @@ async def test_a_repeated_bug_is_logged_once_a_minute_with_its_count(caplog):
     assert "19 more like it" in second
 
 
+async def test_the_other_replicas_limit_the_rate_too(caplog):
+    async with Cluster(3, objects={"shop": Shop()}) as cluster, cluster.connect() as client:
+        for number in range(20):
+            await raised_by(Shop.on(client, "shop").buy(f"nut {number}"))
+        await cluster.wait_agreement()
+    assert len(logged(caplog)) == 3
+
+
 async def test_two_bugs_that_raise_in_the_same_library_line_are_both_logged(caplog):
     class Theater(aioraft.Replicated):
         seats: Table[str, int]

@@ -68,8 +68,8 @@ impl Dispatcher<'_> {
         proposals.push(AppliedProposal { token, applied, outcome });
     }
 
-    /// Counts the exception of an entry, and logs it unless it is a refusal or goes to a caller in this process. A
-    /// client's host also adds the frames to its answer.
+    /// Counts the exception of an entry, and logs it unless it is a refusal or goes to a caller in this process. For
+    /// a client's command, every node limits the rate of that, and adds the frames to the answer that it keeps.
     #[cold]
     fn report_exception(&mut self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
         let state_machine = &self.handle.state_machine;
@@ -77,9 +77,9 @@ impl Dispatcher<'_> {
             return;
         }
         match (applied.token, applied.command.client_header()) {
-            (None, _) => self.handle.log_apply_error(py, applied, error),
+            (None, None) => self.handle.log_apply_error(py, applied, error),
             (Some(_), None) => {}
-            (Some(_), Some(client)) => {
+            (_, Some(client)) => {
                 if let Some(trailer) = self.reported(py, state_machine.report_client_error(py, applied, error)) {
                     self.app_channel.results.append_trailer(client, &trailer);
                 }
