@@ -20,7 +20,8 @@ It works with every plugin for asyncio tests, and with pytest-asyncio in strict 
 | `--raft-once` | does not run them a second time in another process (see `raft_simulation`) |
 
 When a test has passed, `raft_cluster` and `raft_simulation` look for likely bugs, and list them in pytest's summary.
-With `raft_strict = true` in pytest's configuration, such a finding fails its test at the fixture's teardown.
+With `raft_strict = true` in pytest's configuration, such a finding fails its test at the fixture's teardown, and a
+`DivergenceWarning` is an error.
 """
 
 from __future__ import annotations
@@ -192,7 +193,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "raft_strict",
         type="bool",
         default=False,
-        help="fail a test for each likely bug that raft_cluster or raft_simulation finds",
+        help="fail a test for a DivergenceWarning, and for each likely bug that raft_cluster or raft_simulation finds",
     )
 
 
@@ -200,6 +201,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """Called by pytest, after the same hook of a conftest.py, and before the logging plugin opens its file."""
     if is_second_process():
         keep_files_of_first_process(config)
+    if config.getini("raft_strict"):
+        config.addinivalue_line("filterwarnings", "error::aioraft.DivergenceWarning")
 
 
 def _positive(text: str) -> int:

@@ -47,6 +47,24 @@ def test_raft_strict_fails_a_test_for_a_finding_but_not_for_a_note(run):
     result.stdout.fnmatch_lines(["*ERROR at teardown of test_bug*", "E * stock is lost"])
 
 
+@pytest.mark.parametrize(("is_strict", "failed"), [(False, 0), (True, 1)])
+def test_raft_strict_fails_a_test_for_a_divergence_that_it_does_not_expect(pytester, is_strict, failed):
+    pytester.makepyfile("""
+        import warnings
+        import pytest
+        from aioraft import DivergenceWarning
+
+        def test_diverged():
+            warnings.warn("the replicas differ", DivergenceWarning)
+
+        def test_expected():
+            with pytest.warns(DivergenceWarning):
+                test_diverged()
+    """)
+    result = pytester.runpytest_inprocess("-p", "no:asyncio", "-ofilterwarnings=default", f"-oraft_strict={is_strict}")
+    result.assert_outcomes(passed=2 - failed, failed=failed)
+
+
 def test_a_test_that_did_not_pass_has_no_findings(run):
     source = """
         import pytest
