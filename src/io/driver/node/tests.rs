@@ -604,15 +604,12 @@ fn a_failed_log_stops_the_node_without_answers() {
         let applied = rig.driver.node.main_log().engine.status().applied;
         rig.log_fails.store(true, Ordering::SeqCst);
         rig.propose(1, b"x");
-        let mut stop = None;
-        for _ in 0..1_000 {
-            rig.propose(2, b"y");
+        rig.propose(2, b"y");
+        let stop = loop {
             if let Err(reason) = rig.tick().await {
-                stop = Some(reason.to_string());
-                break;
+                break reason.to_string();
             }
-        }
-        let stop = stop.expect("the node goes on without a log");
+        };
         assert!(stop.contains("the log or a snapshot failed") && stop.contains("the disk is gone"), "{stop}");
         assert_eq!(rig.driver.node.main_log().engine.status().applied, applied);
         let answered = rig.completions().into_iter().filter(|done| !matches!(done, Completion::Leadership(_)));
