@@ -68,8 +68,10 @@ impl Dispatcher<'_> {
         proposals.push(AppliedProposal { token, applied, outcome });
     }
 
-    /// Counts the exception of an entry, and logs it unless it is a refusal or goes to a caller in this process. For
-    /// a client's command, every node limits the rate of that, and adds the frames to the answer that it keeps.
+    /// Counts the exception of an entry, and logs it unless it is a refusal or goes to a caller in this process.
+    ///
+    /// The exceptions of a client's commands are logged at a limited rate. Every node also adds their frames to the
+    /// answer that it keeps, because the client may ask any node for it.
     #[cold]
     fn report_exception(&mut self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
         let state_machine = &self.handle.state_machine;
