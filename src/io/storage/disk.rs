@@ -45,7 +45,8 @@
 //! 5. It accepts entries with a gap, and can then not open the log. `GroupState::apply` refuses them before the write.
 //! 6. It does not sync directory entries. [`open`] does.
 //! 7. Its purge copies the entries of all small groups in one call, and keeps 1.7 KB of memory for each group that was
-//!    ever removed. So raft-engine only deletes files: `disk/purge.rs` decides when, and what is copied before.
+//!    ever removed. So raft-engine only drops files: `disk/purge.rs` decides when, and what is copied before, and
+//!    `disk/reclaimer.rs` deletes them.
 //! 8. Its block cache mixes up the logs that one thread reads (`disk/block_cache.rs`).
 //! 9. `Engine::sync` does nothing: it writes an empty batch, which returns early. aioraft never calls it, and writes no
 //!    empty batches, because each contains its sequence number.
@@ -75,6 +76,7 @@ pub mod power_loss;
 mod preallocation;
 mod purge;
 mod reader;
+mod reclaimer;
 mod records;
 mod reserve;
 pub mod restore_mark;
@@ -95,6 +97,8 @@ mod faults;
 mod fuzzing;
 #[cfg(test)]
 mod group_tests;
+#[cfg(test)]
+mod reclaimer_tests;
 #[cfg(test)]
 mod retention_tests;
 #[cfg(test)]
@@ -124,6 +128,7 @@ use self::guard::{Guard, GuardFile};
 use self::history::HistoryRecord;
 pub use self::history::RetentionSetting;
 use self::reader::DiskReader;
+pub(crate) use self::reclaimer::Reclaimer;
 use self::records::Record;
 use self::reserve::Reserve;
 pub(crate) use self::reserve::{free_bytes, is_disk_full, log_bytes_max};
@@ -160,6 +165,8 @@ struct LogOptions {
     retention: Option<Retention>,
     /// That of a node, which decides `retention` together with what the directory remembers. `None` for tools.
     retention_setting: Option<RetentionSetting>,
+    /// Whether a purge waits until its files are deleted. The simulator's runs must not depend on another thread.
+    waits_for_deletions: bool,
 }
 
 /// The size at which a log is purged, if its volume is large enough.
@@ -197,6 +204,7 @@ impl Default for LogOptions {
             presence_period: None,
             retention: None,
             retention_setting: None,
+            waits_for_deletions: false,
         }
     }
 }
@@ -246,6 +254,7 @@ pub fn open_simulated(
         guard_period: Duration::ZERO,
         guard_interval_factor: 0,
         retention,
+        waits_for_deletions: true,
         ..LogOptions::default()
     };
     let parts = open_with(dir, options)?;
@@ -258,13 +267,14 @@ fn into_open_log(
     dir: &Path,
     (writer, reader, recovered): (DiskWriter, DiskReader, Recovered),
 ) -> Result<OpenLog, StorageError> {
-    let lock = writer.store.lock.clone();
+    let reclaimer = writer.store.files.reclaimer().clone();
+    let folder = DiskFolder::of_node(&dir.join(SNAPSHOTS_DIR), writer.store.lock.clone(), reclaimer);
     Ok(OpenLog {
         writer: Box::new(writer),
         reader: Arc::new(reader),
         groups: recovered.groups,
         node_records: recovered.node_records,
-        snapshots: Arc::new(snapshot::FolderStore::new(DiskFolder::new(&dir.join(SNAPSHOTS_DIR), lock))),
+        snapshots: Arc::new(snapshot::FolderStore::new(folder)),
     })
 }
 
@@ -298,7 +308,7 @@ fn open_with(dir: &Path, mut options: LogOptions) -> Result<(DiskWriter, DiskRea
     directory::create(&log_dir, private_dir_builder())?;
 
     remove_engine_lock(&log_dir)?;
-    let files = LogFiles::new(Arc::new(Mutex::new(guard_file)), reserve);
+    let files = LogFiles::new(Arc::new(Mutex::new(guard_file)), reserve, Reclaimer::new(options.purge_threshold_bytes));
     truncate_torn_batches(&log_dir, &listing, &files)?;
     let engine = open_engine(&log_dir, &log_dir, &files, options)?;
     let store = LogStore::new(engine, Some(lock), files, &log_dir);

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-pub use system::{copy_durably, private_dir_builder, private_file_options, Directory, FileExt};
+pub use system::{copy_durably, is_unlinked, private_dir_builder, private_file_options, Directory, FileExt};
 
 /// Whether only a file that is open for writing can be synced.
 pub const SYNC_NEEDS_WRITE_ACCESS: bool = cfg!(windows);
@@ -19,7 +19,7 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 
 #[cfg(unix)]
 mod system {
-    use std::fs::{self, DirBuilder, File, OpenOptions};
+    use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
     use std::io;
     pub use std::os::unix::fs::FileExt;
     use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
@@ -33,6 +33,11 @@ mod system {
         pub fn at(path: &Path) -> io::Result<Self> {
             fs::metadata(path).map(|found| Self(found.dev(), found.ino()))
         }
+    }
+
+    /// Whether an open file has no name any more.
+    pub fn is_unlinked(metadata: &Metadata) -> bool {
+        metadata.nlink() == 0
     }
 
     /// A directory whose entries can be made durable.
@@ -70,7 +75,7 @@ mod system {
 
 #[cfg(windows)]
 mod system {
-    use std::fs::{self, DirBuilder, File, OpenOptions};
+    use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
     use std::io::{self, ErrorKind};
     use std::os::windows::fs::{FileExt as SeekExt, OpenOptionsExt};
     use std::os::windows::io::AsRawHandle;
@@ -95,6 +100,11 @@ mod system {
             let mut options = OpenOptions::new();
             Self::of(&options.access_mode(FILE_READ_ATTRIBUTES).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?)
         }
+    }
+
+    /// The standard library does not show the number of links on Windows, so every file counts as having a name.
+    pub fn is_unlinked(_: &Metadata) -> bool {
+        false
     }
 
     /// Reads and writes at an offset. Unlike on Unix, these also move the file's own position.

@@ -11,7 +11,7 @@
 //!   empty files of the same names, and reads the log's own files instead. All its changes stay deferred.
 //! - **The tail guard is updated before a file is deleted.** The guard records durably that the file may be missing. It
 //!   also records how much of raft-engine's rewrite queue must exist: earlier releases have copied live data to the
-//!   files of that queue.
+//!   files of that queue. The [`Reclaimer`] then deletes the file, in another thread.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -31,11 +31,12 @@ use super::directory::{file_name, header_len, parse_name, FileQueue};
 use super::entry_offsets::{FileKey, Places};
 use super::guard::{Guard, GuardFile};
 use super::preallocation::{ZerosAhead, ZEROS};
+use super::reclaimer::{PurgedFile, Reclaimer};
 use super::reserve::{is_disk_full, Reserve};
 use crate::ids::GroupId;
 use crate::storage::{file_error, GroupState, StorageError};
 use crate::system::descriptors;
-use crate::system::files::{FileExt, FileId};
+use crate::system::files::{Directory, FileExt, FileId};
 
 /// Whether log files are preallocated. Their size then changes only every few MiB, which makes fdatasync a third faster
 /// (measured on ext4). macOS gains nothing: it has no fdatasync, and its sync (F_FULLFSYNC) always writes the size and
@@ -91,6 +92,9 @@ struct FilesState {
     torn: Mutex<BTreeMap<(FileQueue, u64), (u64, bool)>>,
     /// Disk space to use when the disk is full.
     reserve: Option<Reserve>,
+    /// The files that raft-engine has deleted in the current purge, in its order. They are still on the disk.
+    purged: Mutex<Vec<PurgedFile>>,
+    reclaimer: Reclaimer,
     #[cfg(test)]
     faults: Mutex<super::faults::DiskFaults>,
     #[cfg(feature = "mutants")]
@@ -144,18 +148,18 @@ pub(super) struct Cursor {
 
 impl LogFiles {
     /// The files of a log that is opened for writing.
-    pub fn new(guard: Arc<Mutex<GuardFile>>, reserve: Option<Reserve>) -> Self {
+    pub fn new(guard: Arc<Mutex<GuardFile>>, reserve: Option<Reserve>, reclaimer: Reclaimer) -> Self {
         let guard_state = guard.lock().get();
-        Self::with_access(Access::ReadWrite(guard), guard_state, reserve)
+        Self::with_access(Access::ReadWrite(guard), guard_state, reserve, reclaimer)
     }
 
     /// The files in `log`, read-only. When raft-engine opens a file in its temporary directory, it gets the file of
     /// that name in `log` instead.
     pub fn read_only(log: &Path, guard_state: Guard) -> Self {
-        Self::with_access(Access::ReadOnly(log.to_path_buf()), guard_state, None)
+        Self::with_access(Access::ReadOnly(log.to_path_buf()), guard_state, None, Reclaimer::new(0))
     }
 
-    fn with_access(access: Access, guard_state: Guard, reserve: Option<Reserve>) -> Self {
+    fn with_access(access: Access, guard_state: Guard, reserve: Option<Reserve>, reclaimer: Reclaimer) -> Self {
         Self(Arc::new(FilesState {
             phase: Mutex::new(Phase::Opening),
             failure: Mutex::new(None),
@@ -170,6 +174,8 @@ impl LogFiles {
             deferred: Mutex::new(Vec::new()),
             torn: Mutex::new(BTreeMap::new()),
             reserve,
+            purged: Mutex::default(),
+            reclaimer,
             #[cfg(test)]
             faults: Mutex::default(),
             #[cfg(feature = "mutants")]
@@ -272,6 +278,33 @@ impl LogFiles {
     /// The reserved disk space, if the log checks the free space.
     pub fn reserve(&self) -> Option<&Reserve> {
         self.0.reserve.as_ref()
+    }
+
+    pub fn reclaimer(&self) -> &Reclaimer {
+        &self.0.reclaimer
+    }
+
+    /// Hands the files of the last purge to the reclaimer, once the guard allows them to be missing.
+    pub fn delete_purged(&self, directory: Directory) -> Result<(), StorageError> {
+        let purged = std::mem::take(&mut *self.0.purged.lock());
+        self.0.update_guard(|guard| {
+            for (queue, number) in purged.iter().filter_map(|file| parse_name(&file.path)) {
+                let first = match queue {
+                    FileQueue::Append => &mut guard.append_first,
+                    FileQueue::Rewrite => &mut guard.rewrite_first,
+                };
+                *first = number.saturating_add(1).max(*first);
+            }
+        })?;
+        self.0.reclaimer.delete(directory, purged);
+        Ok(())
+    }
+
+    /// Fails, and makes all further changes fail, if a purged file could not be deleted.
+    pub fn check_deletions(&self) -> Result<(), StorageError> {
+        let Some(error) = self.0.reclaimer.take_failure() else { return Ok(()) };
+        self.freeze();
+        Err(error)
     }
 
     /// First and last file of a queue.
@@ -511,11 +544,7 @@ impl OpenFile {
 
     fn write(self: &Arc<Self>, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if !self.defer(|| DeferredChange::Write(offset, bytes.to_vec())) {
-            self.try_io("write", |inner| match inner.write_now(offset, bytes) {
-                // The write may have been partial. It is repeated from its beginning.
-                Err(error) if is_disk_full(&error) && inner.shared.release_reserve() => inner.write_now(offset, bytes),
-                outcome => outcome,
-            })?;
+            self.try_io("write", |inner| inner.write_making_space(offset, bytes))?;
             // After a file's header, each write of raft-engine is one batch.
             if let Some((queue, number)) = self.name.filter(|_| offset > 0) {
                 let file = FileKey::new(queue, number);
@@ -537,6 +566,21 @@ impl OpenFile {
             // The log does not need the zeros. If the disk is full or broken, the next sync or batch fails as well.
             let _ = self.file.write_all_at(zeros, range.start);
         }
+    }
+
+    /// If the disk is full, tries again with the space that is still being freed, and then with the reserve. A failed
+    /// write may have been partial, and is repeated from its beginning.
+    fn write_making_space(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let had_backlog = self.shared.reclaimer.backlog_bytes() > 0;
+        let mut outcome = self.write_now(offset, bytes);
+        if had_backlog && outcome.as_ref().is_err_and(is_disk_full) {
+            self.shared.reclaimer.finish();
+            outcome = self.write_now(offset, bytes);
+        }
+        if outcome.as_ref().is_err_and(is_disk_full) && self.shared.release_reserve() {
+            outcome = self.write_now(offset, bytes);
+        }
+        outcome
     }
 
     fn write_now(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -616,28 +660,18 @@ impl FileSystem for LogFiles {
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
         let path = path.as_ref();
-        let name = parse_name(path);
-        if let Some((queue, number)) = name {
-            if self.0.phase() == Phase::Frozen {
-                return Err(frozen_error());
-            }
-            let next = number.saturating_add(1);
-            let updated = self.0.update_guard(|guard| match queue {
-                FileQueue::Append => guard.append_first = guard.append_first.max(next),
-                FileQueue::Rewrite => guard.rewrite_first = guard.rewrite_first.max(next),
-            });
-            if let Err(error) = updated {
-                let message = error.to_string();
-                self.0.freeze(error);
-                return Err(io::Error::other(message));
-            }
-        }
-        self.0.try_io(path, "delete", || fs::remove_file(path))?;
+        let Some((queue, number)) = parse_name(path) else {
+            return self.0.try_io(path, "delete", || fs::remove_file(path));
+        };
+        // A log file is deleted by `delete_purged`, when raft-engine has closed it.
+        self.0.try_io(path, "delete", || match self.0.access {
+            Access::ReadWrite(_) => Ok(()),
+            Access::ReadOnly(_) => Err(read_only_error()),
+        })?;
         self.0.open_files.lock().remove(path);
-        if let Some(name) = name {
-            self.0.written.lock().remove(&name);
-            self.0.handles.lock().remove(&FileKey::new(name.0, name.1));
-        }
+        self.0.handles.lock().remove(&FileKey::new(queue, number));
+        let bytes = self.0.written.lock().remove(&(queue, number)).unwrap_or(0);
+        self.0.purged.lock().push(PurgedFile { path: path.to_path_buf(), bytes });
         Ok(())
     }
 

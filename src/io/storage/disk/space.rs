@@ -43,7 +43,7 @@ impl DiskSpace {
         if last > 1 && !was_released {
             reserve.allocate();
         }
-        let Some(free) = reserve.free_bytes() else { return true };
+        let Some(free) = files.reclaimer().free_bytes(threshold_bytes, || reserve.free_bytes()) else { return true };
         let can_free = files.closed_files().last().is_some_and(|(_, bytes)| *bytes >= freed_bytes_min(threshold_bytes));
         self.is_low = was_released || (can_free && free < threshold_bytes);
         self.needs_purge = self.is_low && can_free;
@@ -53,6 +53,16 @@ impl DiskSpace {
         self.compaction_requests += u64::from(self.is_low);
         self.retries_left = RETRIES_MAX;
         true
+    }
+
+    /// The free bytes once the deleted files are freed; `None` if unknown.
+    pub fn eventual_free_bytes(&self, files: &LogFiles) -> Option<u64> {
+        if self.is_low {
+            return Some(self.free_bytes);
+        }
+        // In this order, a file that is freed meanwhile is not missed.
+        let backlog_bytes = files.reclaimer().backlog_bytes();
+        Some(files.reserve()?.free_bytes()?.saturating_add(backlog_bytes))
     }
 
     /// The log was compacted, but still cannot be purged: requests another compaction.

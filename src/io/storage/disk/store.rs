@@ -60,7 +60,7 @@ impl LogStore {
         self.change_with_rotation(|engine| engine.write(&mut batch.clone(), sync).map(drop))
     }
 
-    /// Begins a new file in each queue, and deletes the files before the first with live data. Copies nothing.
+    /// Begins a new file in each queue, and has the files before the first with live data deleted. Copies nothing.
     ///
     /// The rewrite queue must have no live data. Its files then go first, and durably. Otherwise entries of a removed
     /// group could stay there, and reappear once the append file with the removal is deleted.
@@ -68,7 +68,9 @@ impl LogStore {
         self.change_with_rotation(|engine| {
             self.files.unwind_on_failure(|| engine.purge_manager().must_purge_all_stale());
             Ok(())
-        })
+        })?;
+        let directory = descriptors::retry(|| Directory::open(&self.log_dir));
+        self.files.delete_purged(directory.map_err(|error| file_error::io(&self.log_dir, "open", error))?)
     }
 
     /// Reads from raft-engine. A panic is returned as an error.

@@ -16,6 +16,7 @@ use super::stored_entry::{Entries, StoredEntry};
 use super::*;
 use crate::storage::conformance::{self, batch, entries, truncated};
 use crate::storage::{GroupWrite, LogReader, LogWriter, WriteBatch};
+use crate::system::files::Directory;
 use raft_engine::LogBatch;
 
 pub(super) const SMALL: LogOptions = LogOptions {
@@ -27,6 +28,7 @@ pub(super) const SMALL: LogOptions = LogOptions {
     presence_period: None,
     retention: None,
     retention_setting: None,
+    waits_for_deletions: true,
 };
 
 pub(super) fn open_small(dir: &Path) -> (DiskWriter, DiskReader, Recovered) {
@@ -72,6 +74,8 @@ pub(super) fn newest_log_file(dir: &Path) -> PathBuf {
 /// Copies all live data to the rewrite queue, and deletes the append files.
 pub(super) fn purge_as_earlier_release(writer: &DiskWriter) {
     writer.store.peek(|engine| engine.purge_manager().must_rewrite_append_queue(None, None));
+    writer.store.files.delete_purged(Directory::open(&writer.store.log_dir).unwrap()).unwrap();
+    writer.store.files.reclaimer().finish();
     writer.store.files.find_places(&read_records(&writer.store, 0).unwrap().groups).unwrap();
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 
-use crate::storage::disk::{free_bytes, DataDirLock};
+use crate::storage::disk::{free_bytes, DataDirLock, Reclaimer};
 use crate::system::files::{sync_directory, FileExt};
 
 /// A directory.
@@ -39,8 +39,9 @@ pub(crate) trait Folder: Send + Sync {
     /// Makes all earlier creations, renames and removals durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// Free bytes for new files; `None` if unknown.
-    fn free_bytes(&self) -> Option<u64> {
+    /// Free bytes for new files; `None` if unknown. If there are fewer than wanted, first waits until the space of
+    /// deleted files is free.
+    fn free_bytes(&self, _wanted_bytes: u64) -> Option<u64> {
         None
     }
 }
@@ -67,12 +68,22 @@ pub(crate) trait Blob: Send + Sync {
 pub(crate) struct DiskFolder {
     dir: PathBuf,
     _lock: Option<Arc<DataDirLock>>,
+    reclaimer: Reclaimer,
 }
 
 impl DiskFolder {
+    /// An existing directory that belongs to no open log.
+    pub fn new(dir: &Path) -> Self {
+        Self::of_node(dir, None, Reclaimer::new(0))
+    }
+
     /// An existing directory, inside the data directory that `lock` protects.
-    pub fn new(dir: &Path, lock: Option<Arc<DataDirLock>>) -> Self {
-        Self { dir: dir.to_path_buf(), _lock: lock }
+    pub fn of_node(dir: &Path, lock: Option<Arc<DataDirLock>>, reclaimer: Reclaimer) -> Self {
+        Self { dir: dir.to_path_buf(), _lock: lock, reclaimer }
+    }
+
+    fn blob(&self, file: File) -> Arc<dyn Blob> {
+        Arc::new(DiskBlob { file: Some(file), reclaimer: self.reclaimer.clone() })
     }
 }
 
@@ -89,15 +100,15 @@ impl Folder for DiskFolder {
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn Blob>> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(self.path(name))?;
-        Ok(Arc::new(file))
+        Ok(self.blob(file))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn Blob>> {
-        Ok(Arc::new(File::open(self.path(name))?))
+        Ok(self.blob(File::open(self.path(name))?))
     }
 
     fn reopen(&self, name: &str) -> io::Result<Arc<dyn Blob>> {
-        Ok(Arc::new(OpenOptions::new().read(true).write(true).open(self.path(name))?))
+        Ok(self.blob(OpenOptions::new().read(true).write(true).open(self.path(name))?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -112,8 +123,52 @@ impl Folder for DiskFolder {
         sync_directory(&self.dir)
     }
 
-    fn free_bytes(&self) -> Option<u64> {
-        free_bytes(&self.dir)
+    fn free_bytes(&self, wanted_bytes: u64) -> Option<u64> {
+        self.reclaimer.free_bytes(wanted_bytes, || free_bytes(&self.dir))
+    }
+}
+
+/// An open file of a [`DiskFolder`]. Closing a removed file frees its blocks, and the driver or the event loop may hold
+/// the last reference to it. So the reclaimer closes it (rule P4).
+struct DiskBlob {
+    /// `None` only during `drop`.
+    file: Option<File>,
+    reclaimer: Reclaimer,
+}
+
+impl DiskBlob {
+    fn file(&self) -> io::Result<&File> {
+        self.file.as_ref().ok_or_else(|| io::Error::other("the file is closed"))
+    }
+}
+
+impl Blob for DiskBlob {
+    fn len(&self) -> io::Result<u64> {
+        Blob::len(self.file()?)
+    }
+
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        Blob::read_at(self.file()?, bytes, offset)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        Blob::write_at(self.file()?, bytes, offset)
+    }
+
+    fn truncate(&self, bytes: u64) -> io::Result<()> {
+        Blob::truncate(self.file()?, bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Blob::sync(self.file()?)
+    }
+}
+
+impl Drop for DiskBlob {
+    fn drop(&mut self) {
+        if let Some(file) = self.file.take() {
+            self.reclaimer.close(file);
+        }
     }
 }
 

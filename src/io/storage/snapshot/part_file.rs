@@ -61,7 +61,7 @@ impl PartFile {
     /// fit would fill the disk at each attempt, and the log needs the same disk.
     pub fn check_space(&self, name: &SnapshotName, received: u64) -> Result<(), StorageError> {
         let needed = needed_bytes(name.bytes.saturating_sub(received), name.bytes);
-        let lacks_space = || self.shared.folder.free_bytes().is_some_and(|free| free < needed);
+        let lacks_space = || self.shared.folder.free_bytes(needed).is_some_and(|free| free < needed);
         if !lacks_space() {
             return Ok(());
         }

@@ -118,7 +118,7 @@ impl SnapshotStore for FolderStore {
 impl FolderStore {
     /// A store without a log: in `dir`, or else in memory.
     pub fn without_log(dir: Option<&Path>) -> Self {
-        dir.map_or_else(|| Self::new(MemoryFolder::default()), |dir| Self::new(DiskFolder::new(dir, None)))
+        dir.map_or_else(|| Self::new(MemoryFolder::default()), |dir| Self::new(DiskFolder::new(dir)))
     }
 
     /// The newest complete snapshot of a directory with only one group. A real node reads the name of its snapshot from

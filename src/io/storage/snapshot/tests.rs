@@ -16,7 +16,7 @@ use crate::storage::{GroupState, StorageError};
 fn on_disk(dir: &Path) -> FolderStore {
     let dir = dir.join("snapshots");
     std::fs::create_dir_all(&dir).unwrap();
-    FolderStore::new(DiskFolder::new(&dir, None))
+    FolderStore::new(DiskFolder::new(&dir))
 }
 
 fn in_memory() -> FolderStore {

@@ -61,7 +61,7 @@ pub struct SnapshotsView {
 /// A file cannot be read.
 pub fn view(dir: &Path, named: &[SnapshotName]) -> Result<SnapshotsView, StorageError> {
     // Of this folder and store, only `list` and `open` are used, which change nothing.
-    let folder = DiskFolder::new(dir, None);
+    let folder = DiskFolder::new(dir);
     let listed = match dir.try_exists() {
         // Data directories that early builds have written have no directory for snapshots.
         Ok(false) => Vec::new(),

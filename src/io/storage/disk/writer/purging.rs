@@ -47,6 +47,9 @@ impl DiskWriter {
         }
         self.write_probes(batch)?;
         self.store.purge()?;
+        if self.options.waits_for_deletions {
+            self.store.files.reclaimer().finish();
+        }
         (self.space.must_check, self.space.needs_purge) = (true, false);
         Ok(true)
     }
@@ -114,11 +117,8 @@ impl DiskWriter {
         let snapshots = self.groups.values().filter_map(|state| snapshot_name(state).ok().flatten());
         let wanted_bytes =
             snapshots.fold(2 * self.options.purge_threshold_bytes, |sum, name| sum.saturating_add(name.bytes));
-        let free_bytes = match self.space.is_low {
-            true => Some(self.space.free_bytes),
-            false => files.reserve().and_then(|reserve| reserve.free_bytes()),
-        };
-        let missing_disk_bytes = free_bytes.map_or(0, |free| wanted_bytes.saturating_sub(free));
+        let missing_disk_bytes =
+            self.space.eventual_free_bytes(files).map_or(0, |free| wanted_bytes.saturating_sub(free));
         let entries = counts.iter().map(|(_, count)| count).sum();
         let retained = Retained { closed, oldest, entries, missing_disk_bytes };
         let (count, tightest) = retained.released_files(limits, SystemTime::now(), |file| files.written_at(file));

@@ -268,7 +268,7 @@ fn a_snapshot_that_does_not_fit_leaves_space_for_the_log_and_is_written_only_onc
         let mut writer = store.create(&Head { group, ..head(9, SnapshotForm::Chunks) }).unwrap();
         let mut used = 0;
         let written = (0..chunk_count).try_for_each(|_| {
-            used = used.max(DISK_BYTES - folder.free_bytes().unwrap());
+            used = used.max(DISK_BYTES - folder.free_bytes(0).unwrap());
             writer.write_chunk(&[1; 64 << 10])
         });
         (written.and_then(|()| writer.finish().map(drop)), used)
@@ -305,7 +305,7 @@ fn snapshots_that_arrive_together_leave_space_for_the_log() {
             let rest = &bytes[receiver.offset() as usize..];
             receiver.write(&rest[..rest.len().min(100_000)]).is_ok()
         });
-        assert!(folder.free_bytes().unwrap() > 512 << 10);
+        assert!(folder.free_bytes(0).unwrap() > 512 << 10);
     }
     assert!(receivers.into_iter().any(|(receiver, _)| receiver.finish().is_ok()));
 }

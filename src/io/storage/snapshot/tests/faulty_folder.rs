@@ -235,7 +235,7 @@ impl Folder for FaultyFolder {
         Ok(())
     }
 
-    fn free_bytes(&self) -> Option<u64> {
+    fn free_bytes(&self, _: u64) -> Option<u64> {
         let state = self.0.lock();
         let used = state.names.values().map(|file| state.files[*file].bytes.len() as u64).sum();
         (state.disk_bytes > 0).then(|| state.disk_bytes.saturating_sub(used))
