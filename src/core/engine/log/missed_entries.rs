@@ -121,7 +121,7 @@ impl Engine {
             false => self.snapshots.bytes(),
         };
         // Entries that are larger than the state are not worth keeping: the member gets a snapshot sooner.
-        let bytes_max = state_bytes.min(policy.bytes).min(policy.catch_up_bytes);
+        let bytes_max = state_bytes.min(policy.bytes).min(policy.log_bytes);
         let lowest = log.truncated_index().max(self.catch_up_floor());
         let lagging =
             self.missed.positions.iter().filter(|(_, position)| position.may_lack(lowest, target, policy.trail));

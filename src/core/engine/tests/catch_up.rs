@@ -168,7 +168,7 @@ fn p6_the_size_of_the_state_and_each_limit_end_that() {
     for (policy, state_bytes) in [
         (KEEPING, 15_000),
         (SnapshotPolicy { bytes: 15_000, ..KEEPING }, u64::MAX),
-        (SnapshotPolicy { catch_up_bytes: 15_000, ..KEEPING }, u64::MAX),
+        (SnapshotPolicy { log_bytes: 15_000, ..KEEPING }, u64::MAX),
         (SnapshotPolicy { catch_up_entries: 15, ..KEEPING }, u64::MAX),
         (COMPACTING, u64::MAX),
     ] {
@@ -228,7 +228,7 @@ fn a5_retained_entries_replace_the_uncommitted_ones_of_a_previous_leader() {
 
 #[test]
 fn a5_a_follower_gets_a_snapshot_if_the_entries_are_too_many_or_gone() {
-    assert!(needs_snapshot(&mut retaining(SnapshotPolicy { catch_up_bytes: 10_000, ..COMPACTING }, u64::MAX)));
+    assert!(needs_snapshot(&mut retaining(SnapshotPolicy { log_bytes: 10_000, ..COMPACTING }, u64::MAX)));
     assert!(needs_snapshot(&mut retaining(COMPACTING, 10_000)));
 }
 
