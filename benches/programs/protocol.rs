@@ -46,6 +46,8 @@ pub struct Load {
     /// The commands in each call.
     pub batch: usize,
     values: Vec<Vec<u8>>,
+    /// If not 0, the load ends after at least so many calls, however long they take.
+    call_limit: usize,
     begin: Instant,
     end: Instant,
     calls: usize,
@@ -55,24 +57,20 @@ pub struct Load {
 impl Load {
     /// Begins the load that a command asks for.
     pub fn begin(command: &str) -> Self {
-        let number = |name| field(command, name).unwrap_or_else(|| panic!("the command has no {name}: {command}"));
-        let value_bytes = number("value_bytes") as usize;
-        let random_value = || {
-            let mut value = vec![0; value_bytes];
-            fastrand::Rng::new().fill(&mut value);
-            value
-        };
-        let values =
-            std::iter::repeat_with(random_value).take(VALUES_MAX.min(VALUES_BYTES_MAX / value_bytes)).collect();
+        let number = |name| parameter(command, name);
+        let values = random_values(number("value_bytes") as usize);
+        let call_limit = number("calls") as usize;
         let begin = Instant::now() + Duration::from_secs_f64(number("warm_up_s"));
         let end = begin + Duration::from_secs_f64(number("seconds"));
         let (in_flight, batch) = (number("in_flight") as usize, number("batch") as usize);
-        Self { in_flight, batch, values, begin, end, calls: 0, latencies_ms: Vec::new() }
+        Self { in_flight, batch, values, call_limit, begin, end, calls: 0, latencies_ms: Vec::new() }
     }
 
     /// When the next call begins; `None` if the load is over.
     pub fn next_start(&self) -> Option<Instant> {
-        Some(Instant::now()).filter(|now| *now < self.end)
+        let now = Instant::now();
+        let is_running = if self.call_limit > 0 { self.calls < self.call_limit } else { now < self.end };
+        is_running.then_some(now)
     }
 
     /// The value for the next call.
@@ -101,6 +99,21 @@ impl Load {
             self.calls
         );
     }
+}
+
+/// Returns the values that a load proposes in turn.
+pub fn random_values(value_bytes: usize) -> Vec<Vec<u8>> {
+    let random_value = || {
+        let mut value = vec![0; value_bytes];
+        fastrand::Rng::new().fill(&mut value);
+        value
+    };
+    std::iter::repeat_with(random_value).take(VALUES_MAX.min(VALUES_BYTES_MAX / value_bytes)).collect()
+}
+
+/// Returns a field of the `Load` of `load.py` in a command.
+pub fn parameter(command: &str, name: &str) -> f64 {
+    field(command, name).unwrap_or_else(|| panic!("the command has no {name}: {command}"))
 }
 
 /// Reads a number from a line of JSON in which each name occurs once.

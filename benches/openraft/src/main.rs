@@ -1,4 +1,4 @@
-//! A node of openraft, with a log that is fsynced and a counter as its state (`make bench-peers`).
+//! A node of openraft, with a log that is fsynced and a counter as its state (`make bench-openraft`).
 //!
 //!     openraft-node NUMBER ID=HOST:PORT,ID=HOST:PORT,... DATA_DIR
 //!
@@ -8,6 +8,7 @@
 mod network;
 #[path = "../../programs/protocol.rs"]
 mod protocol;
+mod steady;
 mod store;
 
 use std::collections::BTreeMap;
@@ -47,7 +48,11 @@ async fn run(arguments: Arguments) {
     let (sender, mut commands) = mpsc::unbounded_channel();
     std::thread::spawn(move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
     while let Some(command) = commands.recv().await {
-        run_load(&raft, Load::begin(&command)).await;
+        if protocol::parameter(&command, "per_s") > 0.0 {
+            tokio::spawn(steady::run(raft.clone(), command)).await.unwrap();
+        } else {
+            run_load(&raft, Load::begin(&command)).await;
+        }
     }
 }
 
