@@ -87,9 +87,13 @@ class DatabaseClient:
         return [list(row.values())]
 
 
-async def main(kind: str, number: str, members: str, data_dir: str) -> None:
+def parse_members(members: str) -> dict[int, str]:
     pairs = (member.split("=") for member in members.split(","))
-    addresses = {int(member): address for member, address in pairs}
+    return {int(member): address for member, address in pairs}
+
+
+async def main(kind: str, number: str, members: str, data_dir: str) -> None:
+    addresses = parse_members(members)
     machine: aioraft.StateMachine[Any] = aioraft.sqlite.Database() if kind == "Database" else Bank()
     async with aioraft.Node(id=int(number), members=addresses, data_dir=data_dir, state_machine=machine) as node:
         reporter = asyncio.create_task(report_leader(node))
