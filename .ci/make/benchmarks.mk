@@ -54,14 +54,14 @@ compile-openraft: optimised
 	cargo clippy $(OPENRAFT) -- -D warnings
 
 bench-openraft: $(BENCH_TOOLS) compile-openraft ## Compare the binding with openraft, the floor and the limit (ARGS=--publish, or ARGS="--only propose_many --beside FOLDER")
+	cargo build --quiet --release --package aioraft-benches --bin without_python
 	@$(BIN)/python -m benches.comparisons.beside_openraft $(ARGS)
 
-bench-headline: $(BENCH_TOOLS) compile-openraft ## Measure and publish all figures of the README's table, on one machine and with one release
-	@$(BIN)/python -m benches.comparisons.headline --measure $(ARGS)
+bench-steady: $(BENCH_TOOLS) compile-openraft ## Measure tail latency at a fixed rate for a minute, beside openraft and etcd (ARGS=--publish, or ARGS="--only Dict --beside FOLDER")
+	@$(BIN)/python -m benches.comparisons.steady $(ARGS)
 
-bench-peers: $(BENCH_TOOLS) bench-openraft ## Compare the binding with openraft, the floor, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --seconds 2 --publish")
-	cargo build --quiet --release --package aioraft-benches --bin without_python
-	@$(BIN)/python -m benches.comparisons.side_by_side $(ARGS)
+bench-headline: $(BENCH_TOOLS) compile-openraft ## Measure and publish the README's table and chart, on one machine and with one release (35 minutes)
+	@$(BIN)/python -m benches.comparisons.headline --measure $(ARGS)
 
 bench-calls: $(BENCH_TOOLS) optimised ## Compare objects, locks and clients with Redis, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --publish")
 	@$(BIN)/python -m benches.comparisons.applications $(ARGS)
@@ -73,4 +73,4 @@ bench-raw: optimised ## Compare aioraft.raw with raft-rs without Python, in alte
 
 .PHONY: optimised bench bench-redis bench-sql bench-service bench-neighbours bench-failover bench-sqlite-loop
 .PHONY: bench-consistency bench-machines bench-growth bench-long instructions compile-instructions compile-openraft
-.PHONY: bench-openraft bench-headline bench-peers bench-calls bench-raw
+.PHONY: bench-openraft bench-steady bench-headline bench-calls bench-raw

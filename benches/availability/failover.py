@@ -19,18 +19,15 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from benches.comparisons.headline import update_readme
-from benches.harness import chart
 from benches.harness.child import Child, agreed_leader, program, reserved_addresses
 from benches.harness.contenders import aioraft_node, etcd_member, etcd_missing
 from benches.harness.load import percentile_ms
 from benches.harness.report import (
     PAGE,
-    PUBLISHED,
     RESULTS,
     describe_setup,
     machine_info,
     publish,
-    publish_medians,
     table,
     write_json,
 )
@@ -171,9 +168,7 @@ async def main(options: argparse.Namespace) -> None:
         figures = [
             {"who": who, "median_ms": statistics.median(ms), "longest_ms": max(ms)} for who, ms in first_ms.items()
         ]
-        publish_medians(NAME, machine, figures)
         publish(NAME, published_text(machine, options.kills, figures), PAGE)
-        chart.redraw(PUBLISHED, PAGE.with_name("side-by-side.svg"))
         update_readme()
 
 
@@ -185,5 +180,5 @@ if __name__ == "__main__":
     parser.add_argument("--clients", type=int, default=0, help='the slowest one counts among "all others"')
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
-    parser.add_argument("--publish", action="store_true", help="also update docs/performance.md, its chart and README")
+    parser.add_argument("--publish", action="store_true", help="also update docs/performance.md and README")
     asyncio.run(main(parser.parse_args()))

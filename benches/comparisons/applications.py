@@ -13,8 +13,17 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from benches.comparisons.headline import update_readme
-from benches.harness.contenders import Contender, aioraft, aioraft_client, aioraft_worker, etcd, pysyncobj, redis
+from benches.comparisons.headline import CHARTED, NODE, headline_seconds, update_readme
+from benches.harness.contenders import (
+    Contender,
+    aioraft,
+    aioraft_client,
+    aioraft_worker,
+    available,
+    etcd,
+    pysyncobj,
+    redis,
+)
 from benches.harness.load import Load
 from benches.harness.report import (
     PAGE,
@@ -40,26 +49,31 @@ CALLS = {
     "transfer": "transfer",
     "hot": "hot key",
 }
+IN_FLIGHT = [1, 256]
 HOT_TASKS = 64
 
 
 def contenders(keys: int) -> list[Contender]:
     return [
-        dataclasses.replace(aioraft(keys=keys), name="aioraft, `Node`"),
+        dataclasses.replace(aioraft(keys=keys), name=NODE),
         aioraft_worker(keys, runs_node=True),
         aioraft_client(keys),
         redis(keys),
-        etcd(connections=1, keys=keys),
-        pysyncobj(batch=False, keys=keys),
+        etcd(keys),
+        pysyncobj(keys),
     ]
 
 
 def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
     """Return the loads of each system. A lock has one holder, so it is measured only with one call in flight."""
 
+    def seconds(system: Contender, what: str) -> float:
+        is_in_readme = what == "put" and system.name in CHARTED
+        return headline_seconds(options) if is_in_readme else float(options.seconds)
+
     def loads(system: Contender) -> list[Load]:
         return [
-            Load.lasting(options.seconds, in_flight=in_flight, what=what)
+            Load.lasting(seconds(system, what), in_flight=in_flight, what=what)
             for what in options.calls
             for in_flight in ([HOT_TASKS] if what == "hot" else options.in_flight)
             if what in system.kinds and (what != "lock" or in_flight == 1)
@@ -91,21 +105,22 @@ def by_call(title: str, figures: Mapping[tuple[str, str], Any]) -> str:
 
 
 async def main(options: argparse.Namespace) -> None:
-    systems = [system for system in contenders(options.keys) if any(part in system.name for part in options.only)]
-    left_out = {system.name: reason for system in systems if (reason := system.missing_dependency())}
-    for name, reason in left_out.items():
-        print(f"{name} is left out: {reason}", file=sys.stderr)
+    all_systems = contenders(options.keys)
+    systems = available(system for system in all_systems if any(part in system.name for part in options.only))
+    is_complete = systems == all_systems and options.calls == list(CALLS) and options.in_flight == IN_FLIGHT
+    if options.publish and not is_complete:
+        sys.exit("--publish needs all systems and calls: use `make bench-calls ARGS=--publish`")
     machine = machine_info()
-    planned = plan([system for system in systems if system.name not in left_out], options)
-    cells = await run_rounds([planned], options.rounds, options.dir)
+    cells = await run_rounds([plan(systems, options)], options.rounds, options.dir)
     median_cells = medians(cells)
     print(tables(median_cells))
-    result = {"machine": machine, "left_out": left_out, "medians": median_cells, "rounds": cells}
+    result = {"machine": machine, "medians": median_cells, "rounds": cells}
     print(f"written: {write_json(NAME, result, options.out)}", file=sys.stderr)
     if options.publish:
-        run = describe_run(
-            machine, options.rounds, options.seconds, "redis-server", "redis", "hiredis", "etcd", "aetcd", "pysyncobj"
-        )
+        if any("failed" in cell.found for cell in median_cells if cell.load.what == "put"):
+            sys.exit("a system's puts have failed in every round, so nothing is published: see below the tables")
+        used = "redis-server", "redis", "hiredis", "etcd", "aetcd", "pysyncobj"
+        run = describe_run(machine, options.rounds, options.seconds, *used, headline_s=headline_seconds(options))
         publish(NAME, f"{run}\n\n{tables(median_cells)}", PAGE)
         update_readme()
 
@@ -114,7 +129,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
-    parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 256])
+    parser.add_argument("--in-flight", type=int, nargs="+", default=IN_FLIGHT)
     parser.add_argument("--calls", nargs="+", choices=list(CALLS), default=list(CALLS))
     parser.add_argument("--keys", type=int, default=10_000, help="how many keys the puts go to")
     parser.add_argument(
@@ -122,5 +137,5 @@ if __name__ == "__main__":
     )
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
-    parser.add_argument("--publish", action="store_true", help="also put the tables into docs/performance.md")
+    parser.add_argument("--publish", action="store_true", help="also update docs/performance.md and README")
     asyncio.run(main(parser.parse_args()))

@@ -8,26 +8,28 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import functools
 import os
 import pathlib
 import sys
 from collections.abc import Sequence
 
-from benches.comparisons.headline import update_readme
+from benches.comparisons.headline import headline_seconds, update_readme
 from benches.harness.contenders import (
     FLOOR,
     LIMIT,
     OPENRAFT,
+    WITHOUT_PYTHON,
     Contender,
     aioraft,
     aioraft_on_uvloop,
+    available,
     of_build,
     with_lag_probe,
 )
 from benches.harness.journal import NotMountedError, journalled_folder
 from benches.harness.load import BATCHES, MANY, Load
 from benches.harness.report import (
+    DETAILS,
     FIGURES,
     LAGS,
     PAGE,
@@ -49,22 +51,24 @@ from benches.harness.rounds import run_rounds
 NAME = "beside-openraft"
 OURS = aioraft()
 UVLOOP = aioraft_on_uvloop()
-OTHERS = {"uvloop": UVLOOP, "openraft": OPENRAFT, "floor": FLOOR, "limit": LIMIT}
+OTHERS = {"uvloop": UVLOOP, "rust": WITHOUT_PYTHON, "openraft": OPENRAFT, "floor": FLOOR, "limit": LIMIT}
 """The systems that `--others` selects from."""
+BOUNDS_TABLES = ["uvloop", "openraft", "floor", "limit"]
+"""The `OTHERS` in the tables of benches/README.md. Those of docs/performance.md have only openraft."""
 KIB = 1 << 10
 SIZES_AND_CALLS = ((64, 1), (64, 16), (64, 256), (16 * KIB, 1), (16 * KIB, 256))
 """For each row of `propose`: the bytes of a value, and the calls in flight."""
+JOURNAL_ROWS = ("64 bytes, 1 in flight", "64 bytes, 256 in flight")
 
 
 def all_rows(seconds: float) -> dict[str, Load]:
-    load = functools.partial(Load, seconds=seconds, warm_up_s=seconds / 5)
-    rows = {
-        f"{size:,} bytes, {in_flight} in flight": load(in_flight=in_flight, value_bytes=size)
-        for size, in_flight in SIZES_AND_CALLS
-    }
+    rows = {}
+    for size, in_flight in SIZES_AND_CALLS:
+        load = Load.lasting(seconds, in_flight=in_flight, what="propose", value_bytes=size)
+        rows[f"{size:,} bytes, {in_flight} in flight"] = load
     for batch in BATCHES:
         title = f"`propose_many`, {MANY // batch} x {batch} commands"
-        rows[title] = load(in_flight=MANY, batch=batch, what=f"propose_{batch}")
+        rows[title] = Load.lasting(seconds, in_flight=MANY, what=f"propose_{batch}", batch=batch)
     return rows
 
 
@@ -94,17 +98,6 @@ def lag_table(rounds: Sequence[Cell], rows: dict[str, Load], build: Contender) -
     return table([probed, *LAGS, *(f"{title}, without / with" for title in FIGURES)], lines) + remarks(cells)
 
 
-def available(systems: Sequence[Contender]) -> list[Contender]:
-    """Return the systems that are installed, and report the others."""
-    installed = []
-    for system in systems:
-        if reason := system.missing_dependency():
-            print(f"{system.name} is left out: {reason}", file=sys.stderr)
-        else:
-            installed.append(system)
-    return installed
-
-
 def measure(
     systems: Sequence[Contender], rows: dict[str, Load], folder: str, options: argparse.Namespace
 ) -> list[Cell]:
@@ -112,18 +105,30 @@ def measure(
     return asyncio.run(run_rounds([[(system, loads) for system in systems]], options.rounds, folder))
 
 
+def all_tables(
+    on_disk: Sequence[Cell], with_journal: Sequence[Cell], rows: dict[str, Load], builds: Sequence[Contender]
+) -> str:
+    text = comparison(on_disk, rows, list(FIGURES), builds)
+    if with_journal:
+        journal_loads = {cell.load for cell in with_journal}
+        journal_rows = {title: load for title, load in rows.items() if load in journal_loads}
+        text += "\nOn ext4 with a journal, in a file on the same disk:\n\n"
+        text += comparison(with_journal, journal_rows, ["per second"], builds)
+    return text
+
+
+def beside_openraft_only(rounds: Sequence[Cell]) -> list[Cell]:
+    return [cell for cell in rounds if cell.who in (OURS.name, OPENRAFT.name)]
+
+
 def main(options: argparse.Namespace) -> None:
-    rows = chosen_rows(all_rows(options.seconds), options.only)
-    if not rows:  # not an error: in `make bench-peers`, the words may be meant for side_by_side.py
-        print("the comparison with openraft is left out: --only selects none of its rows", file=sys.stderr)
-        return
-    others = available([system for name, system in OTHERS.items() if name in options.others])
-    is_complete = UVLOOP in others and OPENRAFT in others and LIMIT in others
-    if options.publish and (not is_complete or options.beside or options.only or options.without_journal):
-        sys.exit(
-            "--publish needs openraft, uvloop, the limit, and all tables of one build: "
-            "use `make bench-openraft ARGS=--publish`"
-        )
+    seconds = headline_seconds(options)
+    rows = chosen_rows(all_rows(seconds), options.only)
+    if not rows:
+        sys.exit('--only selects no row: give a part of a title, such as "propose_many" or "256 in flight"')
+    others = available(system for name, system in OTHERS.items() if name in options.others)
+    if options.publish and (OPENRAFT not in others or options.beside or options.only or options.without_journal):
+        sys.exit("--publish needs openraft, and all tables of one build: use `make bench-openraft ARGS=--publish`")
     builds = [OURS]
     if options.beside:
         builds.append(of_build(OURS, options.beside))
@@ -132,21 +137,20 @@ def main(options: argparse.Namespace) -> None:
     machine = machine_info()
 
     on_disk = measure([*builds, *probed, *others], rows, options.dir, options)
-    probed_names = {system.name for system in probed}
-    text = comparison([cell for cell in on_disk if cell.who not in probed_names], rows, list(FIGURES), builds)
     with_journal: list[Cell] = []
     if not options.without_journal:
+        journal_rows = chosen_rows(rows, options.only or JOURNAL_ROWS)
         # The limit uses no disk, and the gain of uvloop does not come from the disk.
         systems = [*builds, *(system for system in others if system not in (UVLOOP, LIMIT))]
         try:
             with journalled_folder(options.dir) as folder:
-                with_journal = measure(systems, rows, folder, options)
-            text += "\nOn ext4 with a journal, in a file on the same disk:\n\n"
-            text += comparison(with_journal, rows, ["per second"], builds)
+                with_journal = measure(systems, journal_rows, folder, options)
         except NotMountedError as error:
             print(f"a file system with a journal is left out: {error}", file=sys.stderr)
 
-    print(text)
+    probed_names = {system.name for system in probed}
+    unprobed = [cell for cell in on_disk if cell.who not in probed_names]
+    print(all_tables(unprobed, with_journal, rows, builds))
     if options.lag:
         for build in builds:
             print(lag_table(on_disk, rows, build))
@@ -154,7 +158,12 @@ def main(options: argparse.Namespace) -> None:
     if options.publish:
         if any("failed" in cell.found for cell in medians(on_disk) + medians(with_journal)):
             sys.exit("a measurement has failed in every round, so nothing is published: see below the tables")
-        publish(NAME, f"{describe_run(machine, options.rounds, options.seconds, 'openraft', 'uvloop')}\n\n{text}", PAGE)
+        run = describe_run(machine, options.rounds, seconds, "openraft")
+        text = all_tables(beside_openraft_only(on_disk), beside_openraft_only(with_journal), rows, builds)
+        publish(NAME, f"{run}\n\n{text}", PAGE)
+        if all(OTHERS[name] in others for name in BOUNDS_TABLES):
+            run = describe_run(machine, options.rounds, seconds, "openraft", "uvloop")
+            publish("bounds", f"{run}\n\n{comparison(unprobed, rows, list(FIGURES), builds)}", DETAILS)
         update_readme()
 
 
@@ -164,7 +173,7 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=float, default=1.5, help="of each measurement")
     parser.add_argument("--only", nargs="+", default=[], metavar="PART", help="rows with one of these in their title")
     parser.add_argument(
-        "--others", nargs="*", choices=list(OTHERS), default=list(OTHERS), help="what to measure beside aioraft"
+        "--others", nargs="*", choices=list(OTHERS), default=BOUNDS_TABLES, help="what to measure beside aioraft"
     )
     parser.add_argument("--lag", action="store_true", help="also run each build with the lag probe, and show its cost")
     parser.add_argument("--without-journal", action="store_true", help="measure only on the disk of --dir")
@@ -173,6 +182,5 @@ if __name__ == "__main__":
     )
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
-    parser.add_argument("--publish", action="store_true", help="also update docs/performance.md and README")
-    # `make bench-peers` gives both of its programs the same arguments.
-    main(parser.parse_known_args()[0])
+    parser.add_argument("--publish", action="store_true", help="also update the pages, with rounds of at least 5 s")
+    main(parser.parse_args())

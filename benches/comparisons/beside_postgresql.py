@@ -17,7 +17,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from benches.comparisons.headline import update_readme
+from benches.comparisons.headline import headline_seconds, update_readme
 from benches.harness import postgresql
 from benches.harness.contenders import Cluster, Contender, of_build, three_processes
 from benches.harness.load import Load
@@ -44,6 +44,7 @@ MACHINE, DATABASE = (
 )
 ROWS = (("insert", 1), ("insert", 64), ("TPC-B", 1), ("TPC-B", 64), ("point read", 64))
 """For each row: the call, and how many are in flight."""
+HEADLINES = (("insert", 64), ("TPC-B", 1))
 
 
 async def measure_and_verify(cluster: Cluster, load: Load) -> dict[str, Any]:
@@ -97,8 +98,11 @@ async def measure_all(ours: Sequence[Contender], loads: Sequence[Load], options:
 
 
 def main(options: argparse.Namespace) -> None:
-    seconds = options.seconds
-    loads = [Load(what=what, in_flight=count, seconds=seconds, warm_up_s=seconds / 5) for what, count in ROWS]
+    seconds, headline_s = options.seconds, headline_seconds(options)
+    loads = [
+        Load.lasting(headline_s if (what, count) in HEADLINES else seconds, in_flight=count, what=what)
+        for what, count in ROWS
+    ]
     rows = chosen_rows({f"{load.what}, {load.in_flight} in flight": load for load in loads}, options.only)
     if not rows:
         sys.exit('--only selects no row: give a part of a title, such as "insert" or "TPC-B, 64"')
@@ -132,7 +136,9 @@ def main(options: argparse.Namespace) -> None:
     if any("failed" in cell.found for cell in rounds):
         sys.exit(f"a measurement has failed: see {path}")
     if options.publish:
-        run = describe_run(machine, options.rounds, seconds, "SQLite", postgresql.NAME, "asyncpg")
+        run = describe_run(
+            machine, options.rounds, seconds, "SQLite", postgresql.NAME, "asyncpg", headline_s=headline_s
+        )
         publish(NAME, f"{run}\n\n{text}", PAGE)
         update_readme()
 
@@ -145,7 +151,7 @@ if __name__ == "__main__":
     parser.add_argument("--beside", type=pathlib.Path, help="a folder with another build, such as an unpacked wheel")
     parser.add_argument("--without-postgresql", action="store_true", help="for a quicker comparison of two builds")
     parser.add_argument(
-        "--connections", type=int, nargs="+", default=[8, 16, 32, 64], help="to PostgreSQL; each row shows the fastest"
+        "--connections", type=int, nargs="+", default=[8, 64], help="to PostgreSQL; each row shows the fastest"
     )
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")

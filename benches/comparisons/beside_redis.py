@@ -1,6 +1,7 @@
 """Compares three durable nodes of `Node.from_env` with one durable Redis, in turns (`make bench-redis`).
 
-This is the first table of docs/performance.md, which describes the method. `--before` adds a column for another build.
+docs/performance.md describes the method. One table has the calls, and another the footprints: memory and startup.
+`--before` adds a column for another build.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from benches.comparisons.headline import update_readme
+from benches.comparisons.headline import headline_seconds, update_readme
 from benches.harness import footprints
-from benches.harness.contenders import Cluster, Contender, aioraft_worker, glide, of_build, saq
+from benches.harness.contenders import Cluster, Contender, aioraft_worker, available, glide, of_build, saq
 from benches.harness.key_values import KEYS_IN_A_CALL
 from benches.harness.load import MANY, Load
 from benches.harness.report import (
@@ -26,6 +27,7 @@ from benches.harness.report import (
     RESULTS,
     Cell,
     describe_run,
+    describe_setup,
     machine_info,
     medians,
     publish,
@@ -36,6 +38,8 @@ from benches.harness.report import (
 from benches.harness.rounds import Measure, measure, run_rounds
 
 NAME = "beside-redis"
+SECTIONS = {"calls": NAME, "footprints": "redis-footprints"}
+"""The section of docs/performance.md for each table."""
 KEYS, STEADY_PER_S, ITEMS, RESTARTED_KEYS = 10_000, 500, 60_000, 1_000_000
 WORKER, HOST = aioraft_worker(KEYS, runs_node=False), aioraft_worker(KEYS, runs_node=True)
 OWN_CLASS = aioraft_worker(KEYS, runs_node=False, has_own_class=True)
@@ -78,6 +82,11 @@ class Row:
     """The folder of another build of aioraft, which is measured too."""
 
     @property
+    def table(self) -> str:
+        """Its key in `SECTIONS`."""
+        return "calls" if self.method is after_warm_up else "footprints"
+
+    @property
     def systems(self) -> tuple[Contender, ...]:
         both = self.ours, SAQ if self.load.what in SAQ.kinds else GLIDE
         return both if self.before is None else (*both, _of_build(self.ours, self.before))
@@ -88,7 +97,7 @@ class Row:
         return [found[system.name].get(self.figure) for system in self.systems]
 
 
-def all_rows(seconds: float, scale: float) -> Iterator[Row]:
+def all_rows(seconds: float, headline_s: float, scale: float) -> Iterator[Row]:
     def rows(heading: str, figure: str, load: Load, *calls: str, method: Measure = after_warm_up) -> Iterator[Row]:
         for what in calls:
             times = 2 if what == "submit" else 1  # at full load, a job of SAQ takes a good part of a second
@@ -107,9 +116,11 @@ def all_rows(seconds: float, scale: float) -> Iterator[Row]:
             yield dataclasses.replace(row, title=f"{row.title}, in the node's process", ours=HOST)
     yield from rows(heading := f"CPU µs per call, {MANY} in flight", "cpu_us", full, *models, *others)
     yield Row(heading, "put a model, without the caller", full, "server_cpu_us")
-    steady = Load(in_flight=1, seconds=seconds, per_s=STEADY_PER_S)
+    steady = dataclasses.replace(alone, per_s=STEADY_PER_S)
     yield from rows(f"CPU µs per call, at a steady {STEADY_PER_S} per second", "cpu_us", steady, "put", "get")
-    yield from rows("Latency in ms, one in flight", "p50_ms", alone, *models, *others)
+    headline = Load.lasting(headline_s, in_flight=1, what="put_model")
+    yield from rows(heading := "Latency in ms, one in flight", "p50_ms", headline, "put_model")
+    yield from rows(heading, "p50_ms", alone, "get_model", *others)
     items = Load(in_flight=MANY, calls=max(MANY, round(ITEMS * scale)))
     additions = (it for it in TITLES if it.startswith("add_"))
     yield from rows("Memory in bytes per replica", "bytes", items, *additions, method=footprints.memory)
@@ -147,7 +158,8 @@ def comparison(rows: Sequence[Row], cells: Sequence[Cell]) -> str:
             for figure in before:
                 line += _or_failed(figure), _ratio(figure, theirs)
             lines.append(line)
-    return table(titles, lines) + remarks(cells)
+    loads = {row.load for row in rows}
+    return table(titles, lines) + remarks(cell for cell in cells if cell.load in loads)
 
 
 def _or_failed(figure: float | None) -> float | str:
@@ -158,34 +170,48 @@ def _ratio(ours: float | None, theirs: float | None) -> float | None:
     return ours / theirs if ours and theirs else None
 
 
+def publish_tables(
+    rows: Sequence[Row], cells: Sequence[Cell], machine: dict[str, Any], options: argparse.Namespace
+) -> None:
+    used = "redis-server", "valkey-glide", "saq", "pydantic"
+    runs = {
+        "calls": describe_run(machine, options.rounds, options.seconds, *used, headline_s=headline_seconds(options)),
+        "footprints": f"One round; {describe_setup(machine, *used)}.",
+    }
+    for name, part in itertools.groupby(rows, lambda row: row.table):
+        publish(SECTIONS[name], f"{runs[name]}\n\n{comparison(list(part), cells)}", PAGE)
+    update_readme()
+
+
 def main(options: argparse.Namespace) -> None:
     rows = [
         dataclasses.replace(row, before=options.before)
-        for row in all_rows(options.seconds, options.scale)
-        if any(part.lower() in f"{row.heading}: {row.title}".lower() for part in options.only)
+        for row in all_rows(options.seconds, headline_seconds(options), options.scale)
+        if options.table in (None, row.table)
+        and any(part.lower() in f"{row.heading}: {row.title}".lower() for part in options.only)
     ]
     if not rows:
-        sys.exit("--only selects no row: give a part of a title or heading in the first table of docs/performance.md")
-    if missing := {reason for row in rows for it in row.systems if (reason := it.missing_dependency())}:
-        sys.exit("\n".join(missing))
+        sys.exit("--only selects no row: give a part of a title or heading from docs/performance.md")
+    systems = list(dict.fromkeys(system for row in rows for system in row.systems))
+    if available(systems) != systems:
+        sys.exit("the comparison needs all of its systems")
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # compiling would count as importing
     machine, rounds = machine_info(), asyncio.run(measure_rows(rows, options.rounds, options.dir))
-    print(text := comparison(rows, cells := medians(rounds)))
+    cells = medians(rounds)
+    print(comparison(rows, cells))
     write_json(NAME, {"machine": machine, "medians": cells, "rounds": rounds}, options.out)
     if any("failed" in cell.found for cell in cells):
         sys.exit("a measurement has failed: see below the table")
     if options.publish:
-        rows = [dataclasses.replace(row, before=None) for row in rows]  # the page has only today's figures
-        text = comparison(rows, cells)
-        run = describe_run(machine, options.rounds, options.seconds, "redis-server", "valkey-glide", "saq", "pydantic")
-        publish(NAME, f"{text}\n{run}\n", PAGE)
-        update_readme()
+        # The page has only today's figures.
+        publish_tables([dataclasses.replace(row, before=None) for row in rows], cells, machine, options)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument("--seconds", type=float, default=0.8, help="of each measurement")
+    parser.add_argument("--table", choices=list(SECTIONS), help="measure only this table")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the items for memory and restart")
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")

@@ -179,7 +179,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=0.4, help="of each measurement")
     parser.add_argument("--dir", default=str(report.RESULTS), help="where the systems keep their data")
-    parser.add_argument("--publish", action="store_true", help="write the tables into docs/performance.md")
+    parser.add_argument("--publish", action="store_true", help="write the tables into benches/README.md")
     parser.add_argument("--node", nargs="+", help=argparse.SUPPRESS)
     options, _ = parser.parse_known_args()  # `make bench-calls` passes the options of all its programs
     if options.node:
@@ -192,7 +192,7 @@ def main() -> None:
     print(text := f"{run}\n\n{tables(rates)}")
     report.write_json("events", {"machine": machine, "rates": rates})
     if options.publish:
-        report.publish("events", text, report.PAGE)
+        report.publish("events", text, report.DETAILS)
 
 
 if __name__ == "__main__":

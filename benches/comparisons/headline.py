@@ -1,7 +1,7 @@
-"""Builds the README's table of headline figures from the tables of docs/performance.md.
+"""Builds the README's table of headline figures, and its chart, from the tables of docs/performance.md.
 
-The benchmarks update it when they publish. `--measure` runs all of them with short rounds (`make bench-headline`). This
-program fails if the tables come from different machines or releases, which the README then states too.
+The benchmarks update both when they publish. `--measure` runs all of them (`make bench-headline`). This program fails
+if the tables come from different machines or releases, which the README then states too.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import subprocess
 import sys
 import time
 
+from benches.harness import chart
 from benches.harness.report import PAGE, README, publish, published
 
 
@@ -27,66 +28,100 @@ class Source:
     """The module of `benches` that publishes the section, with the arguments that `--measure` gives it."""
 
 
-# A round must outlast several of the slowest calls. With 256 in flight, etcd's transfers take a quarter of a second.
+# `--seconds` applies to the rows that the README does not show: see `headline_seconds`. Such a round must still outlast
+# several of the slowest calls. With 256 in flight, etcd's transfers take a third of a second.
 SOURCES = (
-    Source("beside-openraft", "openraft", "comparisons.beside_openraft --rounds 3 --seconds 0.6"),
-    Source("applications", "etcd's puts", "comparisons.applications --rounds 3 --seconds 0.7"),
+    Source("beside-openraft", "openraft", "comparisons.beside_openraft --rounds 3 --others openraft"),
+    Source("applications", "etcd's puts", "comparisons.applications --rounds 3 --seconds 1"),
     Source("failover", "etcd's failover", "availability.failover --kills 10"),
-    Source("beside-postgresql", "PostgreSQL", "comparisons.beside_postgresql --rounds 3 --seconds 0.8"),
-    Source("beside-redis", "Redis", "comparisons.beside_redis --rounds 3 --seconds 0.8"),
+    Source("beside-postgresql", "PostgreSQL", "comparisons.beside_postgresql --rounds 3 --seconds 1"),
+    Source("beside-redis", "Redis", "comparisons.beside_redis --rounds 3 --seconds 1 --table calls"),
+    Source("steady", "etcd's tail latency", "comparisons.steady --rounds 3"),
 )
+HEADLINE_MIN_S = 5.0
+CHART = PAGE.with_name("side-by-side.svg")
 SETUP = re.compile(r"; (.+, Python [^,]+, aioraft [^,\s]+)(?:,|\.$)", re.MULTILINE)
 """Finds the machine and the release in the text of `report.describe_setup`."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Headline:
-    """A row of the README's table. `ours` and `theirs` locate a figure in docs/performance.md: see `figure`."""
+    """A row of the README's table. `ours` and `theirs` locate a figure in `section` of the page: see `figure`."""
 
     workload: str
     other_system: str
+    section: str
     ours: tuple[str, str, str]
     theirs: tuple[str, str, str]
     is_cost: bool = False
     """Whether the lower figure wins."""
 
 
-def _against_openraft(workload: str, row: str) -> Headline:
-    table = "proposals: per second"
-    return Headline(workload, "openraft, called from Rust", (table, row, "aioraft"), (table, row, "openraft"))
-
-
 def _against_postgresql(workload: str, row: str) -> Headline:
     table = "calls: per second"
-    return Headline(workload, "PostgreSQL with two standbys", (table, row, "Database"), (table, row, "PostgreSQL"))
+    other_system = "PostgreSQL with two standbys"
+    return Headline(workload, other_system, "beside-postgresql", (table, row, "Database"), (table, row, "PostgreSQL"))
 
 
-def _against_redis(workload: str, table: str, row: str, *, is_cost: bool = False) -> Headline:
-    return Headline(workload, "one Redis, with fsync", (table, row, "aioraft"), (table, row, "Redis"), is_cost)
-
-
+# The titles of the tables of applications.py and failover.py.
+RATES = "per second, 256 in flight"
+LATENCIES = "median ms, 1 in flight"
+FAILOVERS = "ms until the next write"
+# The names of rows in applications.py.
+NODE = "aioraft, `Node`"
+CLIENT = "aioraft, a client through TCP"
+ETCD = "etcd + aetcd"
+CHARTED = (NODE, CLIENT, ETCD, "PySyncObj")
+"""The rows of applications.py whose puts the chart shows."""
 HEADLINES = (
-    _against_openraft("Proposals per second, one at a time", "64 bytes, 1 in flight"),
-    _against_openraft("Proposals per second, 256 in flight", "64 bytes, 256 in flight"),
+    Headline(
+        "Proposals per second, 256 in flight",
+        "openraft, called from Rust",
+        "beside-openraft",
+        ("proposals: per second", "64 bytes, 256 in flight", "aioraft"),
+        ("proposals: per second", "64 bytes, 256 in flight", "openraft"),
+    ),
     Headline(
         "Puts per second from a client, 256 in flight",
         "etcd, through aetcd",
-        ("per second, 256 in flight", "aioraft, a client through TCP", "put"),
-        ("per second, 256 in flight", "etcd + aetcd, 1 connection", "put"),
+        "applications",
+        (RATES, CLIENT, "put"),
+        (RATES, ETCD, "put"),
+    ),
+    # Of the pairs in steady.py, only these two do the same work: both store keys, serve a client and compact their log.
+    Headline(
+        "p99.9 latency of puts at a fixed rate for a minute, ms",
+        "etcd, through aetcd",
+        "steady",
+        ("latency in ms", "aioraft, `Dict` from a client", "p99.9"),
+        ("latency in ms", ETCD, "p99.9"),
+        is_cost=True,
     ),
     Headline(
         "Failover after `kill -9` of the leader, ms",
         "etcd",
-        ("ms until the next write", "aioraft", "median"),
-        ("ms until the next write", "etcd", "median"),
+        "failover",
+        (FAILOVERS, "aioraft", "median"),
+        (FAILOVERS, "etcd", "median"),
         is_cost=True,
     ),
     _against_postgresql("SQL inserts per second, 64 in flight", "insert, 64 in flight"),
     _against_postgresql("TPC-B transactions per second, one at a time", "TPC-B, 1 in flight"),
-    _against_redis("pydantic models stored per second, 256 in flight", "**Calls per second", "put a model"),
-    _against_redis("Latency of one write, ms", "**Latency", "put a model", is_cost=True),
-    _against_redis("CPU time of a transaction, µs", "**CPU µs", "transfer, against Lua", is_cost=True),
+    Headline(
+        "Latency of one write, ms",
+        "one Redis, with fsync",
+        "beside-redis",
+        ("**Latency", "put a model", "aioraft"),
+        ("**Latency", "put a model", "Redis"),
+        is_cost=True,
+    ),
 )
+
+
+def headline_seconds(options: argparse.Namespace) -> float:
+    """Return the length of a round for a figure of the README. `--publish` extends a shorter `--seconds`."""
+    seconds: float = options.seconds
+    return max(seconds, HEADLINE_MIN_S) if options.publish else seconds
 
 
 def figure(page: str, table: str, row: str, column: str) -> str:
@@ -101,22 +136,53 @@ def figure(page: str, table: str, row: str, column: str) -> str:
     raise SystemExit(f"{PAGE} has no row {row!r} below {table!r}")
 
 
+def _number(cell: str) -> float:
+    return float(cell.replace(",", ""))
+
+
+def _is_empty(section: str, page: str) -> bool:
+    """Whether a section has no figures yet. The other benchmarks must be able to publish before it does."""
+    return not published(section, page).strip()
+
+
 def headline_table(page: str) -> str:
     """Return the README's table. The better figure of each row is bold."""
     text = "| workload | aioraft | other | other system |\n|---|--:|--:|---|\n"
     for headline in HEADLINES:
-        figures = figure(page, *headline.ours), figure(page, *headline.theirs)
+        if _is_empty(headline.section, page):
+            continue
+        section = published(headline.section, page)
+        figures = figure(section, *headline.ours), figure(section, *headline.theirs)
         choose = min if headline.is_cost else max
-        best = choose(figures, key=lambda cell: float(cell.replace(",", "")))
+        best = choose(figures, key=_number)
         ours, theirs = (f"**{cell}**" if cell == best else cell for cell in figures)
         text += f"| {headline.workload} | {ours} | {theirs} | {headline.other_system} |\n"
     return text
 
 
+def readme_chart(page: str) -> str:
+    """Return the README's chart. Its figures come from `SOURCES` too, so `require_one_setup` covers it."""
+
+    def puts(table: str) -> chart.Bars:
+        return [(row.replace("`", ""), [_number(figure(page, table, row, "put"))]) for row in CHARTED]
+
+    def failovers(row: str) -> list[float]:
+        return [_number(figure(page, FAILOVERS, row, column)) for column in ("median", "longest")]
+
+    failover_bars = [(NODE.replace("`", ""), failovers("aioraft")), (ETCD, failovers("etcd"))]
+    return chart.draw(
+        chart.Panel("Puts per second", ["256 in flight"], puts(RATES)),
+        chart.Panel("Median ms for a put", ["1 in flight"], puts(LATENCIES)),
+        chart.Panel("Failover after kill -9, ms", ["median", "longest"], failover_bars),
+    )
+
+
 def sources_by_setup(page: str) -> dict[str, list[Source]]:
-    """Return the `SOURCES` by the machine and the release with which they were measured."""
+    """Return the published `SOURCES` by the machine and the release with which they were measured."""
     setups: dict[str, list[Source]] = {}
     for source in SOURCES:
+        if _is_empty(source.section, page):
+            continue
         setup = SETUP.search(published(source.section, page))
         if setup is None:
             raise SystemExit(f"{PAGE} names no machine and release in {source.section}: publish that section again")
@@ -129,7 +195,7 @@ def provenance(page: str) -> str:
     setups = sources_by_setup(page)
     if len(setups) == 1:
         [setup] = setups
-        return f"All rows: {setup}.\n"
+        return f"All rows, and the chart: {setup}.\n"
     text = "The rows come from different machines or releases, so compare only within a row:\n\n"
     for setup, sources in setups.items():
         text += f"- Against {', '.join(source.other_system for source in sources)}: {setup}.\n"
@@ -152,7 +218,9 @@ def readme_section(page: str) -> str:
 
 
 def update_readme() -> None:
-    publish("headline", readme_section(PAGE.read_text(encoding="utf-8")), README)
+    page = PAGE.read_text(encoding="utf-8")
+    publish("headline", readme_section(page), README)
+    CHART.write_text(readme_chart(page), encoding="utf-8")
 
 
 def measure_sources(directory: str) -> None:

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
 
 from benches.harness.child import Child, agreed_leader, program, reserved_addresses
-from benches.harness.contenders import FSYNCED, Cluster, Contender, glide, redis, redis_server
+from benches.harness.contenders import Cluster, Contender, glide, redis, redis_server
 from benches.harness.load import Load
 from benches.harness.report import (
     PAGE,
@@ -109,7 +109,7 @@ def results(cells: Sequence[Cell]) -> str:
 
 
 async def compare_with_redis(loads: Sequence[Load], options: argparse.Namespace) -> None:
-    ours = Contender(OURS, FSYNCED, on_aioraft)
+    ours = Contender(OURS, on_aioraft)
     plan, machine = [], machine_info()
     for system in (ours, on_redis(redis(0), "redis-py"), on_redis(glide(0), "valkey-glide")):
         if reason := system.missing_dependency():
@@ -127,8 +127,8 @@ async def compare_with_redis(loads: Sequence[Load], options: argparse.Namespace)
 
 
 async def compare_without_raft(loads: Sequence[Load], options: argparse.Namespace) -> None:
-    ours = Contender("on a `Node`", FSYNCED, on_plain_node)
-    bare = Contender("without Raft", "in the memory of one process", without_raft)
+    ours = Contender("on a `Node`", on_plain_node)
+    bare = Contender("without Raft", without_raft)
     machine = machine_info()
     cells = await run_rounds([[(ours, loads), (bare, loads)]], options.rounds, options.dir)
     rows = {f"{load.what}, {load.in_flight} connections": load for load in loads}

@@ -1,21 +1,17 @@
-"""Draws the results of `make bench-peers` and `make bench-failover`.
-
-python -m benches.harness.chart benches/results OUT.svg
-"""
+"""Draws results as SVG: panels of bars, and latency over time."""
 
 from __future__ import annotations
 
 import dataclasses
 import html
-import json
+import itertools
 import math
-import pathlib
-import sys
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 COLOURS = ("#1b6ca8", "#7fb2d9", "#c8553d", "#e8a87c", "#5b8c5a", "#a9c5a0", "#8d6a9f", "#999999")
-BAR, GAP, LEFT, TOP, HEIGHT = 28, 24, 76, 56, 250
+ROUND_COLOURS = ("#1b6ca8", "#c8553d", "#5b8c5a", "#8d6a9f", "#999999")
+BAR, GAP, LEFT, TOP, HEIGHT = 34, 24, 76, 56, 250
+STRIP_WIDTH, STRIP_HEIGHT, STRIP_GAP = 720, 90, 36
 
 Bars = Sequence[tuple[str, Sequence[float | None]]]
 """The name of each bar, with its value in each group."""
@@ -36,18 +32,17 @@ class Panel:
 
     def draw(self, left: int, colours: dict[str, str]) -> Iterator[str]:
         """Return the SVG elements of the panel, whose left edge is at `left`."""
+        # The scale begins below half of the lowest value, so that every bar is visible.
         values = [value for _, row in self.bars for value in row if value]
-        low = math.floor(math.log10(min(values)))
-        high = math.ceil(math.log10(max(values)))
+        powers = _powers_of_ten([min(values) / 2, *values])
         bottom = TOP + HEIGHT
 
         def y(value: float) -> float:
-            return bottom - HEIGHT * (math.log10(value) - low) / max(high - low, 1)
+            return bottom - HEIGHT * _share_of_scale(value, powers)
 
         yield _text(left + LEFT, 24, self.title, size=14)
-        for power in range(low, high + 1):
-            yield f'<path d="M{left + LEFT} {y(10**power):.1f}H{left + self.width - 20}" stroke="#dddddd"/>'
-            yield _text(left + LEFT - 8, y(10**power) + 4, f"{10**power:,}", anchor="end")
+        for power in powers:
+            yield from _grid_line(left + LEFT, left + self.width - 20, y(10**power), 10**power)
         for column, group in enumerate(self.groups):
             x = left + LEFT + GAP / 2 + column * (len(self.bars) * BAR + GAP)
             yield _text(x + len(self.bars) * BAR / 2, bottom + 18, group, anchor="middle")
@@ -71,23 +66,82 @@ def draw(*panels: Panel) -> str:
     height = legend + 4 + 20 * ((len(names) + 1) // 2)
 
     def parts() -> Iterator[str]:
-        yield (
-            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}" '
-            f'font-family="sans-serif" font-size="12" role="img">'
-            f"<title>{html.escape('; '.join(panel.title for panel in panels))}</title>"
-        )
-        yield f'<rect width="{width}" height="{height}" fill="#ffffff"/>'
         left = 0
         for panel in panels:
             yield from panel.draw(left, colours)
             left += panel.width
         for position, (name, colour) in enumerate(colours.items()):
             x, y = LEFT + (position % 2) * (width - LEFT) / 2, legend + 20 * (position // 2)
-            yield f'<rect x="{x:.1f}" y="{y - 10}" width="12" height="12" fill="{colour}"/>'
-            yield _text(x + 18, y, name)
-        yield "</svg>"
+            yield from _legend_entry(x, y, name, colour)
 
-    return "\n".join(parts()) + "\n"
+    return _svg("; ".join(panel.title for panel in panels), width, height, parts())
+
+
+def timelines(title: str, systems: Mapping[str, Sequence[Sequence[float]]]) -> str:
+    """Return an SVG with a strip for each system, and in it a line for each round, which has one value per second.
+
+    All strips have the same logarithmic scale.
+    """
+    lines = [line for rounds in systems.values() for line in rounds]
+    powers = _powers_of_ten([value for line in lines for value in line])
+    seconds = max(map(len, lines))
+    round_count = max(map(len, systems.values()))
+    bottom = TOP + len(systems) * (STRIP_HEIGHT + STRIP_GAP) - STRIP_GAP
+
+    def x(second: float) -> float:
+        return LEFT + STRIP_WIDTH * second / seconds
+
+    def strip(name: str, top: int) -> Iterator[str]:
+        def y(value: float) -> float:
+            return top + STRIP_HEIGHT * (1 - _share_of_scale(value, powers))
+
+        yield _text(LEFT, top - 7, name)
+        for power in powers:
+            yield from _grid_line(LEFT, LEFT + STRIP_WIDTH, y(10**power), 10**power)
+        for line, colour in zip(systems[name], itertools.cycle(ROUND_COLOURS), strict=False):
+            points = " ".join(f"{x(second + 0.5):.1f},{y(value):.1f}" for second, value in enumerate(line))
+            yield f'<polyline points="{points}" fill="none" stroke="{colour}" stroke-width="1.3"/>'
+
+    def parts() -> Iterator[str]:
+        yield _text(LEFT, 24, title, size=14)
+        for position, name in enumerate(systems):
+            yield from strip(name, TOP + position * (STRIP_HEIGHT + STRIP_GAP))
+        for second in range(0, seconds + 1, math.ceil(seconds / 6)):
+            yield _text(x(second), bottom + 18, f"{second} s", anchor="middle")
+        for number, colour in zip(range(round_count), itertools.cycle(ROUND_COLOURS), strict=False):
+            yield from _legend_entry(LEFT + 100 * number, bottom + 44, f"round {number + 1}", colour)
+
+    return _svg(title, LEFT + STRIP_WIDTH + 30, bottom + 60, parts())
+
+
+def _powers_of_ten(values: Sequence[float]) -> range:
+    """Return the exponents of a logarithmic scale that covers `values`."""
+    low = math.floor(math.log10(min(values)))
+    high = max(math.ceil(math.log10(max(values))), low + 1)
+    return range(low, high + 1)
+
+
+def _share_of_scale(value: float, powers: range) -> float:
+    return (math.log10(value) - powers[0]) / (powers[-1] - powers[0])
+
+
+def _svg(title: str, width: int, height: int, elements: Iterable[str]) -> str:
+    head = (
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}" '
+        f'font-family="sans-serif" font-size="12" role="img"><title>{html.escape(title)}</title>'
+    )
+    background = f'<rect width="{width}" height="{height}" fill="#ffffff"/>'
+    return "\n".join([head, background, *elements, "</svg>"]) + "\n"
+
+
+def _grid_line(left: float, right: float, y: float, value: float) -> Iterator[str]:
+    yield f'<path d="M{left} {y:.1f}H{right}" stroke="#dddddd"/>'
+    yield _text(left - 8, y + 4, f"{value:,}", anchor="end")
+
+
+def _legend_entry(x: float, y: int, name: str, colour: str) -> Iterator[str]:
+    yield f'<rect x="{x:.1f}" y="{y - 10}" width="12" height="12" fill="{colour}"/>'
+    yield _text(x + 18, y, name)
 
 
 def _text(x: float, y: float, text: str, *, anchor: str = "start", size: int = 12) -> str:
@@ -95,54 +149,6 @@ def _text(x: float, y: float, text: str, *, anchor: str = "start", size: int = 1
 
 
 def _abbreviate(value: float) -> str:
-    return f"{value / 1000:.0f}k" if value >= 10_000 else f"{value / 1000:.1f}k" if value >= 1000 else f"{value:.0f}"
-
-
-def side_by_side(cells: Sequence[dict[str, Any]], kills: Sequence[dict[str, Any]]) -> str:
-    """Return a chart of proposals per second with the smallest values, and of the time until the next answer after the
-    leader was killed.
-
-    `kills` has for each system the median and the longest pause, from `make bench-failover`.
-    """
-    size = min(cell["load"]["value_bytes"] for cell in cells)
-    shown = [cell for cell in cells if (cell["load"]["value_bytes"], cell["load"]["what"]) == (size, "propose")]
-    in_flight = sorted({cell["load"]["in_flight"] for cell in shown})
-    rates: dict[tuple[str, int], float] = {}
-    for cell in shown:
-        # A name such as "etcd, 8 connections" is a system and a setting. Each system is shown with its fastest setting.
-        measured = (cell["who"].partition(",")[0], cell["load"]["in_flight"])
-        rates[measured] = max(rates.get(measured, 0), cell["found"].get("rate", 0))
-    # This leaves out the baseline "append + fdatasync", which is measured only with one writer.
-    names = [
-        who for who in dict.fromkeys(who for who, _ in rates) if all((who, number) in rates for number in in_flight)
-    ]
-    panels = [
-        Panel(
-            f"Proposals of {size} bytes per second",
-            [f"{number} in flight" for number in in_flight],
-            [(who, [rates[who, number] for number in in_flight]) for who in names],
-        )
-    ]
-    failovers = []
-    for kill in kills:
-        name = next((who for who in names if who.startswith(kill["who"])), kill["who"])
-        failovers.append((name, [kill["median_ms"], kill["longest_ms"]]))
-    if failovers:
-        panels.append(Panel("ms to the next answer after kill -9", ["median", "longest"], failovers))
-    return draw(*panels)
-
-
-def redraw(results: pathlib.Path, out: pathlib.Path) -> None:
-    """Draw from the published results in this folder."""
-    cells = json.loads((results / "side-by-side.json").read_text())["medians"]
-    out.write_text(side_by_side(cells, read_failovers(results)))
-
-
-def read_failovers(results: pathlib.Path) -> list[dict[str, Any]]:
-    """Return the figures that `make bench-failover ARGS=--publish` has written to this folder."""
-    medians: list[dict[str, Any]] = json.loads((results / "failover.json").read_text())["medians"]
-    return medians
-
-
-if __name__ == "__main__":
-    redraw(*map(pathlib.Path, sys.argv[1:]))
+    if value >= 1000:
+        return f"{value / 1000:.1f}k"
+    return f"{value:.0f}" if value >= 100 else f"{value:.3g}"

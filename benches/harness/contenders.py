@@ -1,4 +1,4 @@
-"""The measured systems: how each is started on loopback, and what its answer guarantees."""
+"""The measured systems: how each is started on loopback, and which calls it supports."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ import importlib.util
 import json
 import os
 import pathlib
-import shlex
 import shutil
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from unittest import mock
 
@@ -24,7 +23,6 @@ from benches.harness.load import LAG_PROBE_VARIABLE
 
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 
-FSYNCED = "fsynced by a majority"
 TRANSACTIONS = ("transfer", "hot")
 PUTS_AND_GETS = ("put", "get", "put_model", "get_model")
 FIRST_CALL = program("first_call")
@@ -52,6 +50,8 @@ class Cluster:
     """A process that has the data, and makes no calls."""
     restart: Callable[[int], Awaitable[list[Start]]] | None = None
     """Lets `replica` take a snapshot, then kills and starts it so many times. It stays down afterwards."""
+    data_dirs: Sequence[pathlib.Path] = ()
+    """The data directory of each replica, for the systems that steady.py measures."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -59,8 +59,6 @@ class Contender:
     """A measured system."""
 
     name: str
-    guarantee: str
-    """What is guaranteed when a proposal is answered."""
     start: Callable[[pathlib.Path], AbstractAsyncContextManager[Cluster]]
     """Starts the system. The argument is a folder on the measured disk."""
     missing_dependency: Callable[[], str | None] = lambda: None
@@ -71,7 +69,18 @@ class Contender:
     """If the system logs this text, its answers may be wrong."""
 
 
-def single_process(name: str, *command: str, guarantee: str) -> Contender:
+def available(systems: Iterable[Contender]) -> list[Contender]:
+    """Return the systems that are installed, and report the others."""
+    installed = []
+    for system in systems:
+        if reason := system.missing_dependency():
+            print(f"{system.name} is left out: {reason}", file=sys.stderr)
+        else:
+            installed.append(system)
+    return installed
+
+
+def single_process(name: str, *command: str) -> Contender:
     """Return a contender that is one process. The folder is appended to `command`."""
 
     @contextlib.asynccontextmanager
@@ -80,26 +89,14 @@ def single_process(name: str, *command: str, guarantee: str) -> Contender:
             await client.expect("ready")
             yield Cluster([client], [client])
 
-    return Contender(name, guarantee, start)
+    return Contender(name, start)
 
 
-DISK = single_process("append + fdatasync", *program("disk"), guarantee="fsynced on one disk")
-
-PLAIN_FUTURES = single_process("plain futures", *program("plain_futures"), guarantee="nothing, it is asyncio alone")
-
-LIMIT = single_process("the limit", *program("without_raft"), guarantee="nothing, it has no Raft")
-
-BARE_BRIDGE = single_process("the bare bridge", *program("bare_bridge"), guarantee="nothing, it has no Raft")
-
-ASYNC_RUNTIMES = single_process(
-    "pyo3-async-runtimes", *program("bare_bridge"), "--runtime", guarantee=BARE_BRIDGE.guarantee
-)
-
-
-def from_command(text: str) -> Contender:
-    """Return the contender for `NAME=COMMAND`, a program that reads and writes the same messages as `bench_node.py`."""
-    name, _, command = text.partition("=")
-    return single_process(name, *shlex.split(command), guarantee="as the command line says")
+DISK = single_process("append + fdatasync", *program("disk"))
+PLAIN_FUTURES = single_process("plain futures", *program("plain_futures"))
+LIMIT = single_process("the limit", *program("without_raft"))
+BARE_BRIDGE = single_process("the bare bridge", *program("bare_bridge"))
+ASYNC_RUNTIMES = single_process("pyo3-async-runtimes", *program("bare_bridge"), "--runtime")
 
 
 def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
@@ -110,9 +107,9 @@ def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
         async with AsyncExitStack() as stack:
             nodes, leader = await _start_nodes(stack, folder, keys)
             client = next(node for number, node in nodes.children.items() if (number != leader) == on_follower)
-            yield Cluster([client], list(nodes.children.values()))
+            yield Cluster([client], list(nodes.children.values()), data_dirs=_data_dirs(folder))
 
-    return Contender(f"aioraft{', on a follower' if on_follower else ''}", FSYNCED, start, kinds=_kinds(keys))
+    return Contender(f"aioraft{', on a follower' if on_follower else ''}", start, kinds=_kinds(keys))
 
 
 def aioraft_on_uvloop() -> Contender:
@@ -124,7 +121,7 @@ def aioraft_on_uvloop() -> Contender:
             nodes, leader = await _start_nodes(stack, folder, 0, "--uvloop")
             yield Cluster([nodes.children[leader]], list(nodes.children.values()))
 
-    return Contender("aioraft on uvloop", FSYNCED, start, _dependency_check(module="uvloop"), _kinds(0))
+    return Contender("aioraft on uvloop", start, _dependency_check(module="uvloop"), _kinds(0))
 
 
 def aioraft_client(keys: int) -> Contender:
@@ -137,9 +134,9 @@ def aioraft_client(keys: int) -> Contender:
             command = (*program("bench_calls"), nodes.addresses[leader], str(keys))
             client = await stack.enter_async_context(Child(*command, log=folder / "client.log"))
             await client.expect("ready")
-            yield Cluster([client], [*nodes.children.values(), client])
+            yield Cluster([client], [*nodes.children.values(), client], data_dirs=_data_dirs(folder))
 
-    return Contender("aioraft, a client through TCP", FSYNCED, start, kinds=_kinds(keys))
+    return Contender("aioraft, a client through TCP", start, kinds=_kinds(keys))
 
 
 def aioraft_worker(keys: int, *, runs_node: bool, has_own_class: bool = False) -> Contender:
@@ -160,7 +157,7 @@ def aioraft_worker(keys: int, *, runs_node: bool, has_own_class: bool = False) -
 
     name = "`from_env`, the node's process" if runs_node else "`from_env`, another worker"
     name += ", with an own class" if has_own_class else ""
-    return Contender(f"aioraft, {name}", FSYNCED, start, kinds=(*PUTS_AND_GETS, "queue", "transfer"))
+    return Contender(f"aioraft, {name}", start, kinds=(*PUTS_AND_GETS, "queue", "transfer"))
 
 
 def of_build(contender: Contender, package: pathlib.Path) -> Contender:
@@ -197,6 +194,10 @@ async def _restart_node(nodes: Nodes, number: int, folder: pathlib.Path, times: 
     return starts
 
 
+def _data_dirs(folder: pathlib.Path) -> list[pathlib.Path]:
+    return [folder / str(number) for number in (1, 2, 3)]
+
+
 def _kinds(keys: int) -> Sequence[str]:
     return ALL_CALLS if keys else ("propose", "propose_many", "read")
 
@@ -221,15 +222,16 @@ def three_processes(name: str, program: pathlib.Path, *options: str) -> Contende
                 command = (str(program), *options, str(number), all_members, str(folder / str(number)))
                 nodes[number] = await stack.enter_async_context(Child(*command, log=folder / f"{number}.log"))
             await asyncio.gather(*(node.expect("ready") for node in nodes.values()))
-            yield Cluster([nodes[await agreed_leader(nodes.values())]], list(nodes.values()))
+            leader = await agreed_leader(nodes.values())
+            yield Cluster([nodes[leader]], list(nodes.values()), data_dirs=_data_dirs(folder))
 
     def missing_dependency() -> str | None:
-        return None if program.exists() else f"there is no {program}: `make bench-peers` builds it"
+        return None if program.exists() else f"there is no {program}: `make bench-openraft` builds it"
 
-    return Contender(name, FSYNCED, start, missing_dependency)
+    return Contender(name, start, missing_dependency)
 
 
-WITHOUT_PYTHON = three_processes("aioraft's Rust alone, without Python", TARGET / "release" / "without_python")
+WITHOUT_PYTHON = three_processes("aioraft without Python", TARGET / "release" / "without_python")
 OPENRAFT = three_processes("openraft", TARGET / "openraft" / "release" / "openraft-node")
 FLOOR = three_processes("the floor", TARGET / "release" / "floor")
 
@@ -243,8 +245,8 @@ def one_node(*, durable: bool) -> Contender:
                 yield Cluster([node], [node])
 
     if durable:
-        return Contender("one node", "fsynced on one disk", start)
-    return Contender("one node in memory", "applied, and on no disk", start)
+        return Contender("one node", start)
+    return Contender("one node in memory", start)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -277,26 +279,28 @@ def aioraft_node(
     return Child(*program("bench_node"), *arguments, log=folder / f"{number}.log")
 
 
-def etcd(connections: int, keys: int = 0) -> Contender:
+def etcd(keys: int, *options: str) -> Contender:
+    """Three servers with these command-line options, and a client of the leader in a process of its own."""
+
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
             peers = stack.enter_context(reserved_addresses(3))
             clients = stack.enter_context(reserved_addresses(3))
-            children = [etcd_member(number, peers, clients, folder) for number in peers]
-            command = (*program("etcd_client"), str(connections), str(keys), *clients.values())
+            children = [etcd_member(number, peers, clients, folder, *options) for number in peers]
+            command = (*program("etcd_client"), str(keys), *clients.values())
             client = Child(*command, log=folder / "client.log")
             for child in (*children, client):
                 await stack.enter_async_context(child)
             await client.expect("ready")
-            yield Cluster([client], [*children, client])
+            yield Cluster([client], [*children, client], data_dirs=_data_dirs(folder))
 
-    name = f"etcd + aetcd, {connections} connection{'s' if connections > 1 else ''}"
-    kinds = (*PUTS_AND_GETS, "lock", *TRANSACTIONS) if keys else ("propose", "read")
-    return Contender(name, FSYNCED, start, etcd_missing, kinds)
+    return Contender("etcd + aetcd", start, etcd_missing, (*PUTS_AND_GETS, "lock", *TRANSACTIONS))
 
 
-def etcd_member(number: int, peers: dict[int, str], clients: dict[int, str], folder: pathlib.Path) -> Child:
+def etcd_member(
+    number: int, peers: dict[int, str], clients: dict[int, str], folder: pathlib.Path, *options: str
+) -> Child:
     """One of three servers of etcd."""
     cluster = ",".join(f"n{number}=http://{address}" for number, address in peers.items())
     return Child(
@@ -310,6 +314,7 @@ def etcd_member(number: int, peers: dict[int, str], clients: dict[int, str], fol
         f"--initial-cluster={cluster}",
         "--logger=zap",
         "--log-level=error",
+        *options,
         log=folder / f"{number}.log",
     )
 
@@ -381,10 +386,12 @@ def _redis_with(library: str, module: str, keys: int, kinds: Sequence[str]) -> C
                 yield Cluster([client], [server, client], server, restart)
 
     missing_dependency = _dependency_check(module=module, executable="redis-server", package="redis-server")
-    return Contender(f"one Redis + {library}", "fsynced on one disk", start, missing_dependency, kinds)
+    return Contender(f"one Redis + {library}", start, missing_dependency, kinds)
 
 
-def pysyncobj(*, batch: bool, keys: int = 0) -> Contender:
+def pysyncobj(keys: int) -> Contender:
+    """Three nodes without batching, which is the faster setting with up to 256 calls in flight."""
+
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
@@ -393,17 +400,20 @@ def pysyncobj(*, batch: bool, keys: int = 0) -> Contender:
             for number, own in members.items():
                 others = [address for other, address in members.items() if other != number]
                 journal = str(folder / f"{number}.journal")
-                command = (*program("pysyncobj_node"), journal, "batch" if batch else "single", str(keys), own, *others)
+                command = (*program("pysyncobj_node"), journal, str(keys), own, *others)
                 child = Child(*command, log=folder / f"{number}.log")
                 children[int(own.rsplit(":", 1)[1])] = await stack.enter_async_context(child)
             await asyncio.gather(*(child.expect("ready") for child in children.values()))
             leader = await agreed_leader(children.values())
             yield Cluster([children[leader]], list(children.values()))
 
-    name = f"PySyncObj, {'batches (its default)' if batch else 'no batches'}"
-    kinds = ("put", "add", "queue") if keys else ("propose",)
-    guarantee, alarm_text = "in the page cache of a majority, not fsynced", "state machine may have diverged"
-    return Contender(name, guarantee, start, _dependency_check(module="pysyncobj"), kinds, alarm_text)
+    return Contender(
+        "PySyncObj",
+        start,
+        _dependency_check(module="pysyncobj"),
+        kinds=("put", "add", "queue"),
+        alarm_text="state machine may have diverged",
+    )
 
 
 def _dependency_check(module: str, executable: str | None = None, package: str = "") -> Callable[[], str | None]:
@@ -411,7 +421,7 @@ def _dependency_check(module: str, executable: str | None = None, package: str =
         if executable is not None and shutil.which(executable) is None:
             return f"there is no {executable}: install it (apt install {package})"
         if importlib.util.find_spec(module) is None:
-            return f"there is no {module}: run it with `make bench-peers`, which installs it"
+            return f"there is no {module}: run this benchmark with its `make` target, which installs it"
         return None
 
     return missing_dependency

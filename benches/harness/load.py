@@ -1,4 +1,4 @@
-"""The load for all measured systems: clients in one asyncio process, each with one call in flight."""
+"""The load for all measured systems: calls from one asyncio process, a fixed number in flight or at a fixed rate."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ import random
 import sys
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 # The calls use many different values, so that a log gains nothing from compression.
 VALUES_MAX, VALUES_BYTES_MAX = 1024, 32 << 20
+WARM_UP_MAX_S = 0.5
 LAG_PERIOD_S = 0.002
 LAG_PROBE_VARIABLE = "BENCH_LAG_PROBE"
 """The environment variable that turns on the lag probe of a measured process."""
@@ -37,17 +38,19 @@ class Load:
     warm_up_s: float = 0.5
     what: str = "propose"
     per_s: int = 0
-    """If given, calls begin at this rate, however many are in flight. They are only counted."""
+    """If given, calls begin at this rate, however many are in flight: see `pace`."""
     calls: int = 0
     """If given, so many calls are made, however long they take. They are only counted."""
     batch: int = 1
     """The commands in each call. `in_flight` and the results "rate" and "calls" count commands."""
 
     @classmethod
-    def lasting(cls, seconds: float, *, in_flight: int, what: str) -> Load:
-        """One call in flight gets a quarter of the time: its figure is a median, which settles sooner than a rate."""
-        seconds = seconds / 4 if in_flight == 1 else seconds
-        return cls(in_flight=in_flight, seconds=seconds, warm_up_s=seconds / 5, what=what)
+    def lasting(cls, seconds: float, *, in_flight: int, what: str, value_bytes: int = 64, batch: int = 1) -> Load:
+        """Return a load that is measured for `seconds`, after a warm-up in proportion to them."""
+        warm_up_s = min(seconds / 5, WARM_UP_MAX_S)
+        return cls(
+            in_flight=in_flight, value_bytes=value_bytes, seconds=seconds, warm_up_s=warm_up_s, what=what, batch=batch
+        )
 
 
 def has_lag_probe() -> bool:
@@ -55,21 +58,18 @@ def has_lag_probe() -> bool:
     return LAG_PROBE_VARIABLE in os.environ
 
 
-async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
+async def measure(load: Load, calls: Sequence[Call]) -> dict[str, Any]:
     """Run the load, distributed over `calls`, and measure the calls that end after the warm-up.
 
     The result "calls" counts all calls, including those of the warm-up. "lag_p99_ms" needs `has_lag_probe`.
     "values_cpu_s" is the CPU time of generating the random values, which is no cost of the measured system.
     """
     if load.per_s:
-        return {"calls": await pace(calls[0], load.per_s, load.seconds)}
+        return await pace(calls[0], load)
     if load.calls:
-        await repeat(calls[0], load.calls, load.in_flight)
+        await repeat(calls[0], load.calls, load.in_flight, load.value_bytes)
         return {"calls": load.calls}
-    cpu_before_s = time.thread_time()
-    value_count = min(VALUES_MAX, VALUES_BYTES_MAX // load.value_bytes)
-    values = itertools.cycle([os.urandom(load.value_bytes) for _ in range(value_count)])
-    values_cpu_s = time.thread_time() - cpu_before_s
+    values, values_cpu_s = _random_values(load.value_bytes)
     latencies_s = array.array("d")
     begin = time.perf_counter() + load.warm_up_s
     end = begin + load.seconds
@@ -99,21 +99,61 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
     return found | {"slowest_ms": 1000 * max(slowest_s, *latencies_s)}
 
 
-async def pace(call: Call, per_s: int, seconds: float) -> int:
-    """Begin calls at a steady rate, and return their number."""
-    began, value, begun = time.monotonic(), os.urandom(64), []
-    for number in range(round(per_s * seconds)):
-        await asyncio.sleep(began + number / per_s - time.monotonic())
-        begun.append(asyncio.ensure_future(call(value)))
-    return len(await asyncio.gather(*begun))
+def _random_values(value_bytes: int) -> tuple[Iterator[bytes], float]:
+    """Return an endless cycle of values, and the CPU seconds that generating them took."""
+    cpu_before_s = time.thread_time()
+    count = min(VALUES_MAX, VALUES_BYTES_MAX // value_bytes)
+    values = itertools.cycle([os.urandom(value_bytes) for _ in range(count)])
+    return values, time.thread_time() - cpu_before_s
 
 
-async def repeat(call: Call, calls: int, in_flight: int) -> None:
+async def pace(call: Call, load: Load) -> dict[str, Any]:
+    """Begin `load.per_s` calls per second, whether or not earlier ones have ended, and measure those after the warm-up.
+
+    Latency counts from a call's planned start, so a stall of this process shows in every call that was due during it.
+    It therefore includes the timer's granularity of 1 ms: "start_delay_p50_ms" is the median delay of the starts.
+    openraft/src/steady.rs does the same in Rust.
+    """
+    values, values_cpu_s = _random_values(load.value_bytes)
+    warm_up_calls = round(load.per_s * load.warm_up_s)
+    count = warm_up_calls + round(load.per_s * load.seconds)
+    # An object for each call would make the garbage collector pause this process for longer and longer.
+    latencies_s = array.array("d", [0.0]) * count
+    start_delays_s = array.array("d", [0.0]) * count
+
+    async def timed_call(number: int, planned: float) -> None:
+        start_delays_s[number] = time.perf_counter() - planned
+        await call(next(values))
+        latencies_s[number] = time.perf_counter() - planned
+
+    began = time.perf_counter()
+    async with asyncio.TaskGroup() as running:
+        for number in range(count):
+            planned = began + number / load.per_s
+            if (ahead_s := planned - time.perf_counter()) > 0:
+                await asyncio.sleep(ahead_s)
+            running.create_task(timed_call(number, planned))
+
+    measured_s = latencies_s[warm_up_calls:]
+    by_second = [measured_s[first : first + load.per_s] for first in range(0, len(measured_s), load.per_s)]
+    return {
+        "calls": count,
+        "values_cpu_s": values_cpu_s,
+        "p50_ms": percentile_ms(measured_s, 0.5),
+        "p99_ms": percentile_ms(measured_s, 0.99),
+        "p999_ms": percentile_ms(measured_s, 0.999),
+        "slowest_ms": 1000 * max(measured_s),
+        "slowest_by_second_ms": [round(1000 * max(second), 2) for second in by_second],
+        "start_delay_p50_ms": percentile_ms(start_delays_s[warm_up_calls:], 0.5),
+    }
+
+
+async def repeat(call: Call, calls: int, in_flight: int, value_bytes: int = 64) -> None:
     remaining = iter(range(calls))
 
     async def client() -> None:
         for _ in remaining:
-            await call(random.randbytes(64))
+            await call(random.randbytes(value_bytes))
 
     await asyncio.gather(*(client() for _ in range(in_flight)))
 

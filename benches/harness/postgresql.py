@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from benches.harness.child import TIMEOUT_S, Child, NoAnswerError, process_cpu_s, program
-from benches.harness.contenders import FSYNCED, Cluster, Contender
+from benches.harness.contenders import Cluster, Contender
 
 NAME = "PostgreSQL"
 SUPERUSER = "bench"
@@ -25,7 +25,7 @@ PORT = 5432
 """Only a part of a socket's name: the servers do not listen on TCP."""
 PRIMARY, STANDBYS = "primary", ("standby1", "standby2")
 PAGE_BYTES = 8192
-WAL_SEGMENT_MB = 64
+WAL_SEGMENT_MB = 128
 """A round fits into the first segment. A new server must zero each further one, whereas an old server recycles them."""
 SETTINGS = {
     "listen_addresses": "",
@@ -181,4 +181,4 @@ def replicated(directory: str, connections: int) -> Iterator[Contender]:
 
     with _server_folder(directory) as template:
         _initdb(template)
-        yield Contender(NAME, FSYNCED, start)
+        yield Contender(NAME, start)

@@ -22,16 +22,11 @@ from benches.harness.load import Load
 
 RESULTS = ROOT / "target" / "bench"
 """Where every run writes its results. Git ignores it."""
-PUBLISHED = ROOT / "benches" / "results"
-"""The medians that the pages use, in git. Only `--publish` changes them."""
 TITLES = {
     "propose": "Proposals of {size:,} bytes",
     "propose_many": "Calls of `propose_many`, each of 256 values of {size:,} bytes",
     "read": "Linearizable reads",
 }
-SPEEDS = {"per second": ("rate",), "ms, median-p99": ("p50_ms", "p99_ms")}
-COSTS = {"CPU us each": ("cpu_us",), "peak MiB": ("peak_mib",)}
-"""`SPEEDS` and `COSTS` map the title of each published figure to its keys in `Cell.found`."""
 FIGURES = {"per second": "rate", "p99 ms": "p99_ms", "CPU µs each": "cpu_us"}
 """The figures of `paired_tables`: their titles, and their keys in `Cell.found`."""
 LAGS = {
@@ -42,6 +37,8 @@ LAGS = {
 """The same for the figures of a contender `with_lag_probe`. The callback is the one that delivers aioraft's results."""
 README = ROOT / "README.md"
 PAGE = ROOT / "docs" / "performance.md"
+DETAILS = ROOT / "benches" / "README.md"
+"""Has the tables that are too specialized for `PAGE`."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -75,7 +72,8 @@ def _median(all_results: Sequence[dict[str, Any]]) -> dict[str, Any]:
     succeeded = [found for found in all_results if "failed" not in found]
     if not succeeded:
         return all_results[0]
-    result: dict[str, Any] = {key: statistics.median(found[key] for found in succeeded) for key in succeeded[0]}
+    figures = [key for key, value in succeeded[0].items() if not isinstance(value, list)]  # a series has no median
+    result: dict[str, Any] = {key: statistics.median(found[key] for found in succeeded) for key in figures}
     return result | {"rounds": len(succeeded), "rounds_failed": len(all_results) - len(succeeded)}
 
 
@@ -141,51 +139,10 @@ def load_tables(cells: Iterable[Cell], ours: str) -> str:
     return text + "".join(f"{line}\n" for line in dict.fromkeys(chain(*(map(_remarks, chain(*parts.values()))))))
 
 
-def comparison(cells: Sequence[Cell]) -> str:
-    """Return tables of proposals, with a row for each system: `SPEEDS` for all loads, and `COSTS` for the highest ones.
-
-    A last table has the other loads, and the systems that were not measured with every load of proposals.
-    """
-    found = {(cell.who, cell.load): cell for cell in cells}
-    loads = sorted(
-        {load for _, load in found if load.what == "propose"}, key=lambda load: (load.value_bytes, load.in_flight)
-    )
-    systems = [who for who in dict.fromkeys(who for who, _ in found) if all((who, load) in found for load in loads)]
-    lowest = {load.value_bytes: load for load in reversed(loads)}.values()
-    highest = {load.value_bytes: load for load in loads}.values()
-    names = [f"{load.value_bytes:,} bytes: {load.in_flight}" if load in lowest else load.in_flight for load in loads]
-    text = ""
-    for title, keys in SPEEDS.items():
-        rows = [(who, *(_format_figure(found[who, load], keys) for load in loads)) for who in systems]
-        text += f"{table((title, *map(str, names)), rows)}\n"
-    titles = [f"{load.value_bytes:,} bytes: {title}" for load in highest for title in COSTS]
-    rows = [
-        (who, *(_format_figure(found[who, load], keys) for load in highest for keys in COSTS.values()))
-        for who in systems
-    ]
-    text += f"{table((f'{loads[-1].in_flight} in flight', *titles), rows)}\n"
-    figures = SPEEDS | COSTS
-    others = [cell for cell in cells if cell.who not in systems or cell.load not in loads]
-    text += table(
-        ("", *figures),
-        [(_row_label(cell), *(_format_figure(cell, keys) for keys in figures.values())) for cell in others],
-    )
-    return text + remarks(cells)
-
-
 def remarks(cells: Iterable[Cell]) -> str:
     """Return the list of failures and notes that follows a table."""
     lines = "".join(f"{line}\n" for line in dict.fromkeys(chain(*map(_remarks, cells))))
     return lines and f"\n{lines}"
-
-
-def _row_label(cell: Cell) -> str:
-    what = f"{cell.load.value_bytes:,} bytes" if cell.load.what == "propose" else TITLES[cell.load.what].lower()
-    return f"{cell.who}: {what}, {cell.load.in_flight} in flight"
-
-
-def _format_figure(cell: Cell, keys: Sequence[str]) -> str:
-    return "failed" if "failed" in cell.found else "-".join(_format_value(float(cell.found[key])) for key in keys)
 
 
 def _remarks(cell: Cell) -> Iterator[str]:
@@ -194,7 +151,9 @@ def _remarks(cell: Cell) -> Iterator[str]:
     if "failed" in cell.found:
         yield f"- {cell.who} failed: {cell.found['failed']}."
     elif failed := cell.found["rounds_failed"]:
-        load_text = f"with {cell.load.in_flight} in flight of {cell.load.value_bytes:,} bytes"
+        load = cell.load
+        calls = f"{load.per_s:,} calls per second" if load.per_s else f"{load.in_flight} in flight"
+        load_text = f"with {calls} of {load.value_bytes:,} bytes"
         yield f"- {cell.who} failed in {failed} of {failed + cell.found['rounds']} rounds {load_text}."
 
 
@@ -257,9 +216,17 @@ def machine_info() -> dict[str, Any]:
     }
 
 
-def describe_run(machine: dict[str, Any], rounds: int, seconds: float, *used: str) -> str:
-    """Return the sentence that goes with published tables, with the versions of `used`, from `machine_info`."""
-    return f"Medians of {rounds} rounds of {seconds:g} s; {describe_setup(machine, *used)}."
+def describe_run(
+    machine: dict[str, Any], rounds: int, seconds: float, *used: str, headline_s: float | None = None
+) -> str:
+    """Return the sentence that goes with published tables, with the versions of `used`, from `machine_info`.
+
+    `headline_s` is the length of a round for the figures that the README shows.
+    """
+    lengths = f"{seconds:g} s"
+    if headline_s not in (None, seconds):
+        lengths += f", or of {headline_s:g} s for the README's figures"
+    return f"Medians of {rounds} rounds of {lengths}; {describe_setup(machine, *used)}."
 
 
 def describe_setup(machine: dict[str, Any], *used: str) -> str:
@@ -289,12 +256,6 @@ def write_json(name: str, result: dict[str, Any], folder: pathlib.Path = RESULTS
     path = folder / f"{name}.json"
     path.write_text(json.dumps(result, indent=1, default=_to_json) + "\n")
     return path
-
-
-def publish_medians(name: str, machine: dict[str, Any], medians: Iterable[object]) -> None:
-    """Replace the published medians, one on each line."""
-    lines = ",\n".join(json.dumps(median, default=_to_json) for median in medians)
-    (PUBLISHED / f"{name}.json").write_text(f'{{"machine": {json.dumps(machine)},\n"medians": [\n{lines}\n]}}\n')
 
 
 def _to_json(value: object) -> object:

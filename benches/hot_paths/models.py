@@ -15,7 +15,7 @@ import pydantic
 
 from aioraft._binding._codec._values import argument_writer, decoder, writer
 from benches.harness.orders import order
-from benches.harness.report import PAGE, publish, table
+from benches.harness.report import DETAILS, publish, table
 
 
 class User(pydantic.BaseModel):
@@ -57,7 +57,7 @@ def main() -> None:
         rows.append([name, *writes, read])
     print(text := table(["model", "write", "check and write an argument", "read"], rows))
     if "--publish" in sys.argv:
-        publish("models", text, PAGE)
+        publish("models", text, DETAILS)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""A client of etcd, through aetcd: `etcd_client CONNECTIONS KEYS HOST:PORT HOST:PORT HOST:PORT`.
+"""A client of etcd, through aetcd: `etcd_client KEYS HOST:PORT HOST:PORT HOST:PORT`.
 
-All its connections go to the leader, which answers fastest. Like bench_node.py, it reads `load` commands from
+It connects to the leader, which answers fastest. Like bench_node.py, it reads `load` commands from
 standard input, and writes their results to standard output.
 """
 
@@ -11,13 +11,12 @@ import contextlib
 import functools
 import sys
 import time
-from collections.abc import Callable, Coroutine
 from typing import Any
 
 import aetcd
 
 from benches.harness.key_values import Store, as_json, store_calls
-from benches.harness.load import Call, acquire_and_release, run_loads, send, transaction_calls
+from benches.harness.load import acquire_and_release, run_loads, send, transaction_calls
 
 TIMEOUT_S = 30.0
 KEY = b"bench"
@@ -25,7 +24,7 @@ KEY = b"bench"
 
 def connect(address: str) -> aetcd.Client:
     host, port = address.rsplit(":", 1)
-    # Otherwise gRPC uses one connection for all clients of an address.
+    # Otherwise gRPC reuses the connection of an earlier client of this address, with its backoff after a failure.
     return aetcd.Client(host, int(port), options={"grpc.use_local_subchannel_pool": 1})
 
 
@@ -42,26 +41,12 @@ async def find_leader(addresses: list[str]) -> str:
     raise TimeoutError(f"etcd has no leader after {TIMEOUT_S:g} s")
 
 
-def put_call(client: aetcd.Client) -> Call:
-    put: Callable[[bytes, bytes], Coroutine[None, None, object]] = client.put
-    return lambda value: put(KEY, value)
-
-
 def as_store(client: aetcd.Client) -> Store[bytes]:
     async def get(key: str) -> bytes | None:
         found = await client.get(key.encode())
         return None if found is None else found.value
 
     return Store(lambda key, value: client.put(key.encode(), value), get)
-
-
-def get_call(client: aetcd.Client) -> Call:
-    get: Callable[[bytes], Coroutine[None, None, object]] = client.get  # linearizable by default
-    return lambda _: get(KEY)
-
-
-def lock_call(client: aetcd.Client) -> Call:
-    return lambda _: acquire_and_release(client.lock(KEY + b"-lock"))
 
 
 async def add(client: Any, amounts: dict[str, int]) -> None:
@@ -77,23 +62,14 @@ async def add(client: Any, amounts: dict[str, int]) -> None:
         is_done, found = await client.transaction(unchanged, writes, reads)
 
 
-async def main(connections: int, keys: int, addresses: list[str]) -> None:
-    leader = await find_leader(addresses)
-    async with contextlib.AsyncExitStack() as stack:
-        clients = [await stack.enter_async_context(connect(leader)) for _ in range(connections)]
-        for client in clients:
-            await client.put(KEY, b"")
-        kinds: dict[str, Callable[[aetcd.Client], Call]] = {
-            "propose": put_call,
-            "read": get_call,
-            "lock": lock_call,
-        }
-        calls = {what: [make_call(client) for client in clients] for what, make_call in kinds.items()}
-        if keys:
-            calls |= await store_calls(store := as_store(clients[0]), as_json(store), keys)
+async def main(keys: int, addresses: list[str]) -> None:
+    async with connect(await find_leader(addresses)) as client:
+        store = as_store(client)
+        calls = await store_calls(store, as_json(store), keys)
+        calls["lock"] = [lambda _: acquire_and_release(client.lock(KEY + b"-lock"))]
         send({"ready": True})
-        await run_loads(calls | transaction_calls(functools.partial(add, clients[0]), keys))
+        await run_loads(calls | transaction_calls(functools.partial(add, client), keys))
 
 
 if __name__ == "__main__":
-    asyncio.run(main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3:]))
+    asyncio.run(main(int(sys.argv[1]), sys.argv[2:]))

@@ -1,6 +1,6 @@
 """A node of PySyncObj that measures calls in its own process.
 
-    python -m benches.programs.pysyncobj_node JOURNAL BATCH KEYS OWN OTHER OTHER
+    python -m benches.programs.pysyncobj_node JOURNAL KEYS OWN OTHER OTHER
 
 PySyncObj calls back on its own thread. The results are passed to the asyncio loop in batches, which is the cheapest way
 to await them. This program reads and writes the same messages as bench_node.py.
@@ -14,21 +14,13 @@ import functools
 import sys
 from collections.abc import Callable
 
-from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
+from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf
 from pysyncobj.batteries import ReplCounter, ReplDict, ReplQueue
 
 from benches.harness.load import Call, put_to_keys, run_loads, send
 
 TIMEOUT_S = 30.0
 POLL_INTERVAL_S = 0.2
-
-
-class Replica(SyncObj):  # type: ignore[misc]  # it has no types
-    """Ignores all values."""
-
-    @replicated  # type: ignore[untyped-decorator]  # it has no types
-    def take(self, value: bytes) -> None:
-        del value
 
 
 class Awaitables:
@@ -60,7 +52,7 @@ class Awaitables:
                 future.set_exception(RuntimeError(f"PySyncObj's FAIL_REASON {reason}"))
 
 
-async def report_leader(replica: Replica) -> None:
+async def report_leader(replica: SyncObj) -> None:
     reported = None
     while True:
         if (leader := replica._getLeader()) != reported:
@@ -69,10 +61,10 @@ async def report_leader(replica: Replica) -> None:
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def main(journal: str, use_batch: bool, keys: int, own: str, others: list[str]) -> None:
+async def main(journal: str, keys: int, own: str, others: list[str]) -> None:
     dictionary, counter, queue = ReplDict(), ReplCounter(), ReplQueue()
-    conf = SyncObjConf(journalFile=journal, appendEntriesUseBatch=use_batch)
-    replica = Replica(own, others, conf, consumers=[dictionary, counter, queue] if keys else None)
+    conf = SyncObjConf(journalFile=journal, appendEntriesUseBatch=False)
+    replica = SyncObj(own, others, conf, consumers=[dictionary, counter, queue])
     async with asyncio.timeout(TIMEOUT_S):
         while not replica.isReady():  # noqa: ASYNC110  # its callback runs on another thread
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -86,7 +78,6 @@ async def main(journal: str, use_batch: bool, keys: int, own: str, others: list[
         await call(queue.get)
 
     calls: dict[str, list[Call]] = {
-        "propose": [functools.partial(call, replica.take)],
         "put": [put_to_keys(functools.partial(call, dictionary.set), keys)],
         "add": [lambda _: call(counter.inc)],
         "queue": [put_and_take],
@@ -96,4 +87,4 @@ async def main(journal: str, use_batch: bool, keys: int, own: str, others: list[
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1], sys.argv[2] == "batch", int(sys.argv[3]), sys.argv[4], sys.argv[5:]))
+    asyncio.run(main(sys.argv[1], int(sys.argv[2]), sys.argv[3], sys.argv[4:]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import importlib.util
 import json
@@ -9,6 +10,7 @@ import pathlib
 import subprocess
 import sys
 import tempfile
+import types
 from typing import Any
 from xml.etree import ElementTree
 
@@ -16,8 +18,9 @@ import pytest
 
 import aioraft
 from benches.availability import failover
-from benches.comparisons import beside_openraft, beside_postgresql, beside_redis, headline
-from benches.harness import chart, postgresql, report
+from benches.comparisons import applications, beside_openraft, beside_postgresql, beside_redis, headline, steady
+from benches.harness import chart, compaction, postgresql, report
+from benches.harness import load as load_module
 from benches.harness.load import Load
 from benches.harness.report import Cell
 from benches.hot_paths import python_calls
@@ -25,6 +28,8 @@ from benches.programs import without_raft
 from tests import ROOT
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
+
+SVG = "{http://www.w3.org/2000/svg}"
 
 
 @pytest.fixture(autouse=True)
@@ -47,26 +52,124 @@ def cells_of(path: pathlib.Path) -> dict[tuple[str, str, int, int], dict[str, fl
     return dict(zip(keys, (cell["found"] for cell in cells), strict=True))
 
 
-def test_side_by_side_measures_aioraft_and_the_disk_in_turns(tmp_path: pathlib.Path) -> None:
-    loads = ("--in-flight", "1", "8", "--value-bytes", "64", "4096")
-    printed = run(
-        "comparisons.side_by_side", "--only", "aioraft", *loads, "--dir", str(tmp_path), "--out", str(tmp_path / "out")
-    )
-    assert "Proposals of 64 bytes" in printed
-    assert "raftify is left out: " in printed
-    found = cells_of(tmp_path / "out" / "side-by-side.json")
-    for who in ("aioraft", "aioraft, on a follower"):
-        for in_flight in (1, 8):
-            for value_bytes in (64, 4096):
-                figures = found[who, "propose", in_flight, value_bytes]
-                assert figures["rate"] > 0, figures
-                assert 0 < figures["p50_ms"] <= figures["p99_ms"]
-                assert figures["cpu_us"] > 0
-                assert figures["peak_mib"] > 10
-    assert found["aioraft", "read", 256, 64]["rate"] > 0
-    assert found["append + fdatasync", "propose", 1, 4096]["rate"] > 0
-    ElementTree.parse(tmp_path / "out" / "side-by-side.svg")
+def test_a_steady_run_is_measured_but_refused_if_it_is_too_short_for_a_purge(tmp_path: pathlib.Path) -> None:
+    short = ("--rounds", "1", "--seconds", "2", "--rate", "50", "--keys", "100", "--value-bytes", "64")
+    folders = ("--dir", str(tmp_path), "--out", str(tmp_path / "out"))
+    command = [sys.executable, "-m", "benches.comparisons.steady", *short, *folders]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=590, check=False)
+    assert done.returncode == 1
+    assert "Raise --seconds" in done.stderr
+    rounds = json.loads((tmp_path / "out" / "steady.json").read_text())["rounds"]
+    assert {system.name for system in steady.our_systems(100)} <= {cell["who"] for cell in rounds}
+    for cell in rounds:
+        found = cell["found"]
+        assert found["calls"] == 150  # with the warm-up
+        assert 0 < found["p50_ms"] <= found["p99_ms"] <= found["p999_ms"] <= found["slowest_ms"]
+        assert len(found["slowest_by_second_ms"]) == 2
+    picture = ElementTree.parse(tmp_path / "out" / "steady.svg")
+    assert len(list(picture.iter(f"{SVG}polyline"))) == len(rounds)
     assert [it.name for it in tmp_path.iterdir()] == ["out"]
+
+
+@pytest.mark.asyncio
+async def test_a_stall_counts_in_every_call_that_was_due_during_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = types.SimpleNamespace(now=0.0, calls=0)
+
+    async def sleep(seconds: float) -> None:
+        due = clock.now + seconds
+        await asyncio.sleep(0)
+        clock.now = max(clock.now, due)
+
+    async def call(_: bytes) -> None:
+        clock.calls += 1
+        if clock.calls == 21:  # the first call of the second measured second blocks the event loop
+            clock.now += 0.95
+
+    fake_time = types.SimpleNamespace(perf_counter=lambda: clock.now, thread_time=lambda: 0.0)
+    monkeypatch.setattr(load_module, "time", fake_time)
+    monkeypatch.setattr(load_module, "asyncio", types.SimpleNamespace(sleep=sleep, TaskGroup=asyncio.TaskGroup))
+    found = await load_module.pace(call, Load(in_flight=1, per_s=10, warm_up_s=1, seconds=2))
+    assert found["calls"] == clock.calls == 30
+    assert found["slowest_by_second_ms"] == pytest.approx([0, 950])
+    # Only one call was slow, but nine more began late: half of those measured.
+    assert found["p50_ms"] == pytest.approx(50)
+
+
+def test_snapshots_and_purges_are_counted_from_the_files(tmp_path: pathlib.Path) -> None:
+    (tmp_path / "log").mkdir()
+    for name in "old.snapshot", "log/1.raftlog", "log/2.raftlog", "1.wal":
+        (tmp_path / name).touch()
+    watch = compaction.CompactionWatch(tmp_path)
+    for name in "new.part", "log/3.raftlog":
+        (tmp_path / name).touch()
+    watch.scan()
+    assert (watch.snapshots, watch.purged_files) == (0, 0)
+    (tmp_path / "new.part").rename(tmp_path / "new.snapshot")
+    for name in "old.snapshot", "log/1.raftlog", "1.wal":
+        (tmp_path / name).unlink()
+    watch.scan()
+    watch.scan()
+    assert (watch.snapshots, watch.purged_files) == (1, 2)
+
+
+def steady_round(who: str, **changes: Any) -> Cell:
+    latencies = {"p50_ms": 1.0, "p99_ms": 2.0, "p999_ms": 3.0, "slowest_ms": 4.0, "start_delay_p50_ms": 0.5}
+    found = latencies | {"slowest_by_second_ms": [2.0, 4.0], "cpu_us": 25_000.0, "snapshots": 2, "purged_files": 5}
+    return Cell(who, Load(in_flight=1, per_s=10), found | changes)
+
+
+def failed_round(who: str) -> Cell:
+    return Cell(who, Load(in_flight=1, per_s=10), {"failed": "it hung"})
+
+
+def test_the_steady_table_has_median_percentiles_but_the_worst_maximum_and_compaction() -> None:
+    rounds = [steady_round("ours"), steady_round("ours", p999_ms=9.0, slowest_ms=90.0, snapshots=1)]
+    rounds += [steady_round("ours"), failed_round("ours")]
+    text = " ".join(steady.latency_table(rounds).split())
+    assert "| ours | 1.00 | 2.00 | 3.00 | 90.0 | 0.50 | 0.25 | 1 | 5 |" in text
+    assert "ours failed in 1 of 4 rounds" in text
+
+
+@pytest.mark.parametrize(("count", "word"), [("snapshots", "snapshot"), ("purged_files", "purged")])
+def test_each_steady_round_of_aioraft_needs_a_snapshot_and_a_purge(count: str, word: str) -> None:
+    [ours, *_] = steady.our_systems(1)
+    rounds = [steady_round(ours.name), steady_round("openraft", snapshots=0, purged_files=0)]
+    steady.require_compaction(rounds, [ours])
+    with pytest.raises(SystemExit, match=word):
+        steady.require_compaction([*rounds, steady_round(ours.name, **{count: 0})], [ours])
+
+
+def test_a_failed_steady_round_is_an_error_only_for_aioraft() -> None:
+    [ours, *_] = steady.our_systems(1)
+    steady.require_no_failure([steady_round(ours.name), failed_round("openraft")], [ours])
+    with pytest.raises(SystemExit, match="it hung"):
+        steady.require_no_failure([steady_round(ours.name), failed_round(ours.name)], [ours])
+
+
+def test_published_steady_results_reach_the_page_and_the_readme(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    page = tmp_path / "performance.md"
+    page.write_text(report.PAGE.read_text())
+    readme = tmp_path / "README.md"
+    readme.write_text(report.README.read_text())
+    monkeypatch.setattr(steady, "PAGE", page)
+    monkeypatch.setattr(steady, "CHART", tmp_path / "steady.svg")
+    monkeypatch.setattr(headline, "PAGE", page)
+    monkeypatch.setattr(headline, "README", readme)
+    monkeypatch.setattr(headline, "CHART", tmp_path / "bars.svg")
+    rounds = [steady_round(system.name) for system in steady.our_systems(1)]
+    rounds.append(steady_round(headline.ETCD, p999_ms=7.0))
+    options = argparse.Namespace(rounds=1, seconds=60, rate=10, value_bytes=64, keys=1)
+
+    steady.publish_results(rounds, machine(), options)
+
+    assert "](steady.svg)" in report.published("steady", page.read_text())
+    ElementTree.parse(tmp_path / "steady.svg")
+    lines = report.published("headline", readme.read_text()).splitlines()
+    rows = [line for line in lines if line.startswith("|")][2:]
+    assert len(rows) == len(headline.HEADLINES) <= 7
+    assert any("p99.9" in row and "| **3.00** | 7.00 |" in row for row in rows)
 
 
 def test_the_binding_is_measured_in_turns_with_the_programs_that_are_built(tmp_path: pathlib.Path) -> None:
@@ -169,9 +272,8 @@ def test_growth_is_measured_for_each_subject(tmp_path: pathlib.Path) -> None:
 
 @pytest.mark.parametrize("in_flight", [1, 8])
 def test_objects_are_measured_on_a_node_in_workers_and_through_a_client(tmp_path: pathlib.Path, in_flight: int) -> None:
-    seconds = "4" if in_flight == 1 else "1"  # one call in flight is measured for a quarter of the time
     short = ("--in-flight", str(in_flight), "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
-    printed = run("comparisons.applications", "--only", "aioraft", "--seconds", seconds, *short)
+    printed = run("comparisons.applications", "--only", "aioraft", *short)
     assert ("lock, release" if in_flight == 1 else "per second, 8 in flight") in printed
     found = cells_of(tmp_path / "out" / "applications.json")
     for who in ("`Node`", "`from_env`, the node's process", "a client through TCP"):
@@ -193,7 +295,7 @@ def test_chosen_rows_are_measured_beside_redis(tmp_path: pathlib.Path, rows: tup
 
 
 def test_the_comparison_with_redis_shows_ratios_and_failures() -> None:
-    rows = list(beside_redis.all_rows(1, 1))
+    rows = list(beside_redis.all_rows(1, 1, 1))
     ours, theirs = {"rate": 3000.0, "p50_ms": 2.0, "bytes": 1.0}, {"rate": 2000.0, "p50_ms": 1.0, "bytes": 2.0}
     found = {beside_redis.HOST: {"failed": "it hung"}, beside_redis.WORKER: ours}
     cells = report.medians(Cell(it.name, row.load, found.get(it, theirs)) for row in rows for it in row.systems)
@@ -298,34 +400,11 @@ def test_the_tables_report_failed_rounds() -> None:
     assert "4x" in text
 
 
-def test_published_tables_have_each_figure_once() -> None:
-    def found(rate: float) -> dict[str, float]:
-        return {"rate": rate, "p50_ms": 1.0, "p99_ms": 2.0, "cpu_us": 3.0, "peak_mib": 5.0, "rounds_failed": 0}
-
-    one, many, large = Load(in_flight=1), Load(in_flight=64), Load(in_flight=1, value_bytes=4096)
-    cells = [
-        Cell("disk", one, found(17.0)),
-        Cell("ours", one, found(11.0)),
-        Cell("ours", many, found(12.0)),
-        Cell("ours", Load(in_flight=64, what="read"), found(13.0)),
-        Cell("ours", large, found(14.0)),
-        Cell("theirs", one, found(15.0)),
-        Cell("theirs", many, {"failed": "it hung"}),
-        Cell("theirs", large, found(16.0)),
-    ]
-    rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in report.comparison(cells).splitlines()]
-    assert rows[:4:3] == [["per second", "64 bytes: 1", "64", "4,096 bytes: 1"], ["theirs", "15.0", "failed", "16.0"]]
-    assert ["ours", "11.0", "12.0", "14.0"] in rows
-    assert ["disk: 64 bytes, 1 in flight", "17.0", "1.00-2.00", "3.00", "5.00"] in rows
-    assert ["ours: linearizable reads, 64 in flight", "13.0", "1.00-2.00", "3.00", "5.00"] in rows
-    assert rows[-1] == ["- theirs failed: it hung."]
-
-
 def test_a_chart_has_a_bar_for_each_value_that_is_there() -> None:
     panel = chart.Panel("<title>", ["1", "64"], [("ours", [10.0, 1000.0]), ("theirs", [None, 50.0])])
     drawn = chart.draw(panel)
     picture = ElementTree.fromstring(drawn)
-    bars = [it for it in picture.iter("{http://www.w3.org/2000/svg}rect") if it.get("width") == str(chart.BAR - 2)]
+    bars = [it for it in picture.iter(f"{SVG}rect") if it.get("width") == str(chart.BAR - 2)]
     assert len(bars) == 3
 
 
@@ -336,7 +415,35 @@ def test_tables_are_published_in_their_place(tmp_path: pathlib.Path) -> None:
     assert page.read_text() == "before\n<!-- some: begin -->\n\nnew\n\n<!-- some: end -->\nafter\n"
     with pytest.raises(SystemExit, match="no place for other"):
         report.publish("other", "new", page)
-    assert "<!-- side-by-side: begin -->\n" in report.PAGE.read_text()
+
+
+def test_the_pages_have_a_place_for_each_table_of_the_comparisons() -> None:
+    for section in *(source.section for source in headline.SOURCES), *beside_redis.SECTIONS.values():
+        assert f"<!-- {section}: begin -->\n" in report.PAGE.read_text()
+    for section in "bounds", "events", "bursts", "models":
+        assert report.published(section, report.DETAILS.read_text())
+
+
+def test_rounds_for_the_readme_last_five_seconds_when_they_are_published() -> None:
+    options = argparse.Namespace(seconds=1.0, publish=True, calls=["put", "get"], in_flight=applications.IN_FLIGHT)
+    lengths = {
+        (system.name, load.what, load.in_flight): load.seconds
+        for system, loads in applications.plan(applications.contenders(1), options)
+        for load in loads
+    }
+    assert {lengths[name, "put", in_flight] for name in headline.CHARTED for in_flight in (1, 256)} == {5.0}
+    assert lengths[headline.NODE, "get", 1] == 1.0
+    assert headline.headline_seconds(argparse.Namespace(seconds=8.0, publish=True)) == 8.0
+    assert headline.headline_seconds(argparse.Namespace(seconds=1.0, publish=False)) == 1.0
+
+
+def test_a_section_without_figures_has_no_row_in_the_readme(tmp_path: pathlib.Path) -> None:
+    page = tmp_path / "performance.md"
+    page.write_text(report.PAGE.read_text())
+    report.publish("beside-redis", "", page)
+    section = headline.readme_section(page.read_text())
+    assert "Redis" not in section
+    assert "PostgreSQL" in section
 
 
 def test_the_readme_has_the_published_figures() -> None:
@@ -348,7 +455,7 @@ def test_the_readme_figures_come_from_one_machine_and_release() -> None:
 
 
 def machine(cpu: str = "Some CPU @ 2.00GHz", release: str = "1.2.3") -> dict[str, Any]:
-    versions = {"aioraft": release, "etcd": "3.4.23", "aetcd": "1.0.0"}
+    versions = {"aioraft": release, "etcd": "3.4.23", "aetcd": "1.0.0", "openraft": "0.10.2"}
     return {"cpu": cpu, "cores": 2, "kernel": "6.1", "python": "3.11.7", "versions": versions}
 
 
@@ -363,9 +470,8 @@ def test_the_readme_states_the_common_machine_and_release() -> None:
     figures = [{"who": "aioraft", "median_ms": 12.0, "longest_ms": 23.0}]
     page = page_with_failover(failover.published_text(machine(), 20, figures))
     headline.require_one_setup(page)
-    assert "All rows: Some CPU @ 2.00GHz, 2 cores, Linux 6.1, Python 3.11.7, aioraft 1.2.3." in headline.provenance(
-        page
-    )
+    setup = "Some CPU @ 2.00GHz, 2 cores, Linux 6.1, Python 3.11.7, aioraft 1.2.3"
+    assert headline.provenance(page) == f"All rows, and the chart: {setup}.\n"
     assert headline.figure(page, "ms until the next write", "aioraft", "median") == "12.0"
 
 

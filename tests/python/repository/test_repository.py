@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import tomllib
 
@@ -11,7 +10,8 @@ from packaging.requirements import Requirement
 
 import aioraft
 import crate_licenses
-from benches.harness import chart, report
+from benches.comparisons import headline
+from benches.harness import report
 from tests import ROOT
 
 
@@ -29,14 +29,8 @@ def test_the_advisory_about_fxhash_is_ignored_as_long_as_it_is_a_dependency() ->
     assert ("RUSTSEC-2025-0057" in ignored) == ('name = "fxhash"' in (ROOT / "Cargo.lock").read_text())
 
 
-def test_git_has_only_the_medians_from_which_the_chart_is_drawn() -> None:
-    published = {it.stem: json.loads(it.read_text()) for it in report.PUBLISHED.glob("*.json")}
-    assert {name: list(it) for name, it in published.items()} == {
-        name: ["machine", "medians"] for name in ("side-by-side", "failover")
-    }
-    drawn = chart.side_by_side(published["side-by-side"]["medians"], published["failover"]["medians"])
-    assert drawn == (ROOT / "docs/side-by-side.svg").read_text()
-    assert report.RESULTS.is_relative_to(ROOT / "target")
+def test_the_readme_chart_is_drawn_from_the_published_figures() -> None:
+    assert headline.readme_chart(report.PAGE.read_text(encoding="utf-8")) == headline.CHART.read_text(encoding="utf-8")
 
 
 def test_the_package_the_crates_and_the_changelog_have_one_version() -> None:
