@@ -127,10 +127,11 @@ class Config:
     snapshot. To stagger snapshots across nodes, the first such snapshot can come after half as much. None disables this
     trigger."""
     snapshot_trail: int = DEFAULT_SNAPSHOT_TRAIL
-    """The number of entries before a snapshot that log compaction keeps, up to a size of about `snapshot_bytes`. A
-    follower that is only this far behind can catch up from the log, and does not need the whole snapshot. Unless you
-    lower this value, a node also keeps the entries that an absent or slow member is missing, as long as they are
-    smaller than the state. See docs/operations/running.md for the limits."""
+    """The number of entries before a snapshot that log compaction keeps, up to a size of about `snapshot_bytes`. The
+    oldest of them go earlier if the log would exceed both that size and `log_bytes`. A follower that is only this far
+    behind can catch up from the log, and does not need the whole snapshot. Unless you lower this value, a node also
+    keeps the entries that an absent or slow member is missing, as long as they are smaller than the state. See
+    docs/operations/running.md for the limits."""
     log_bytes: int = 256 * _MIB
     """When the log files reach this total size, the node deletes the files whose entries are all covered by a snapshot.
     `log_bytes`, `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the data directory's

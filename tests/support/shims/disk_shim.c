@@ -7,7 +7,8 @@
  *
  * call   sync (fsync, fdatasync), write, allocate, open (also mkdir), read, slow (a sync that takes `after` ms),
  *        hang (a sync that lasts until the fault is gone), mainsync (a sync on the main thread),
- *        or space (the volume has `after` bytes free)
+ *        space (the volume has `after` bytes free), hangunlink (an unlink that lasts until the fault is gone),
+ *        or hangfree (the same for close and ftruncate of a deleted file)
  * errno  the number of the error with which the call fails
  * after  for write: how many bytes are written before the failure; the last write is short, as on a full disk
  * name   the suffix that the path must have, or * for any path
@@ -193,6 +194,33 @@ int statvfs(const char *path, struct statvfs *volume) {
     if (status == 0 && is_short)
         volume->f_bfree = volume->f_bavail = (fsblkcnt_t)fault.after / volume->f_frsize;
     return status;
+}
+
+int unlink(const char *path) {
+    struct fault fault;
+    while (find("hangunlink", path, &fault))
+        usleep(20000);
+    return (int)syscall(SYS_unlinkat, AT_FDCWD, path, 0);
+}
+
+static void free_blocks(int file) {
+    struct fault fault;
+    struct stat status;
+    int before = errno;
+    if (fstat(file, &status) == 0 && S_ISREG(status.st_mode) && status.st_nlink == 0)
+        while (find_open("hangfree", file, &fault))
+            usleep(20000);
+    errno = before;
+}
+
+int close(int file) {
+    free_blocks(file);
+    return (int)syscall(SYS_close, file);
+}
+
+int ftruncate64(int file, off64_t size) {
+    free_blocks(file);
+    return (int)syscall(SYS_ftruncate, file, size);
 }
 
 int mkdir(const char *path, mode_t mode) {
