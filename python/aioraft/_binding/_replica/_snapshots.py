@@ -24,14 +24,24 @@ from .._runtime import runtime
 from .._runtime._threads import run_in_thread
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage
 from .._state_machine import Chunk, SnapshotData, StateMachine, restore_at_once
+from ._slow_snapshot_log import slow_snapshots
 
 OBJECTS_MAGIC: Final = b"aioraft.objects 1\n"
 """The beginning of the snapshots of a node with replicated objects, or without a state machine. Any other snapshot
 contains only a state machine's state."""
 
-_SLICE_S = 0.001
-"""How long an iterable is read before other tasks run, unless one chunk takes longer. A serialising thread works in
-such slices too, because it holds the GIL."""
+_SLICE_MIN_S = 0.00025
+_SLICE_MAX_S = 0.004
+_SLICE_SHARE = 0.25
+"""Within these limits, an iterable is read for this share of the CPU time that other tasks have used since the last
+slice, unless one chunk takes longer. So calls wait little, and a snapshot still ends soon on a saturated loop."""
+
+_BUSY_PAUSE_S = 0.001
+"""The pause between two slices of an iterable while commands are applied. A call takes several turns of the loop, and
+would otherwise wait for a slice in each. A saturated loop needs that long for a turn anyway."""
+
+_THREAD_SLICE_S = 0.001
+"""How long a serialising thread works at a time, because it holds the GIL."""
 
 _PAUSE_S = 0.0001
 """How long a serialising thread sleeps after each slice, which releases the GIL long enough for the event loop's thread
@@ -53,13 +63,14 @@ def take(driver: DriverHandle, machine: StateMachine[Any], capture: Capture) -> 
     """Call `snapshot` of `machine`, and write the result to `capture`. Raises only `_EXIT_EXCEPTIONS`."""
     loop = asyncio.get_running_loop()
     try:
-        returned: Any = _make_durable(machine, capture) if capture.is_metadata_snapshot else machine.snapshot()
-        if _is(returned, *_CHUNK):
-            _write_value(capture, returned)
-        elif callable(returned) and not _is(returned, Iterable):
-            _start_thread(capture, returned, ShortageWarning("a snapshot"))
-        else:
-            _ChunkReader(driver, capture, _as_iterator(returned), loop).start()
+        with slow_snapshots.timing(capture):
+            returned: Any = _make_durable(machine, capture) if capture.is_metadata_snapshot else machine.snapshot()
+            if _is(returned, *_CHUNK):
+                _write_value(capture, returned)
+            elif callable(returned) and not _is(returned, Iterable):
+                _start_thread(capture, returned, ShortageWarning("a snapshot"))
+            else:
+                _ChunkReader(driver, capture, _as_iterator(returned), loop).start()
     except BaseException as error:
         _fail(capture, error)
         if isinstance(error, _EXIT_EXCEPTIONS):
@@ -101,6 +112,8 @@ class _ChunkReader:
         self._capture = capture
         self._chunks = chunks
         self._loop = loop
+        self._applied_index = driver.applied
+        self._cpu_after_slice_s = runtime.work_time()
         self._context = contextvars.copy_context()  # all slices run in this context, as if one task read the chunks
 
     def start(self) -> None:
@@ -108,14 +121,12 @@ class _ChunkReader:
         self._capture.open(chunked=True)
         self._context.run(self._read_slice, until=0.0)
 
-    def _read_slice(self, *, until: float | None = None) -> None:
+    def _read_slice(self, *, until: float) -> None:
         """Write chunks to the capture until the monotonic time `until`, or until its queue is full; then arrange to
         resume.
 
         Finish the capture after the last chunk, and fail it if the iterable raises.
         """
-        if until is None:
-            until = runtime.monotonic() + _SLICE_S
         try:
             for chunk in self._chunks:
                 has_capacity = self._capture.write(_as_bytes(chunk))
@@ -124,7 +135,7 @@ class _ChunkReader:
                     capacity.add_done_callback(lambda _: self._resume(), context=self._context)
                     return
                 if runtime.monotonic() >= until:
-                    self._loop.call_soon(self._resume, context=self._context)
+                    self._schedule_slice()
                     return
             self._capture.finish()
         except BaseException as error:
@@ -132,12 +143,25 @@ class _ChunkReader:
             if isinstance(error, _EXIT_EXCEPTIONS):
                 raise
 
+    def _schedule_slice(self) -> None:
+        """Resume in the loop's next turn, or after a pause if the node is applying commands."""
+        has_applied = self._driver.applied != self._applied_index
+        self._applied_index = self._driver.applied
+        if has_applied:
+            self._loop.call_later(_BUSY_PAUSE_S, self._resume, context=self._context)
+        else:
+            self._loop.call_soon(self._resume, context=self._context)
+
     def _resume(self) -> None:
         """Read the next slice, or close the iterable if the snapshot was ended meanwhile."""
         if self._capture.is_over:
             _close(self._chunks)
-        else:
-            self._read_slice()
+            return
+        others_cpu_s = runtime.work_time() - self._cpu_after_slice_s
+        slice_s = min(max(_SLICE_SHARE * others_cpu_s, _SLICE_MIN_S), _SLICE_MAX_S)
+        with slow_snapshots.timing(self._capture):
+            self._read_slice(until=runtime.monotonic() + slice_s)
+        self._cpu_after_slice_s = runtime.work_time()
 
 
 def _start_thread(capture: Capture, serialise: Callable[[], object], warning: ShortageWarning) -> None:
@@ -166,14 +190,14 @@ def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
             return
         chunks = _as_iterator(returned)
         capture.open(chunked=True)
-        until = runtime.monotonic() + _SLICE_S
+        until = runtime.monotonic() + _THREAD_SLICE_S
         for chunk in chunks:
             if not capture.write(_as_bytes(chunk)):
                 capture.wait_space()
-                until = runtime.monotonic() + _SLICE_S
+                until = runtime.monotonic() + _THREAD_SLICE_S
             elif runtime.monotonic() >= until:
                 runtime.pause_thread(_PAUSE_S)
-                until = runtime.monotonic() + _SLICE_S
+                until = runtime.monotonic() + _THREAD_SLICE_S
             if capture.is_over:
                 _close(chunks)
                 return

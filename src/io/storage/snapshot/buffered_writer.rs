@@ -11,8 +11,8 @@ use crate::storage::StorageError;
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// The bytes written between two syncs of the file. This keeps the last sync short. It also keeps syncs of the log
-/// short: on some file systems they wait for the data of other files, too.
-pub(super) const SYNC_BYTES: u64 = 16 << 20;
+/// short, which wait behind these bytes in the disk's queue (rule P4).
+pub(super) const SYNC_BYTES: u64 = 2 << 20;
 
 /// Appends to a file. After the first error nothing more is written, because the state of the file is unknown.
 pub(super) struct BufferedWriter {

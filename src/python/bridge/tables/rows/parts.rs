@@ -10,8 +10,9 @@ use super::{to_bytes, Part};
 /// Reading this many rows takes well under a millisecond.
 const PART_ROWS_MAX: usize = 1000;
 
-/// A part ends with the row that reaches this size: a node at its limit has no memory to copy many large values.
-const PART_BYTES: usize = 1 << 20;
+/// A part ends with the row that reaches this size. Copying more would delay the event loop, and a node at its limit has
+/// no memory for many large values.
+const PART_BYTES: usize = 128 << 10;
 
 /// The rows that a table had at one moment. It may be read in any thread. Private.
 #[pyclass(module = "aioraft._core")]
