@@ -163,6 +163,13 @@ class EmbeddedDatabase(Protocol):
         """Whether the WAL has grown enough that the node should call `checkpoint`."""
         ...
 
+    def prepare_checkpoint(self) -> bool:
+        """Begin the part of a checkpoint that entries need not wait for, in a thread.
+
+        Return whether to call `checkpoint` now. Otherwise ask again after the next write.
+        """
+        ...
+
     def is_checkpoint_urgent(self) -> bool:
         """Whether the checkpoint that is due cannot wait for a running scan, which must then be abandoned."""
         ...

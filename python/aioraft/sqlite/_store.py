@@ -272,6 +272,11 @@ class Store:
         with self._writer_lock:
             return self.wal.needs_checkpoint()
 
+    def prepare_checkpoint(self) -> bool:
+        """Begin the part of a checkpoint that writes need not wait for. Return whether the rest should run now."""
+        with self._writer_lock:
+            return self.wal.prepare_checkpoint()
+
     def is_checkpoint_urgent(self) -> bool:
         """Whether the checkpoint that is due cannot wait for the end of a consistency check's scan."""
         with self._writer_lock:

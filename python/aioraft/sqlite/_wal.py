@@ -17,11 +17,15 @@ import threading
 from collections.abc import Callable, Generator
 from typing import Final
 
+from .._binding._runtime import runtime
 from .._binding._system.files import sync_file
 from ._connections import Writer
 
 _CHECKPOINT_PAGES: Final = 1000
 """SQLite's default for `wal_autocheckpoint`."""
+
+_GROWTH_BESIDE_SYNC: Final = 0.25
+"""By which share of its usual size the WAL may grow while a checkpoint waits for `prepare_checkpoint`."""
 
 _GROWTH_BESIDE_SCAN_BYTES: Final = 24 << 20
 """How far the WAL may grow before the consistency check has to end its read."""
@@ -60,6 +64,8 @@ class Wal:
         writer.pragma(f"journal_size_limit = {self._interval_bytes}")
         self._disk_lock = threading.Lock()
         self._failure: Exception | None = None
+        self._early_sync: threading.Event | None = None
+        """Exists from the sync that precedes a checkpoint until that checkpoint, and is set once the sync has ended."""
         # Closing a file drops the process's POSIX locks on it, but SQLite has none on the WAL.
         self._file = path.with_name(f"{path.name}-wal").open("r+b", buffering=0)
 
@@ -109,6 +115,31 @@ class Wal:
             return self._has_space_to_return()
         return size_bytes > self._due_bytes
 
+    def prepare_checkpoint(self) -> bool:
+        """Sync the WAL in a thread, and return whether the checkpoint that is due should begin now.
+
+        A checkpoint starts with that sync, which takes a third of its time. This way, writes continue meanwhile.
+        """
+        # The next write begins a deferred checkpoint, and may never come. So space is returned at once after a large
+        # write or deletion. This limit also keeps the WAL from growing while the sync hangs.
+        is_overdue = self._size_bytes() > (1 + _GROWTH_BESIDE_SYNC) * self._interval_bytes
+        if is_overdue or (self._can_shrink and self._has_space_to_return()):
+            return True
+        if self._early_sync is None:
+            self._early_sync = threading.Event()
+            try:
+                runtime.start_thread("aioraft-wal-sync", self._sync_early, self._early_sync)
+            except RuntimeError:  # no thread can start, and the checkpoint does not depend on this one
+                self._early_sync.set()
+        return self._early_sync.is_set()
+
+    def _sync_early(self, ended: threading.Event) -> None:
+        """The body of the thread of `prepare_checkpoint`."""
+        # After a failure, the next write raises it. A ValueError means that the database was closed first.
+        with contextlib.suppress(OSError, ValueError):
+            self.sync()
+        ended.set()
+
     def is_checkpoint_urgent(self) -> bool:
         """Whether the consistency check must end its read, so that the checkpoint that is due can run."""
         is_long = self._size_bytes() > self._interval_bytes + _GROWTH_BESIDE_SCAN_BYTES
@@ -124,6 +155,7 @@ class Wal:
 
     def checkpoint(self) -> None:
         """Copy the WAL to the database and reset it, as far as readers allow."""
+        self._early_sync = None
         with self._using_disk():
             self._can_shrink = bool(self._writer.pragma("auto_vacuum"))
             if self._can_shrink:

@@ -173,7 +173,8 @@ class DatabaseApplier(ComparedMachine):
         if self._database.needs_checkpoint():
             if checks is not None and checks.scan.can_be_given_up and self._database.is_checkpoint_urgent():
                 checks.scan.give_up()
-            self._begin_checkpoint()
+            if self._database.prepare_checkpoint():
+                self._begin_checkpoint()
 
     def _commands_through_comparison(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Return the leading commands, through the first one after which the replicas compare their states."""

@@ -157,6 +157,34 @@ async def test_an_error_after_a_commit_does_not_offer_to_skip_the_entry(tmp_path
         assert await (await cluster.restart(1)).query(COUNT) == [(1,)]
 
 
+@pytest.mark.virtual(always=True)
+async def test_writes_continue_while_the_wal_is_synced_for_a_checkpoint_but_not_for_ever(tmp_path):
+    sizes = []
+    with mock.patch("aioraft.sqlite._wal.Wal._sync_early") as endless_sync:
+        async with Cluster(1, Frequent, data_dir=tmp_path) as cluster:
+            node = await cluster.leader()
+            [wal] = tmp_path.rglob("state.sqlite3-wal")
+            for _ in range(60):
+                await node.propose(sql(fill(1)))
+                sizes.append(wal.stat().st_size / (50 * 4096))
+    assert endless_sync.called
+    assert 1.15 < max(sizes) < 1.4
+
+
+async def test_a_failed_sync_before_a_checkpoint_stops_the_node():
+    async with Cluster(1, Frequent) as cluster:
+        node = await cluster.leader()
+
+        async def write():
+            for _ in range(200):
+                await node.propose(sql(fill(1)))
+
+        with mock.patch("aioraft.sqlite._wal.sync_file", side_effect=OSError("lost")), pytest.raises(aioraft.RaftError):
+            await write()
+        with pytest.raises(aioraft.FatalError, match="sync has failed"):
+            await node.wait_stopped()
+
+
 async def test_a_failed_sync_is_not_repeated(opened):
     machine = opened()
     with mock.patch("aioraft.sqlite._wal.sync_file", side_effect=OSError("lost")), pytest.raises(OSError, match="lost"):
