@@ -547,6 +547,11 @@ class DriverHandle:
         fencing token, nanoseconds since the lock was granted or None, number of waiting claims, the holder's note).
         """
     @property
+    def log_bytes(self, /) -> int:
+        """
+        The size of the log's files at the last update of the status. Unlike `status`, this copies nothing.
+        """
+    @property
     def lowest_level(self, /) -> int:
         """
         The lowest level with which a member has last run; 0 if that is not known. Never waits, and copies no status.

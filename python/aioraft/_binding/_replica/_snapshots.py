@@ -25,20 +25,11 @@ from .._runtime._threads import run_in_thread
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage
 from .._state_machine import Chunk, SnapshotData, StateMachine, restore_at_once
 from ._slow_snapshot_log import slow_snapshots
+from ._snapshot_pace import SnapshotPace
 
 OBJECTS_MAGIC: Final = b"aioraft.objects 1\n"
 """The beginning of the snapshots of a node with replicated objects, or without a state machine. Any other snapshot
 contains only a state machine's state."""
-
-_SLICE_MIN_S = 0.00025
-_SLICE_MAX_S = 0.004
-_SLICE_SHARE = 0.25
-"""Within these limits, an iterable is read for this share of the CPU time that other tasks have used since the last
-slice, unless one chunk takes longer. So calls wait little, and a snapshot still ends soon on a saturated loop."""
-
-_BUSY_PAUSE_S = 0.001
-"""The pause between two slices of an iterable while commands are applied. A call takes several turns of the loop, and
-would otherwise wait for a slice in each. A saturated loop needs that long for a turn anyway."""
 
 _THREAD_SLICE_S = 0.001
 """How long a serialising thread works at a time, because it holds the GIL."""
@@ -112,8 +103,7 @@ class _ChunkReader:
         self._capture = capture
         self._chunks = chunks
         self._loop = loop
-        self._applied_index = driver.applied
-        self._cpu_after_slice_s = runtime.work_time()
+        self._pace = SnapshotPace(driver)
         self._context = contextvars.copy_context()  # all slices run in this context, as if one task read the chunks
 
     def start(self) -> None:
@@ -129,13 +119,11 @@ class _ChunkReader:
         """
         try:
             for chunk in self._chunks:
-                has_capacity = self._capture.write(_as_bytes(chunk))
-                if not has_capacity:
-                    capacity = self._driver.wait_capture_space(self._capture)
-                    capacity.add_done_callback(lambda _: self._resume(), context=self._context)
-                    return
-                if runtime.monotonic() >= until:
-                    self._schedule_slice()
+                data = _as_bytes(chunk)
+                self._pace.written_bytes += len(data)
+                has_capacity = self._capture.write(data)
+                if not has_capacity or runtime.monotonic() >= until:
+                    self._schedule_slice(has_capacity=has_capacity)
                     return
             self._capture.finish()
         except BaseException as error:
@@ -143,12 +131,14 @@ class _ChunkReader:
             if isinstance(error, _EXIT_EXCEPTIONS):
                 raise
 
-    def _schedule_slice(self) -> None:
-        """Resume in the loop's next turn, or after a pause if the node is applying commands."""
-        has_applied = self._driver.applied != self._applied_index
-        self._applied_index = self._driver.applied
-        if has_applied:
-            self._loop.call_later(_BUSY_PAUSE_S, self._resume, context=self._context)
+    def _schedule_slice(self, *, has_capacity: bool) -> None:
+        """End a slice, and arrange the next: once the capture's queue has capacity, or when the pace allows."""
+        pause_s = self._pace.end_slice()
+        if not has_capacity:
+            capacity = self._driver.wait_capture_space(self._capture)
+            capacity.add_done_callback(lambda _: self._resume(), context=self._context)
+        elif pause_s:
+            self._loop.call_later(pause_s, self._resume, context=self._context)
         else:
             self._loop.call_soon(self._resume, context=self._context)
 
@@ -157,11 +147,8 @@ class _ChunkReader:
         if self._capture.is_over:
             _close(self._chunks)
             return
-        others_cpu_s = runtime.work_time() - self._cpu_after_slice_s
-        slice_s = min(max(_SLICE_SHARE * others_cpu_s, _SLICE_MIN_S), _SLICE_MAX_S)
         with slow_snapshots.timing(self._capture):
-            self._read_slice(until=runtime.monotonic() + slice_s)
-        self._cpu_after_slice_s = runtime.work_time()
+            self._read_slice(until=runtime.monotonic() + self._pace.begin_slice())
 
 
 def _start_thread(capture: Capture, serialise: Callable[[], object], warning: ShortageWarning) -> None:

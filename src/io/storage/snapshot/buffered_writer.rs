@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::folder::Blob;
 use super::space::Allowance;
@@ -10,9 +11,13 @@ use crate::storage::file_error;
 use crate::storage::StorageError;
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// The bytes written between two syncs of the file. This keeps the last sync short. It also keeps syncs of the log
+/// The most bytes written between two syncs of the file. This keeps the last sync short. It also keeps syncs of the log
 /// short, which wait behind these bytes in the disk's queue (rule P4).
-pub(super) const SYNC_BYTES: u64 = 2 << 20;
+pub(super) const SYNC_BYTES: u64 = 16 << 20;
+/// A file is synced in these shorter steps at first. Each sync that takes longer than [`SLOW_SYNC`] doubles the step:
+/// on a slow or busy disk, the log would otherwise grow faster than the snapshot that must compact it.
+const FIRST_SYNC_BYTES: u64 = 2 << 20;
+const SLOW_SYNC: Duration = Duration::from_millis(10);
 
 /// Appends to a file. After the first error nothing more is written, because the state of the file is unknown.
 pub(super) struct BufferedWriter {
@@ -22,6 +27,8 @@ pub(super) struct BufferedWriter {
     /// The offset of the buffer's first byte in the file.
     offset: u64,
     unsynced_bytes: u64,
+    /// A sync is due at this many unsynced bytes.
+    sync_bytes: u64,
     allowance: Allowance,
     failure: Option<String>,
 }
@@ -31,7 +38,16 @@ impl BufferedWriter {
     pub fn new(blob: Arc<dyn Blob>, path: &Path, offset: u64, allowance: Allowance) -> Self {
         // The `offset` bytes that the file already has may not have been synced, so they count as unsynced.
         let buffer = Vec::with_capacity(BUFFER_BYTES);
-        Self { blob, path: path.to_path_buf(), buffer, offset, unsynced_bytes: offset, allowance, failure: None }
+        Self {
+            blob,
+            path: path.to_path_buf(),
+            buffer,
+            offset,
+            unsynced_bytes: offset,
+            sync_bytes: FIRST_SYNC_BYTES,
+            allowance,
+            failure: None,
+        }
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
@@ -80,10 +96,13 @@ impl BufferedWriter {
     }
 
     fn sync_if_due(&mut self) -> Result<(), StorageError> {
-        if self.unsynced_bytes < SYNC_BYTES {
+        if self.unsynced_bytes < self.sync_bytes {
             return Ok(());
         }
-        self.sync()
+        let began_at = Instant::now();
+        self.sync()?;
+        self.sync_bytes = next_sync_bytes(self.sync_bytes, began_at.elapsed());
+        Ok(())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -100,6 +119,14 @@ impl BufferedWriter {
     }
 }
 
+fn next_sync_bytes(sync_bytes: u64, took: Duration) -> u64 {
+    if took > SLOW_SYNC {
+        (2 * sync_bytes).min(SYNC_BYTES)
+    } else {
+        sync_bytes
+    }
+}
+
 fn write_at(
     blob: &dyn Blob,
     path: &Path,
@@ -113,4 +140,15 @@ fn write_at(
         *offset = offset.saturating_add(bytes.len() as u64);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_slow_syncs_make_the_steps_longer() {
+        let after_five = |took| (0..5).fold(FIRST_SYNC_BYTES, |bytes, _| next_sync_bytes(bytes, took));
+        assert_eq!([SLOW_SYNC / 2, 2 * SLOW_SYNC].map(after_five), [FIRST_SYNC_BYTES, SYNC_BYTES]);
+    }
 }

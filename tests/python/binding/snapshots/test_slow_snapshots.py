@@ -9,6 +9,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._replica._slow_snapshot_log import slow_snapshots
+from aioraft._binding._replica._snapshot_pace import SnapshotPace
 from aioraft.testing import Cluster
 
 pytestmark = pytest.mark.asyncio
@@ -76,14 +77,43 @@ async def test_a_snapshot_pauses_between_its_chunks_only_while_commands_are_appl
         for _ in range(chunk_count):
             time.sleep(chunk_s)
             times.append(asyncio.get_running_loop().time())
-            yield b"chunk"
+            yield bytes(10_000)
 
     async with Cluster(1, lambda: Machine(chunks)) as cluster:
         node = await cluster.leader()
-        await node.propose(b"command")
+        await node.propose(b"first")
         snapshot = asyncio.ensure_future(node.snapshot())
         while is_busy and not snapshot.done():
             await node.propose(b"command")
         await snapshot
-        share = (chunk_count - 1) * chunk_s / (times[chunk_count - 1] - times[0])
-    assert share < 0.6 if is_busy else share > 0.9
+    share_of_loop = (chunk_count - 1) * chunk_s / (times[chunk_count - 1] - times[0])
+    assert (share_of_loop < 0.7) == is_busy
+
+
+async def test_a_snapshot_makes_no_pauses_while_the_log_outgrows_it(tmp_path, monkeypatch):
+    """In real time, because a simulated log has no size."""
+    pauses, end_slice, begun, is_writing = [], SnapshotPace.end_slice, asyncio.Event(), True
+
+    def recording_end_slice(pace):
+        pauses.append(end_slice(pace))
+        return pauses[-1]
+
+    def chunks():
+        begun.set()
+        while is_writing:
+            time.sleep(0.0005)
+            yield b"x"
+
+    monkeypatch.setattr(SnapshotPace, "end_slice", recording_end_slice)
+    async with Cluster(1, lambda: Machine(chunks), data_dir=tmp_path) as cluster:
+        node = await cluster.leader()
+        await node.propose(b"first")
+        snapshot = asyncio.ensure_future(node.snapshot())
+        await begun.wait()
+        for number in range(10):
+            if number == 5:  # the log's growth has reached the status by now
+                pauses.clear()
+            await node.propose(bytes(50_000))
+        is_writing = False
+        await snapshot
+    assert set(pauses) == {0}
