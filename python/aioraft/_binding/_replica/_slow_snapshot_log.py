@@ -28,20 +28,36 @@ _log: Final = logging.getLogger("aioraft.snapshot")
 
 
 class SlowSnapshotLog:
-    """Times the steps that snapshots take on the event loop."""
+    """Times the steps that snapshots take on the event loop.
+
+    A step that computes for long is the snapshot's fault. One that only waits for long may be: it may wait for a file,
+    but also for the GIL or for a processor. So waiting is reported only if it happens in two consecutive snapshots.
+    """
 
     def __init__(self) -> None:
         self._next_warning_at = -math.inf
+        self._has_current_waited = False
+        self._has_previous_waited = False
+
+    def begin_snapshot(self) -> None:
+        """Call this before the first step of each snapshot."""
+        self._has_previous_waited = self._has_current_waited
+        self._has_current_waited = False
 
     @contextlib.contextmanager
     def timing(self, capture: Capture) -> Generator[None]:
         """Surround one step of `capture`, and log a warning if it was slow."""
         began_at = runtime.monotonic()
+        cpu_before_s = runtime.work_time()
         yield
         ended_at = runtime.monotonic()
         duration_s = ended_at - began_at
         if duration_s < _SLOW_S or ended_at < self._next_warning_at:
             return
+        if runtime.work_time() - cpu_before_s < _SLOW_S:
+            self._has_current_waited = True
+            if not self._has_previous_waited:
+                return
         self._next_warning_at = ended_at + _INTERVAL_S
         _log.warning(
             "the snapshot of index %d blocked the event loop for %.2f s, and all calls of this process waited. %s",

@@ -53,6 +53,7 @@ _log = logging.getLogger("aioraft.snapshot")
 def take(driver: DriverHandle, machine: StateMachine[Any], capture: Capture) -> None:
     """Call `snapshot` of `machine`, and write the result to `capture`. Raises only `_EXIT_EXCEPTIONS`."""
     loop = asyncio.get_running_loop()
+    slow_snapshots.begin_snapshot()
     try:
         with slow_snapshots.timing(capture):
             returned: Any = _make_durable(machine, capture) if capture.is_metadata_snapshot else machine.snapshot()

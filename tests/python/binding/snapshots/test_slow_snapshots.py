@@ -2,13 +2,12 @@
 
 import asyncio
 import logging
-import math
 import time
 
 import pytest
 
 import aioraft
-from aioraft._binding._replica._slow_snapshot_log import slow_snapshots
+from aioraft._binding._replica._slow_snapshot_log import SlowSnapshotLog
 from aioraft._binding._replica._snapshot_pace import SnapshotPace
 from aioraft.testing import Cluster
 
@@ -19,6 +18,13 @@ SLOW_S = 0.11
 
 def slow_value():
     time.sleep(SLOW_S)
+    return b"state"
+
+
+def computed_value():
+    end = time.thread_time() + SLOW_S
+    while time.thread_time() < end:
+        pass
     return b"state"
 
 
@@ -43,13 +49,15 @@ class Machine(aioraft.StateMachine[None]):
 
 @pytest.fixture(autouse=True)
 def no_earlier_warning(monkeypatch):
-    monkeypatch.setattr(slow_snapshots, "_next_warning_at", -math.inf)
+    monkeypatch.setattr("aioraft._binding._replica._snapshots.slow_snapshots", SlowSnapshotLog())
 
 
-async def warnings_of_two_snapshots(take, caplog):
-    async with Cluster(1, lambda: Machine(take)) as cluster:
+async def warnings_of_snapshots(takes, caplog):
+    """Take one snapshot with each function in `takes`."""
+    remaining = list(takes)
+    async with Cluster(1, lambda: Machine(lambda: remaining.pop(0)() if remaining else b"state")) as cluster:
         node = await cluster.leader()
-        for _ in range(2):
+        for _ in takes:
             await node.propose(b"command")
             await node.snapshot()
     return [
@@ -57,15 +65,20 @@ async def warnings_of_two_snapshots(take, caplog):
     ]
 
 
-@pytest.mark.parametrize("take", [slow_value, slow_chunk])
-async def test_a_snapshot_that_blocks_the_loop_is_logged_once_with_the_remedy(take, caplog):
-    [warning] = await warnings_of_two_snapshots(take, caplog)
+@pytest.mark.parametrize("takes", [[computed_value], [slow_value] * 3, [slow_chunk] * 2])
+async def test_a_snapshot_that_blocks_the_loop_is_logged_once_with_the_remedy(takes, caplog):
+    [warning] = await warnings_of_snapshots(takes, caplog)
     assert "blocked the event loop" in warning
     assert "chunks" in warning
 
 
 async def test_a_slow_snapshot_in_a_thread_is_not_logged(caplog):
-    assert await warnings_of_two_snapshots(lambda: slow_value, caplog) == []
+    assert await warnings_of_snapshots([lambda: slow_value] * 2, caplog) == []
+
+
+async def test_a_single_wait_is_not_blamed_on_the_snapshot(caplog):
+    """Another thread may have held the GIL, or another process the processor."""
+    assert await warnings_of_snapshots([slow_value, bytes, slow_value], caplog) == []
 
 
 @pytest.mark.virtual(always=True)
