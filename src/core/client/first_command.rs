@@ -8,10 +8,10 @@
 
 use super::link::{Connection, Host};
 use super::session::Client;
-use crate::engine::log::command::Command;
 use crate::engine::{FirstCommandObstacle, MachineStage};
 use crate::messages::handshake::UpgradeFacts;
 use crate::messages::wire::printable;
+use crate::state::command::Command;
 
 impl<C: Connection> Client<C> {
     /// Takes what a node has stated in its handshake. That is about the main log, so a group's client erases it.

@@ -10,12 +10,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::engine::log::command::{Command, CommandKind};
-use crate::engine::log::epoch;
 use crate::engine::main_loop::pending_calls::Waiter;
-use crate::engine::membership::bootstrap::Identities;
-use crate::engine::upgrades::versions;
 use crate::engine::{Engine, NodeId};
+use crate::state::command::{Command, CommandKind};
+use crate::state::epoch;
+use crate::state::membership::Identities;
+use crate::state::versions;
 
 /// How far a node's state machine has been introduced. Nodes state this in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]

@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::engine::upgrades::feature_level::Level;
 use crate::engine::NodeId;
 use crate::messages::{Discovered, Hello};
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Output, Routes};
+use crate::state::feature_level::Level;
 
 /// The backoff between two searches begins at one election timeout, and doubles up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(8);

@@ -8,7 +8,7 @@ use super::Dispatcher;
 use crate::app_channel::{CallEnd, Completion, Failure, Pause};
 use crate::bridge::node::lifecycle::Phase;
 use crate::bridge::process::clock::instant;
-use crate::engine::log::command::CommandKind;
+use crate::state::command::CommandKind;
 
 /// The first byte of a query about the node itself (`_host_info_queries.py`).
 const ABOUT_NODE: u8 = 0xc1;
