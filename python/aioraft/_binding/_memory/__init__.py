@@ -7,7 +7,6 @@ See rule B1 in docs/contributing/invariants.md.
 | `_system_limits` | reads the operating system's memory limits, and the usage that counts against them |
 | `_process_usage` | computes how much of the tightest limit is left for the state, for temporary use, and for reads |
 | `_budget` | exchanges these figures with the peers, and admits only commands that fit on every voter |
-| `_dead_letter_counts` | counts dead-lettered jobs for the node's status, on the budget's timer |
 
 Every node reports its memory. Only the objects layer has commands that ask the `Budget` for some.
 """

@@ -26,7 +26,6 @@ from .._compat.wire_errors import NEVER_FITS
 from .._errors import MemoryLimitError, RaftError, format_bytes
 from .._wire._entries import UNREACHABLE_INDEX
 from .._wire._status import MemoryStatus
-from ._dead_letter_counts import DeadLetterCounts, HasQueues
 from ._process_usage import UNCHECKED_BYTES, Gauge
 
 if TYPE_CHECKING:
@@ -120,8 +119,13 @@ class Recording(Protocol):
         ...
 
 
-class Counted(HasQueues, Protocol):
+class Counted(Protocol):
     """The replicated objects of one log, whose size the budget counts: the main log's, or a group's."""
+
+    @property
+    def is_common(self) -> bool:
+        """Whether every node has a replica of this log."""
+        ...
 
     def size(self) -> Size:
         """Return the current total size of the log's objects."""
@@ -181,6 +185,8 @@ class Budget:
         self.refusals = dict(self.NO_REFUSALS)
         self.turn = asyncio.Lock()
         """Held by the call that waits for room, so that calls keep their order."""
+        self.on_report = [on_report]
+        """These send the node's other periodic status reports, after each report of its memory."""
         self._id = node_id
         self._driver = driver
         self._config = config
@@ -197,9 +203,6 @@ class Budget:
         """Likewise for the whole state."""
         self._largest: str | None = None
         """Kept until the next report: a node may have thousands of groups, and of refusals."""
-        self._dead_letter_counts = DeadLetterCounts(driver)
-        self._on_report = on_report
-        """Sends the node's other periodic status reports, after each report of its memory."""
         self._gauge = Gauge()
         self._members: dict[int, _Member] = {}
         """This node, and the peers that have reported."""
@@ -374,7 +377,6 @@ class Budget:
         self.changed.pop(log, None)
         self._resize(log, Size())
         del self._sizes[log]
-        self._dead_letter_counts.forget(log)
 
     def renew(self, *, measures: bool = False) -> None:
         """Recount the changed logs, read the peers' reports, and compute the allowance for small commands again.
@@ -386,7 +388,6 @@ class Budget:
         while self.changed:
             log, _ = self.changed.popitem()
             self._resize(log, log.size())
-            self._dead_letter_counts.note_change(log)
         if measures or now > self._measured_at + _READING_AGE_MAX_S:
             self._measure()
         self._read_peers(now)
@@ -489,8 +490,8 @@ class Budget:
         trouble = "; ".join(_describe(node_id, memory) for node_id, memory in short.items())
         advice = f"delete data, or raise the limit{self._largest_hint()}" if short else ""
         self._driver.set_memory(own, f"{trouble}: {advice}" if trouble else None)
-        self._dead_letter_counts.report()
-        self._on_report(self._driver)
+        for report in self.on_report:
+            report(self._driver)
         if own.fill >= _WARNING_FILL and not self._is_short:
             fields = {"node": self._id, "limit": "memory"}
             _log.warning("%s: %s", _describe(self._id, own), advice, extra={"aioraft": fields})

@@ -16,6 +16,7 @@
 | `_staged_snapshot` | reads a snapshot in short steps, before it is installed |
 | `_snapshot_mismatch` | defines the errors for a snapshot that this build cannot restore |
 | `_memory_gate` | admits a command only if the voters have the memory for it |
+| `_dead_letter_counts` | counts the dead-lettered jobs of all logs, for the node's status |
 | `_eviction` | removes the keys whose date has come, and the oldest keys of a full cache |
 | `_change_journal` | records what entries have changed, for conflicts, past states and watched queries |
 | `_watch_registration` | lets every replica record the changes of a watched `Dict` |

@@ -19,6 +19,7 @@ from .._classes._memory_estimate import ENTRY_COPIES, SMALL_BYTES
 from .._classes._replicated import Replicated
 from .._queues._state import QueueState
 from .._replica_context import ObjectContext
+from ._dead_letter_counts import DeadLetterCounts
 
 NO_CAPACITY_YET: Final = (
     "earlier commands that are not applied yet may take the memory that is left; send less at once, and check that a "
@@ -43,6 +44,7 @@ class MemoryGate:
         self.is_common = context.is_common
         self._context = context
         self._targets = targets
+        self._dead_letter_counts = DeadLetterCounts.of(context)
         self._has_ended = False
         self.applied(())
 
@@ -76,6 +78,7 @@ class MemoryGate:
         if not self._has_ended:
             budget, commands = self.budget, [*map(_DATA, entries)]
             budget.changed[self] = None
+            self._dead_letter_counts.changed[self] = None
             # The allowance is a share of the memory that was free. Other nodes, or a replay, may have filled that.
             left_bytes = max(0, budget.allowance_bytes - budget.taken_bytes)
             grown_bytes = sum(map(len, commands)) + len(commands) * ROW_BYTES if entries else left_bytes
@@ -86,6 +89,7 @@ class MemoryGate:
     def end(self) -> None:
         self._has_ended = True
         self.budget.forget(self)
+        self._dead_letter_counts.forget(self)
 
     def admit_now(self, method: Method, data: bytes) -> int | None:
         """Return what `check` returns for a command of this node, or None if it would overtake those that wait."""

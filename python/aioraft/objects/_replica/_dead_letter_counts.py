@@ -1,15 +1,15 @@
 """Counts the dead-lettered ("failed") jobs of all queues, for the node's status.
 
-The `Budget` knows which logs have changed, and reports to the driver about once a second. This count goes along with
-that, so it needs neither a timer of its own, nor a walk over thousands of idle groups.
+Each `MemoryGate` marks its log as changed, and the node's `Budget` calls `report` about once a second. So this count
+needs neither a timer of its own, nor a walk over thousands of idle groups.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
-if TYPE_CHECKING:
-    from ..._core import DriverHandle
+from ..._core import DriverHandle
+from .._replica_context import ObjectContext
 
 
 class HasQueues(Protocol):
@@ -32,29 +32,34 @@ class HasQueues(Protocol):
 class DeadLetterCounts:
     """Keeps a count for each log, and recounts only the logs that have changed."""
 
-    def __init__(self, driver: DriverHandle) -> None:
-        self._driver = driver
-        self._changed: set[HasQueues] = set()
+    def __init__(self) -> None:
+        self.changed: dict[HasQueues, None] = {}
+        """The logs that the next `report` recounts. Unlike a set, a dict takes a log without a method call."""
         self._counts: dict[HasQueues, int] = {}
         """Only the logs that have failed jobs."""
         self._reported = 0, 0
 
-    def note_change(self, log: HasQueues) -> None:
-        """Have the next `report` recount this log's dead-lettered jobs."""
-        self._changed.add(log)
+    @classmethod
+    def of(cls, context: ObjectContext) -> DeadLetterCounts:
+        """Return the counts that all logs of this node share. The first call starts their reports."""
+        if cls not in context.shared:
+            context.shared[cls] = created = cls()
+            context.budget.on_report.append(created.report)
+        shared: DeadLetterCounts = context.shared[cls]
+        return shared
 
     def forget(self, log: HasQueues) -> None:
         """Stop counting a log whose replica has ended."""
-        self._changed.discard(log)
+        self.changed.pop(log, None)
         self._counts.pop(log, None)
 
-    def report(self) -> None:
+    def report(self, node_driver: DriverHandle) -> None:
         """Recount the changed logs, and pass the totals to the driver if they differ from the last ones.
 
         A group that only some nodes replicate is counted by its leader alone, so that a sum over the nodes has it once.
         """
-        while self._changed:
-            log = self._changed.pop()
+        while self.changed:
+            log, _ = self.changed.popitem()
             if count := log.count_failed_jobs():
                 self._counts[log] = count
             else:
@@ -63,4 +68,4 @@ class DeadLetterCounts:
         in_led_groups = sum(count for log, count in self._counts.items() if not log.is_common and log.is_led_here())
         if (in_common_logs, in_led_groups) != self._reported:
             self._reported = in_common_logs, in_led_groups
-            self._driver.set_failed_jobs(in_common_logs, in_led_groups)
+            node_driver.set_failed_jobs(in_common_logs, in_led_groups)
