@@ -46,10 +46,6 @@ _VALUE_SHARE: Final = 16
 """A decoded value may take this fraction of a voter's limit. Then it can still be read and removed when the state has
 reached its limit."""
 
-_JOBS_SHARE: Final = 32
-"""Entries that end jobs may take the state beyond its limit by this fraction. Needs are estimated from above, so
-without it a full store could not move a job on to its next queue."""
-
 _WARNING_FILL: Final = 0.85
 """The `MemoryStatus.fill` from which the status names a voter. The alert in examples/prometheus has the same."""
 
@@ -105,8 +101,8 @@ class Need(NamedTuple):
     """The largest value that it stores, decoded."""
     can_wait: bool = False
     """Whether it waits for the commands in flight, if they may take the memory."""
-    ends_job: bool = False
-    """Whether it finishes a queue's job. Such a command may exceed the limits a little: see `_JOBS_SHARE`."""
+    overdraft: float = 0.0
+    """The fraction by which it may take the state beyond a member's capacity and `Config.max_state_bytes`."""
 
 
 class Recording(Protocol):
@@ -563,10 +559,8 @@ def _limit_error(message: str, limit: str) -> MemoryLimitError:
 
 
 def _widened(limit_bytes: int, need: Need) -> int:
-    """Return the limit that applies to a command. It is a little higher if the command ends a job, so that full queues
-    can drain.
-    """
-    return limit_bytes + limit_bytes // _JOBS_SHARE if need.ends_job else limit_bytes
+    """Return the limit that applies to a command, including its overdraft."""
+    return limit_bytes + int(limit_bytes * need.overdraft) if need.overdraft else limit_bytes
 
 
 def _limit_text(memory: MemoryStatus) -> str:

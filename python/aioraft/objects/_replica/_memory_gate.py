@@ -31,6 +31,10 @@ _DATA: Final = operator.attrgetter("data")
 _RETRY_S: Final = 0.005
 """How often the first waiting call checks for free capacity."""
 
+_JOB_OVERDRAFT: Final = 1 / 32
+"""Entries that end jobs may take the state beyond its limit by this fraction. Needs are estimated from above, so
+without it a full store could not move a job on to its next queue."""
+
 
 class MemoryGate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
@@ -188,7 +192,8 @@ class MemoryGate:
                     return None
                 added_bytes, need = extra_bytes, need._replace(can_wait=True)
             if added_bytes > (freed_bytes := _bytes_of_ended_jobs(calls)):
-                need = need._replace(growth_bytes=added_bytes - freed_bytes, can_wait=True, ends_job=freed_bytes > 0)
+                overdraft = _JOB_OVERDRAFT if freed_bytes > 0 else 0.0
+                need = need._replace(growth_bytes=added_bytes - freed_bytes, can_wait=True, overdraft=overdraft)
                 may_go = self.budget.judge(what, need, self._voters)
         if not may_go:
             return None
