@@ -105,16 +105,6 @@ class Need(NamedTuple):
     """The fraction by which it may take the state beyond a member's capacity and `Config.max_state_bytes`."""
 
 
-class Recording(Protocol):
-    """The journal of one log, while it keeps earlier states. `undo_bytes` is the memory that they take."""
-
-    undo_bytes: int
-
-    def free(self, size_bytes: int) -> None:
-        """Discard about `size_bytes` of the oldest recorded states."""
-        ...
-
-
 class Counted(Protocol):
     """The replicated objects of one log, whose size the budget counts: the main log's, or a group's."""
 
@@ -164,10 +154,6 @@ class Budget:
         self, node_id: int, driver: DriverHandle, config: Config, on_report: Callable[[DriverHandle], None]
     ) -> None:
         """Report this node's memory from now on, until `driver` ends. `on_report` shares the timer of these reports."""
-        self.undo_bytes = 0
-        """What the `UndoLog` of each log keeps, together. That has a limit of its own."""
-        self.undo_logs: dict[Recording, None] = {}
-        """The journals that keep earlier states, as an ordered set."""
         self.taken_bytes = self.ended_bytes = 0
         """The sums of all admitted commands, and of those that are no longer in flight."""
         self.allowance_bytes = 0

@@ -19,10 +19,10 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeAlias
 
-from ..._binding._memory import Budget
 from .._apply_progress import Progress
 from .._classes._replicated import Attributes, Replicated, attributes_of
 from .._ready_made_bases import ready_made_base
+from .._replica_context import ObjectContext
 from .._tables._key_change_history import History
 from .._tables._table import How, Record, Table
 from .._transactions._cross_build_keys import converter_of
@@ -68,10 +68,27 @@ class Trail:
         """The awaited keys that have changed since their reader has last emptied this."""
 
 
+class UndoBudget:
+    """The memory that the undoable changes of all logs of a node take. `_BYTES_MAX` limits it."""
+
+    def __init__(self) -> None:
+        self.undo_bytes = 0
+        self.journals: dict[Journal, None] = {}
+        """The journals that keep undoable changes, as an ordered set."""
+
+    @classmethod
+    def of(cls, context: ObjectContext) -> UndoBudget:
+        """Return the budget that all logs of this node share."""
+        if cls not in context.shared:
+            context.shared[cls] = cls()
+        shared: UndoBudget = context.shared[cls]
+        return shared
+
+
 class Journal:
     """Records the changes of all objects of one log, for the readers in the table above."""
 
-    budget: Budget
+    budget: UndoBudget
     on_drop: Callable[[], None]
     """`UndoLog` sets both. This is called when `horizon` has moved."""
 
@@ -167,7 +184,7 @@ class Journal:
     def on_read(self, index: int) -> None:
         """Keep the changes that lead back to the entry `index`, because a transaction has read the state after it."""
         if self._timer is None:
-            self.budget.undo_logs[self], self.horizon = None, self.progress.entry.index
+            self.budget.journals[self], self.horizon = None, self.progress.entry.index
             self._timer = asyncio.get_running_loop().call_later(_SPAN_S, self._review)
             self.undoable = {
                 id(target): target for target in self._targets.values() if ready_made_base(target.__class__)
@@ -192,7 +209,7 @@ class Journal:
             object.__setattr__(target, "_checked", target._schema().checked)
             self.connect(target)
         self._drop_until(math.inf)
-        del self.budget.undo_logs[self]
+        del self.budget.journals[self]
         self._timer, self._oldest_read = None, math.inf
 
     def _review(self) -> None:
@@ -207,7 +224,7 @@ class Journal:
         self.budget.undo_bytes += change[-1]
         self.undo_bytes += change[-1]
         while self.budget.undo_bytes > _BYTES_MAX:  # a busy group must not take the others' share
-            max(self.budget.undo_logs, key=lambda journal: journal.undo_bytes).free(_FREED_BYTES)
+            max(self.budget.journals, key=lambda journal: journal.undo_bytes).free(_FREED_BYTES)
 
     def free(self, size_bytes: int) -> None:
         """Drop the oldest changes, of about this size together."""

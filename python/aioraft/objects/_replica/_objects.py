@@ -63,7 +63,7 @@ from .._wire._feature_levels import OPEN_COMMAND_GATE
 from .._wire._headers import split_header
 from .._wire._registry import DROP, OPEN_TYPE_GATE, REGISTER, RELEASE, Registration, TypeGate
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded
-from ._change_journal import Journal
+from ._change_journal import Journal, UndoBudget
 from ._checks._digests import ObjectDigests
 from ._checks._unexpected_errors import log_if_defect
 from ._dispatcher import IN_STEPS, Dispatcher, ObjectsMismatch, Step, Wrap
@@ -225,7 +225,7 @@ class Objects(StateMachine[Any]):
         rollout.announcer.announce_when_led()
         self.is_frozen = True
         self.upkeep.attach(context)
-        self.answers.attach(self._running, UndoLog(self._journal, context.budget), self.upkeep)
+        self.answers.attach(self._running, UndoLog(self._journal, UndoBudget.of(context)), self.upkeep)
         self.client_waits.attach(rollout.operator_changes)
         self.move_alarm()
 

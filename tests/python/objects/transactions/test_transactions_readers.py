@@ -181,7 +181,7 @@ async def test_beyond_its_limits_a_state_is_dropped_and_the_reader_runs_again(mo
         if first is None:
             await other(it.own.stock.update, dict.fromkeys(map(str, range(20)), 1))
             await asyncio.sleep(0.3)
-            assert it.own.stock._home._running.context.budget.undo_bytes <= 2000
+            assert it.own.stock._home._journal.budget.undo_bytes <= 2000
         return first, await t.on(it.own.stock).get("1")
 
     monkeypatch.setattr(_change_journal, limit, value)

@@ -9,10 +9,9 @@ import copy
 from itertools import takewhile
 from typing import Any, Final
 
-from ...._binding._memory import Budget
 from ...._core import Rows
 from ..._classes._replicated import Replicated
-from .._change_journal import Change, Journal, recorded_attributes
+from .._change_journal import Change, Journal, UndoBudget, recorded_attributes
 from ._overlay import Overlay
 
 _PAST_STATES_MAX: Final = 32
@@ -80,7 +79,7 @@ def _list_before(present: Rows, undone: list[tuple[str, Any, Any]]) -> Rows:
 class UndoLog:
     """Rebuilds past states from the journal, and caches the most recently used ones."""
 
-    def __init__(self, journal: Journal, budget: Budget) -> None:
+    def __init__(self, journal: Journal, budget: UndoBudget) -> None:
         self._journal = journal
         self._past_states: dict[tuple[int, int], PastState] = {}
         journal.budget, journal.on_drop = budget, self._drop_past_states
