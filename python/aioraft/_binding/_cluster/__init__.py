@@ -23,6 +23,6 @@
 | `_removed_node_archive` | moves a removed node's files away, so that it can rejoin |
 | `_failure_log` | logs a repeated failure of a worker's node only once |
 | `_public_errors` | keeps the text of the application's exceptions out of probes and the dashboard |
-| `_object_inventory` | lists a node's objects, timers and builds for operators |
+| `_inventory` | lists a node's members and timers for operators, with the rows that its appliers add |
 | `_backup_replay` | restores a backup into a state machine, without a node |
 """

@@ -79,8 +79,8 @@ from ._changes import ChangesMembers, check_metadata
 from ._copied_directory_guard import check_if_copied, record_location
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_replicas
+from ._inventory import Inventory
 from ._missing_state_machine_check import Ownership, check_directory
-from ._object_inventory import Inventory
 from ._replaced_database_check import refuse_if_database_is_replaced
 from ._restored_directory import clear_restore_marker, has_yet_to_serve, refuse_other_cluster
 from ._split_brain_guard import SplitBrainGuard

@@ -9,7 +9,6 @@ from __future__ import annotations
 import abc
 import asyncio
 import functools
-from collections.abc import Callable
 from typing import Any, Protocol
 
 from .._errors import ConfigError
@@ -18,6 +17,7 @@ from .._log._route import Route
 from .._shortages import DescriptorShortage
 from .._state_machine import StateMachine
 from .._wire._inventory_rows import Contents, InGroup
+from .._wire._members import MemberInfo
 from .._wire._outcomes import NO_OBJECTS
 from ._checks._apply_failures import ApplyFailures
 from ._checks._digests import Digests
@@ -157,15 +157,11 @@ class Collector(Protocol):
     """Collects the inventory of a node (`Contents`) from its replicas, for the dashboard and the command line."""
 
     found: Contents
+    members: dict[int, MemberInfo]
+    """The members of the cluster by ID, as they were when this listing began."""
 
     async def pace(self) -> None:
         """Call this before each row, so that other tasks can run."""
-
-    def add_builds(self, place: InGroup, digests_of: Callable[[int], dict[str, str] | None]) -> None:
-        """Add the builds of the members of the group `place` to the inventory.
-
-        `digests_of` takes a member ID, and returns a digest of each object in that member's build, or None if unknown.
-        """
 
 
 @functools.singledispatch

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import zlib
 from typing import Final
 
 from ..._binding._errors import FatalError
@@ -15,11 +16,12 @@ from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._restart_replay_check import ReplayCheck
 from ..._binding._replica._replica import Replica, make_applier
 from ..._binding._replica._replica_context import ReplicaContext
-from ..._binding._wire._inventory_rows import InGroup
+from ..._binding._wire._inventory_rows import InGroup, ListedBuild
 from .._classes._stale_read_guard import hide_state
 from .._evolution._custom_classes._types import local_types_of
 from .._evolution._registry._declarations import declaration_of
 from .._evolution._rollout._compatibility import CompatibilityCheck
+from .._evolution._rollout._rollout import Rollout
 from .._tables._large_results import Listing
 from ._local_backend import LocalBackend
 from ._lost_changes import find_lost_changes
@@ -142,7 +144,19 @@ class ObjectsApplier(Applier):
             found["waiting"].append(
                 {**place, "node": found["node"], "command": command, "waited_s": waited_s, "reason": reason}
             )
-        collector.add_builds(place, running.rollout.build_of)
+        _add_builds(collector, place["group_kind"], running.rollout)
+
+
+def _add_builds(collector: Collector, group_kind: str | None, rollout: Rollout) -> None:
+    """Add a row for the build that each member has announced in one log. `group_kind` is None for the main log."""
+    rows = collector.found["builds"]
+    # A node runs one build for all groups of a kind, so each member gets one row per kind.
+    listed_nodes = {row["node"] for row in rows if row["group_kind"] == group_kind}
+    for node, member in collector.members.items():
+        if node not in listed_nodes and (digests := rollout.build_of(node)) is not None:
+            label = member.metadata.get("build", "")
+            build = f"{label} {zlib.crc32(ascii(digests).encode()):08x}".lstrip()
+            rows.append(ListedBuild(node=node, group_kind=group_kind, build=build, objects=digests))
 
 
 def _begin_test_checks(objects: Objects) -> None:

@@ -7,7 +7,7 @@ import pytest
 from pydantic import SecretStr, create_model
 
 import aioraft
-from aioraft._binding._cluster import _object_inventory
+from aioraft._binding._cluster import _inventory
 from aioraft._binding._coordination._schedules import Interval
 from aioraft._binding._coordination._tick_retention import keep_ns, last_and_next
 from aioraft._prometheus_object_metrics import samples_of
@@ -100,7 +100,7 @@ async def test_groups_count_once_and_share_their_series():
 
 
 async def test_many_objects_have_bounded_labels_and_are_listed_rarely(monkeypatch):
-    monkeypatch.setattr(_object_inventory, "_ROWS_PER_S", 1)
+    monkeypatch.setattr(_inventory, "_ROWS_PER_S", 1)
     async with Cluster(1, objects=lambda: {str(it): Counter() for it in range(130)}) as cluster:
         inventory = (await cluster.leader())._inventory
         samples = samples_of(first := await inventory.take())

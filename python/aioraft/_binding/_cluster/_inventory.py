@@ -1,5 +1,6 @@
-"""Lists the objects, timers and builds in a node's replicas, for the dashboard, the command line and metrics.
+"""`Inventory`: lists the contents of a node's replicas, for the dashboard, the command line and metrics.
 
+It lists the members and timers itself. The rows for a replica's state come from its applier (`Applier.describe`).
 It reads each replica as it is. So it needs no quorum, sends no message, and wakes no hibernating group.
 """
 
@@ -7,8 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import zlib
-from collections.abc import Callable
 from typing import Final
 
 from .._coordination._tick_retention import last_and_next
@@ -17,7 +16,7 @@ from .._runtime import runtime
 from .._runtime._cross_loop_calls import post_soon
 from .._runtime._futures import ignore_failure
 from .._runtime._tasks import shielded, start_task
-from .._wire._inventory_rows import Contents, InGroup, ListedBuild, ListedMember
+from .._wire._inventory_rows import Contents, InGroup, ListedMember
 from ._groups import NodeGroups
 
 _NEW_S: Final = 1.0
@@ -27,7 +26,7 @@ _MAIN_LOG: Final = 1
 """The group ID that the driver gives the main log."""
 _TIMERS_MAX: Final = 20_000
 _ROWS_PER_TURN: Final = 16
-"""Other tasks run after this many objects or timers: about half a millisecond."""
+"""Other tasks run after this many rows: about half a millisecond."""
 
 _FURTHER_RECORD: Final = re.compile(r"cron:.*@[0-9a-f]{16}", re.DOTALL)
 """The lock under which a timer continues after its clock was set back."""
@@ -102,27 +101,25 @@ class _Listing:
         self._groups = groups
         self._driver = groups.driver
         context = groups.main_replica.context
-        known = context.members()
-        members = [
-            ListedMember(id=id, address=member.address, connected=member.connected) for id, member in known.items()
+        self.members = context.members()
+        member_rows = [
+            ListedMember(id=id, address=member.address, connected=member.connected)
+            for id, member in self.members.items()
         ]
         self.found = Contents(
             node=context.id,
             at=runtime.wall_ns() / 1e9,
-            members=members,
+            members=member_rows,
             led=[],
             objects=[],
             timers=[],
             builds=[],
             waiting=[],
         )
-        self._with_build: set[tuple[str | None, int]] = set()
-        """The pairs of a kind of groups (None for the main log) and a node whose build is already listed."""
-        self._labels = {id: member.metadata.get("build", "") for id, member in known.items()}
         self._rows = 0
 
     async def run(self) -> Contents:
-        """List the timers, then the objects of the main log and of each group, and return the result."""
+        """List the timers, then the state of the main log and of each group, and return the result."""
         await self._add_timers()
         await self._add_replica(self._groups.main_replica, _group_fields(None))
         for group, replica in self._groups.all_replicas():
@@ -163,26 +160,11 @@ class _Listing:
             )
 
     async def _add_replica(self, replica: Replica, place: InGroup) -> None:
-        """Add the objects and builds of one replica, and record whether this node leads its log."""
+        """Have a replica's applier add its rows, and record whether this node leads its log."""
         await self.pace()
         if replica.context.driver.leads:
             self.found["led"].append(place["group"])
-        # The applier knows the replica's objects. It adds their rows to `found`, and calls `add_builds`.
         await replica.applier.describe(self, place)
-
-    def add_builds(self, place: InGroup, digests_of: Callable[[int], dict[str, str] | None]) -> None:
-        """Add a row with the build of each member, once per kind of groups. A replica's applier calls this.
-
-        `digests_of` returns the code digests that a member has announced, by object name; None if it has announced
-        none.
-        """
-        found = self.found
-        kind = place["group_kind"]  # a node runs one build for all groups of a kind
-        for node in (member["id"] for member in found["members"] if (kind, member["id"]) not in self._with_build):
-            if (digests := digests_of(node)) is not None:
-                self._with_build.add((kind, node))
-                build = f"{self._labels[node]} {zlib.crc32(ascii(digests).encode()):08x}".lstrip()
-                found["builds"].append(ListedBuild(node=node, group_kind=kind, build=build, objects=digests))
 
 
 def _group_fields(group: tuple[str, str] | None) -> InGroup:
