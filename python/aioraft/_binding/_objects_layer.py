@@ -29,6 +29,14 @@ def is_loaded() -> bool:
     return _PACKAGE in sys.modules
 
 
+def is_ready() -> bool:
+    """Whether the names below exist already. Unlike `is_loaded`, this is False while a thread still imports them.
+
+    Until then, no code of the objects can be running, and the use of a name would block until that import ends.
+    """
+    return hasattr(sys.modules.get(_PACKAGE), "_for_binding")
+
+
 if TYPE_CHECKING:
     from ..objects._for_binding import Method as Method
     from ..objects._for_binding import ObjectFactory as ObjectFactory
@@ -40,6 +48,7 @@ if TYPE_CHECKING:
     from ..objects._for_binding import Transaction as Transaction
     from ..objects._for_binding import begin_transaction as begin_transaction
     from ..objects._for_binding import check_group_state as check_group_state
+    from ..objects._for_binding import detach_from_caller as detach_from_caller
     from ..objects._for_binding import drop_object as drop_object
     from ..objects._for_binding import is_ready_made as is_ready_made
     from ..objects._for_binding import objects_of_group as objects_of_group

@@ -11,10 +11,10 @@ import contextlib
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterable
-from contextvars import ContextVar
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from ..._core import DriverHandle
+from .. import _objects_layer
 from .._config import Duration
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from .._runtime import runtime
@@ -56,10 +56,6 @@ def _shielded_from_anyio() -> contextlib.AbstractContextManager[object]:
     """
     anyio = sys.modules.get("anyio")
     return contextlib.nullcontext() if anyio is None else anyio.CancelScope(shield=True)
-
-
-OF_ONE_CALL: Final[list[ContextVar[Any]]] = []
-"""Context variables that describe a running call. A loop is no part of the call that has started it, so it has None."""
 
 
 class LockClaims(Protocol):
@@ -106,8 +102,9 @@ class LoopTask:
         Temporary errors and unexpected exceptions are logged, and followed by a backoff. A permanent `RaftError` ends
         the task.
         """
-        for variable in OF_ONE_CALL:
-            variable.set(None)
+        if _objects_layer.is_ready():
+            # This task has inherited the context of the call that started the loop, but is no part of that call.
+            _objects_layer.detach_from_caller()
         while not self.is_stopping:
             try:
                 # If the node is removed and rejoins its cluster, `outlast` waits for that, and repeats the step.

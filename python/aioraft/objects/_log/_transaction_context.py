@@ -10,8 +10,6 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
-from ..._binding._background._handler_loops import OF_ONE_CALL
-
 
 class _DirectCalls(Protocol):
     """`DirectCalls` of the package `_transactions`, as the modules below it know it."""
@@ -23,7 +21,6 @@ class _DirectCalls(Protocol):
 
 
 DIRECT_CALLS: Final[ContextVar[_DirectCalls | None]] = ContextVar("aioraft: direct calls", default=None)
-OF_ONE_CALL.append(DIRECT_CALLS)
 
 
 @contextlib.contextmanager
