@@ -18,6 +18,7 @@ import aioraft.coordination
 import aioraft.objects
 from aioraft._binding._wire._moved import CopyMovedError
 from aioraft._binding._wire._outcomes import error_of, of_error
+from aioraft._core import DriverHandle
 from aioraft.objects._evolution._describe._migrations import TypeChanged
 from aioraft.objects._evolution._registry._lookup import ObjectGoneError
 from aioraft.testing import Cluster
@@ -76,6 +77,13 @@ def test_a_plain_node_never_loads_the_objects(tmp_path):
             for call in first.transact(None), first.drop_object("a"):
                 [error] = await asyncio.gather(call, return_exceptions=True)
                 assert isinstance(error, aioraft.ConfigError) and "objects=" in str(error)
+            ticked = asyncio.Event()
+            async def on_tick(tick):
+                ticked.set()
+            loop = asyncio.create_task(first.every(0.05, name="t").run(on_tick))
+            await ticked.wait()
+            loop.cancel()
+            await asyncio.wait([loop])
             await first.snapshot()
         async with node() as second:
             assert (await second.query(b""), second.state_machine.restores) == (5, 1)
@@ -152,6 +160,37 @@ def test_the_package_of_the_objects_is_locked_before_its_modules(tmp_path, use):
         assert held == [["aioraft.objects"]], held
         """,
     )
+
+
+@pytest.mark.slow
+def test_importing_the_objects_fills_no_list_of_the_binding(tmp_path):
+    """import-linter cannot see such a dependency."""
+    run(
+        tmp_path,
+        """
+        node()
+        containers = {
+            f"{module_name}.{name}": (value, len(value))
+            for module_name, module in sys.modules.items()
+            if module_name.startswith("aioraft._binding")
+            for name, value in vars(module).items()
+            if isinstance(value, list | dict | set) and not name.startswith("__")
+        }
+        assert containers and not loaded_object_modules()
+        aioraft.objects.Dict
+        changed = [name for name, (value, length) in containers.items() if len(value) != length]
+        assert not changed, changed
+        """,
+    )
+
+
+def test_the_binding_reports_nothing_about_objects_to_the_driver():
+    """The driver has these methods for the status, but only the objects can compute their arguments."""
+    methods = ("set_failed_jobs", "set_unswitched")
+    assert all(hasattr(DriverHandle, method) for method in methods)
+    for path in (Path(aioraft.__file__).parent / "_binding").rglob("*.py"):
+        source = path.read_text(encoding="utf-8")
+        assert not [method for method in methods if method in source], path
 
 
 class Empty(aioraft.StateMachine):
