@@ -1,7 +1,7 @@
 """The binding layer: Raft for asyncio. Nodes, clients, workers, groups, proposals, commits, state machines and locks.
 
-It does not know what a replicated object, a transaction or a stored type is. Those are in `aioraft.objects`, which is
-built on two interfaces of this package: `_replica._applier` and `_log._object_request_hooks`.
+The logic of replicated objects, transactions and stored types is in `aioraft.objects`, which is built on interfaces of
+this package, mainly `_replica._applier` and `_log._object_request_hooks` (docs/contributing/source-guide.md has all).
 Only `_objects_layer` imports it.
 
 Start reading at `_cluster/_node` and `_log/_log`. `Node` passes most of its work to the *driver*: the class
