@@ -20,13 +20,14 @@ test-slow: test-rust test-python-slow ## Run the tests that `make test` leaves t
 verify: verify-lints ## Check formatting, lints, types, links in comments, stubs and the public API; changes nothing
 	@$(MAKE_IN_PARALLEL) verify-types verify-rust verify-stubs
 
-fix: build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics
+fix: build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics and the list of tags
 	cargo fmt --all
 	cargo fmt --manifest-path fuzz/Cargo.toml
 	cargo fmt --manifest-path benches/openraft/Cargo.toml
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 	$(BIN)/python .ci/reference.py
+	$(BIN)/python .ci/tags.py --write
 
 stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the Rust sources
 	$(STUBS) --out stubs

@@ -31,7 +31,7 @@ test-python: build ## Run the quick Python tests (ARGS=folders, or a test by its
 test-python-slow: build ## Run the Python tests that are marked as slow
 	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m slow $(ARGS)
 
-verify-lints: venv ## Check formatting, Python's lints and imports, and the workflows; compiles nothing
+verify-lints: venv ## Check formatting, Python's lints and imports, the workflows, and the tags of messages; compiles nothing
 	cargo fmt --check --all
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
 	cargo fmt --check --manifest-path benches/openraft/Cargo.toml
@@ -39,6 +39,7 @@ verify-lints: venv ## Check formatting, Python's lints and imports, and the work
 	$(BIN)/ruff format --check .
 	PYTHONPATH=python $(BIN)/lint-imports --no-cache
 	$(BIN)/zizmor --quiet --offline --pedantic .github
+	$(BIN)/python .ci/tags.py
 
 verify-types: venv ## Check Python's types, and compare the public API with the last release's; compiles nothing
 	$(BIN)/mypy
