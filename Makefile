@@ -23,6 +23,7 @@ verify: verify-lints ## Check formatting, lints, types, links in comments, stubs
 fix: build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics and the list of tags
 	cargo fmt --all
 	cargo fmt --manifest-path fuzz/Cargo.toml
+	cargo update --quiet --workspace --manifest-path fuzz/Cargo.toml
 	cargo fmt --manifest-path benches/openraft/Cargo.toml
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .

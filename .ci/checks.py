@@ -18,7 +18,7 @@ from stages import MAKE, ROOT, Stage, choose, make_parser, run_all
 STAGES: Final = (
     Stage("lints", "verify-lints"),
     Stage("types", "verify-types"),
-    Stage("clippy", "verify-rust"),
+    Stage("clippy", "verify-rust"),  # also compiles the fuzz targets
     Stage("stubs", "verify-stubs"),
     Stage("test", "test"),
     Stage("rust", "test-rust"),

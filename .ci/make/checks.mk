@@ -47,8 +47,11 @@ verify-types: venv ## Check Python's types, and compare the public API with the 
 	$(BIN)/python .ci/surface.py $(FORMER)
 
 # With the options of `make build`, so that both share the macro crates and build scripts.
-verify-rust: $(BUILD_TOOLS) ## Check Rust's lints, and the links in its comments
-	cargo clippy $(CHECKED) $(FEATURES) --features mutants,times --workspace --all-targets -- -D warnings
+# `--cfg fuzzing` adds the modules in fuzz/support. The fuzz targets are a workspace of their own, but share our target directory.
+verify-rust: $(BUILD_TOOLS) ## Check Rust's lints, also in the fuzz targets, and the links in its comments
+	cargo clippy $(CHECKED) $(FEATURES) --features mutants,times --workspace --all-targets -- -D warnings --cfg fuzzing
+	RUSTC_WRAPPER="$(CURDIR)/.ci/rustc-fuzzing" cargo clippy $(CHECKED) --locked --no-default-features \
+		--manifest-path fuzz/Cargo.toml --target-dir $(or $(CARGO_TARGET_DIR),target) -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc $(CHECKED) $(FEATURES) --features mutants,times --workspace --lib --no-deps --document-private-items
 
 verify-stubs: build ## Check the stubs against the extension module, and the types of the programs in the docs

@@ -43,7 +43,7 @@ jobs:
             target/optimised
             target/former
           # Each stage compiles other things. These files decide how the dependencies are compiled.
-          key: cargo-1.95.0-${{ matrix.stage }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/make/settings.mk', '.ci/quick.toml', '.ci/checked.toml') }}
+          key: cargo-1.95.0-${{ matrix.stage }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'fuzz/Cargo.*', '.ci/make/settings.mk', '.ci/quick.toml', '.ci/checked.toml') }}
       - name: Run the stage
         run: .ci/run "$STAGE"
         env:
