@@ -87,6 +87,8 @@ pub enum Mutant {
     JoinRoundInFlight,
     /// All ReadIndex rounds have the same context, so raft-rs merges them (rule C6).
     ReuseContext,
+    /// A duplicated read request begins a round with the context of the original, whose answers confirm it (rule C6).
+    TrustDuplicatedReads,
     /// A read barrier does not wait until the application has applied its index (rule C6).
     BarrierIgnoresCursor,
     /// A follower's read is answered before the leader has committed an entry of its term (rule C6).
@@ -322,7 +324,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 146] = [
+    pub const ALL: [Self; 147] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -351,6 +353,7 @@ impl Mutant {
         Self::BarrierWithoutReadIndex,
         Self::JoinRoundInFlight,
         Self::ReuseContext,
+        Self::TrustDuplicatedReads,
         Self::BarrierIgnoresCursor,
         Self::ReadBeforeOwnTerm,
         Self::ReadIgnoresOutgoingVoters,

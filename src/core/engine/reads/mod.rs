@@ -5,5 +5,5 @@
 //! | `read_index` | requests a read index from raft-rs, and ends the barriers with it |
 //! | `rounds` | lets many barriers share one round, and retries a round without an answer |
 
-mod read_index;
+pub(super) mod read_index;
 pub(super) mod rounds;

@@ -7,6 +7,7 @@
 use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
 
+use super::rounds::remove_request_number;
 use crate::engine::apply::cluster_time::Now;
 use crate::engine::main_loop::pending_calls::Waiter;
 use crate::engine::{CallEnd, Effect, Engine, NodeId};
@@ -47,11 +48,26 @@ impl Engine {
         self.raw.raft.commit_to_current_term() || mutants::on(Mutant::ReadBeforeOwnTerm)
     }
 
+    /// Handles the read request of `follower`, on the leader.
+    ///
+    /// raft-rs identifies a round of heartbeats by its context alone, and a confirmed round confirms all earlier ones.
+    /// If a duplicated request began a second round with the same context, late answers to the first would confirm
+    /// reads that began after them, even on a deposed leader (rule C6). So each request gets a new context.
+    pub(in crate::engine) fn handle_read_request(&mut self, follower: NodeId, mut request: Message) {
+        if self.is_confirmed_by_request(follower) {
+            return self.answer_read_request(request);
+        }
+        if let Some(entry) = request.entries.first_mut() {
+            self.calls.reads.append_request_number(&mut entry.data);
+        }
+        self.step_with_time(request);
+    }
+
     /// Whether this leader can answer a read request of `follower` without a round of heartbeats (rule C6).
     ///
     /// That round would show that a majority had no later term when the read began. The request shows the same for its
     /// sender: a follower asks only the leader of its term, and ignores the answer if it has a later term by then.
-    pub(in crate::engine) fn is_confirmed_by_request(&self, follower: NodeId) -> bool {
+    fn is_confirmed_by_request(&self, follower: NodeId) -> bool {
         let pair = [self.id, follower];
         let is_majority = if mutants::on(Mutant::ReadIgnoresOutgoingVoters) {
             let voters = self.conf_state().voters;
@@ -65,7 +81,7 @@ impl Engine {
     }
 
     /// Answers a read request with the commit index, after the entries that raft-rs has yet to send.
-    pub(in crate::engine) fn answer_read_request(&mut self, request: Message) {
+    fn answer_read_request(&mut self, request: Message) {
         let raft = &mut self.raw.raft;
         let term = raft.term;
         let index = raft.raft_log.committed;
@@ -82,5 +98,12 @@ impl Engine {
             self.effects.push(Effect::Ended(reader.token, CallEnd::Barrier(index)));
             self.calls.application.push(reader, index);
         }
+    }
+}
+
+/// If this outgoing message answers a read request, gives it the context with which the follower has asked.
+pub(in crate::engine) fn restore_read_context(message: &mut Message) {
+    if message.msg_type == MessageType::MsgReadIndexResp as i32 {
+        message.entries.iter_mut().for_each(|entry| remove_request_number(&mut entry.data));
     }
 }

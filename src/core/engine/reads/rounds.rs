@@ -32,6 +32,8 @@ pub struct Reads {
     node: NodeId,
     boot: u64,
     sequence: u64,
+    /// How many requests of followers this node has passed to raft-rs.
+    follower_requests: u64,
     waiting: Vec<Waiter>,
     rounds: VecDeque<Round>,
     retry_ticks: usize,
@@ -80,6 +82,13 @@ impl Reads {
         let readers = std::mem::take(&mut self.waiting);
         self.rounds.push_back(Round { sequence: self.sequence, readers, ticks: 0 });
         Some(context(self.node, self.boot, self.sequence))
+    }
+
+    /// On the leader: appends a number to the context of a follower's request, so that even a duplicate of the request
+    /// gets a new one. [`remove_request_number`] restores the follower's context.
+    pub fn append_request_number(&mut self, context: &mut Vec<u8>) {
+        self.follower_requests += u64::from(!mutants::on(Mutant::TrustDuplicatedReads));
+        context.extend(self.follower_requests.to_le_bytes());
     }
 
     /// When to call [`Self::start_round`] again if no event comes, or `u64::MAX`.
@@ -174,6 +183,11 @@ const CONTEXT_LEN: usize = 24;
 /// one.
 pub(in crate::engine) fn context(node: NodeId, boot: u64, sequence: u64) -> Vec<u8> {
     [node, boot, sequence].iter().flat_map(|word| word.to_le_bytes()).collect()
+}
+
+/// The inverse of [`Reads::append_request_number`]. It leaves a context without such a number as it is.
+pub(super) fn remove_request_number(context: &mut Vec<u8>) {
+    context.truncate(CONTEXT_LEN);
 }
 
 /// The node that started the round of a context.
