@@ -108,6 +108,9 @@ impl Environment for Driver {
                     self.deliver(group, Completion::Capture(capture));
                 }
                 Output::Restore(name) => self.restore(name)?,
+                Output::DiscardCompletions(group) => {
+                    self.pending_restores.remove(&group);
+                }
                 Output::CloseGroup { group, reason } => {
                     self.pending_restores.remove(&group);
                     self.app_channels.close(group, reason);
