@@ -150,6 +150,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::IgnoreZones, "the cluster follows its policy"),
         (Mutant::IgnorePriority, "the cluster follows its policy"),
         (Mutant::ForgetAtOnce, "the cluster follows its policy"),
+        (Mutant::TrustDuplicatedReads, "linearizability"),
         (Mutant::ReadBeforeOwnTerm, "a majority confirms a read"),
         (Mutant::ReadIgnoresOutgoingVoters, "a majority confirms a read"),
         (Mutant::ReadCountsLearner, "a majority confirms a read"),

@@ -284,6 +284,7 @@ impl RunFigures {
         self.lost += other.lost;
         self.late += other.late;
         self.duplicated += other.duplicated;
+        self.duplicated_late += other.duplicated_late;
         self.remote_calls += other.remote_calls;
         self.remote_calls_of_groups += other.remote_calls_of_groups;
         self.hibernations += other.hibernations;
@@ -312,7 +313,7 @@ impl std::fmt::Display for RunFigures {
             ..
         } = self;
         let Self { remote_calls, remote_calls_of_groups, resent_commands, expired, applied_in_groups, .. } = self;
-        let Self { hibernations, attached, .. } = self;
+        let Self { hibernations, attached, duplicated_late, .. } = self;
         let Self { histories, undecided, changes, joined, joined_by_name, recovered, lost_in_recovery, .. } = self;
         let Self { released, backups, point_in_time_backups, .. } = self;
         let hours = (runs * END) as f64 / SECOND as f64 / 3600.0;
@@ -325,6 +326,7 @@ impl std::fmt::Display for RunFigures {
              ({joined} joined, {joined_by_name} by name), {recovered} recovered ({lost_in_recovery} entries lost), \
              {released} locks released by force, {backups} backups, {point_in_time_backups} point-in-time backups, \
              {refused} connections refused, {lost} packets lost, {late} late, {duplicated} repeated, \
+             {duplicated_late} repeated much later, \
              {snapshots} snapshots ({installed} installed, {restored} restored, {compacted} reads of compacted \
              entries), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by \
              groups, {resent_commands} commands sent again, {expired} sessions expired, {hibernations} closed as unused, \

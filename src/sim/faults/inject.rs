@@ -88,6 +88,7 @@ impl World {
                 self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::Break { one, other } => self.break_connections(one, other),
+            Fault::Duplicate { target, lasts } => self.schedule_duplicates(self.resolve(target), lasts),
             Fault::Reset { target, proxy_closes_for } => {
                 let machine = self.resolve(target);
                 self.reset_connections(machine, proxy_closes_for);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `inject` | crashes, partitions, slow disks and the other common faults |
 //! | `gray_failures` | machines that work in part, and an operator who trusts the status |
+//! | `duplicates` | Raft messages that arrive again, long after their originals |
 //! | `membership` | the members as the simulator knows them, and the faults that come with their changes |
 //! | `addresses` | nodes that get other addresses, and find each other through their seed |
 //! | `quorum_loss` | a majority that is lost permanently, and `aioraft recover` |
@@ -12,6 +13,7 @@
 
 pub(super) mod addresses;
 pub(super) mod clones;
+mod duplicates;
 pub(super) mod gray_failures;
 mod inject;
 pub(super) mod membership;

@@ -74,6 +74,7 @@ impl Plan {
             has_change_faults: false,
             has_names: false,
             has_shared_seed: false,
+            has_duplicates: false,
             has_short_read_deadlines: false,
             detects_process_ends: false,
             sees_exits: false,

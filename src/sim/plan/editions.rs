@@ -12,7 +12,7 @@ use crate::world::clock::{Time, MS, SECOND};
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 45;
+pub const EDITION: u32 = 46;
 
 /// In most runs, all clients together make about this many calls per second, because more calls would leave less time
 /// for other seeds.
@@ -194,6 +194,9 @@ impl Plan {
         if let Some(mut rng) = rare(45, 0xd1, 4).filter(|_| is_simple && !plan.keeps_leader && !loses_groups) {
             plan.draw_changing_addresses(&mut rng);
         }
+        if let Some(mut rng) = rare(46, 0xe1, 5).filter(|_| is_simple && !plan.keeps_leader && !loses_groups) {
+            plan.draw_duplicates(&mut rng);
+        }
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
         if let Some(mut rng) = rare(31, 0x43, 20) {
@@ -235,6 +238,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(44, 0xb4, 80) {
             plan = plain(*pick(&mut rng, &[3, 3, 5]));
             plan.draw_common_stall(&mut rng);
+        } else if let Some(mut rng) = rare(46, 0xe0, 50) {
+            plan = plain(*pick(&mut rng, &[3, 5, 5, 5]));
+            plan.draw_deposed_leaders(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -314,6 +320,7 @@ mod tests {
         assert_eq!(drawn(43), drawn(42));
         assert_eq!(drawn(44), 0x088675108043840d);
         assert_eq!(drawn(45), 0xef4be83db4164294);
-        assert_eq!(EDITION, 45, "a new edition needs a line of its own here");
+        assert_eq!(drawn(46), 0x5390bb54e97a7db1);
+        assert_eq!(EDITION, 46, "a new edition needs a line of its own here");
     }
 }

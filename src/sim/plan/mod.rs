@@ -114,6 +114,8 @@ pub struct Plan {
     pub has_names: bool,
     /// Whether all nodes have one seed, which resolves to all machines.
     pub has_shared_seed: bool,
+    /// Whether there are faults that repeat old messages, so that processes must keep those.
+    pub has_duplicates: bool,
     /// Whether many reads have deadlines that are too short for an answer.
     pub has_short_read_deadlines: bool,
     /// The time to live of a lock that is not renewed. `None` if applications use no locks.

@@ -416,7 +416,11 @@ impl World {
         self.trace.note(self.now, &[8, id, fingerprint(&packet)], || {
             format!("node {peer} -> node {recipient}: {}", describe(&packet))
         });
+        let has_duplicates = self.plan.has_duplicates;
         let Some(process) = self.process(to) else { return };
+        if has_duplicates && matches!(packet, Packet::Raft(..)) {
+            process.network.received.push((peer, packet.clone()));
+        }
         // No call waits for a report, so it does not wake the process. The next round handles it.
         let is_for_later = matches!(packet, Packet::Durable(..) | Packet::Load(_) | Packet::Groups(_));
         process.network.events.push(event_of_packet(peer, packet));
@@ -536,7 +540,8 @@ fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
     process.network.events.extend(occurred);
 }
 
-fn describe(packet: &Packet) -> String {
+/// A packet, for the transcript.
+pub(crate) fn describe(packet: &Packet) -> String {
     match packet {
         Packet::Raft(_, outgoing) => {
             let Message { term, log_term, index, commit, entries, reject, .. } = &outgoing.message;

@@ -275,6 +275,8 @@ pub struct ProcessNetwork {
     pub receives_until: Time,
     /// Grows at each tick until then.
     pub snapshot_bytes: u64,
+    /// All Raft messages that it has received, with their senders, if the plan `has_duplicates`.
+    pub received: Vec<(NodeId, Packet)>,
     /// What has arrived from the network since the last round.
     pub events: Vec<NetworkEvent>,
     /// Packets that are sent at the end of the round.
