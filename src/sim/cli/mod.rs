@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use self::recorded_history::{Histories, Judgement};
 use self::shrink::shrink;
 use super::checkers::calls::linearization_search::{are_too_many_undecided, UNDECIDED_PER_MILLE_MAX};
+use super::checkers::skips::{SkipTotals, SHARE_MAX};
 use super::checkers::Violation;
 use super::plan::{Plan, EDITION, END};
 use super::workloads::objects::kind;
@@ -73,18 +74,20 @@ fn new_seed() -> u64 {
     getrandom::u64().unwrap_or(1) >> 16
 }
 
-/// Runs seeds until one fails, `count` are done, or `time` is over.
+/// Runs seeds until one fails, `count` are done, or `time` is over. Also fails if the checkers have skipped too much.
 pub fn run_seeds(first: u64, count: u64, time: Duration) -> ExitCode {
     println!("sim: seeds {first} to {}", first + count - 1);
     let begin = Instant::now();
     let failed = AtomicBool::new(false);
     let total = Mutex::new((0, RunFigures::default()));
+    let skips = Mutex::new(SkipTotals::default());
     let failing = Mutex::new(None);
     let last_progress = Mutex::new(begin);
     let may_continue = |_: &u64| !failed.load(Ordering::Relaxed) && begin.elapsed() <= time;
     on_all_processors((first..first + count).take_while(may_continue), |seed| {
         let plan = Plan::new(seed);
         let outcome = run(&plan, false);
+        skips.lock().add(&outcome.skips);
         let mut total = total.lock();
         total.0 += 1;
         total.1.add(&outcome.figures);
@@ -100,7 +103,14 @@ pub fn run_seeds(first: u64, count: u64, time: Duration) -> ExitCode {
     let (seeds, figures) = total.into_inner();
     let took = begin.elapsed().as_secs_f64();
     println!("sim: {seeds} seeds in {took:.1} s ({:.0} a minute), {figures}", seeds as f64 * 60.0 / took);
+    let skips = skips.into_inner();
+    println!("\n{skips}");
+    let excessive = skips.excessive();
     match failing.into_inner() {
+        None if !excessive.is_empty() => {
+            println!("\nFAILED: these skip over {:.0} % of their checks: {excessive:?}", 100.0 * SHARE_MAX);
+            ExitCode::FAILURE
+        }
         None if are_too_many_undecided(figures.undecided, figures.histories) => {
             println!(
                 "\nFAILED: {} of {} histories are undecided; at most {UNDECIDED_PER_MILLE_MAX} of 1000 may be",

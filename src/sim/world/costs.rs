@@ -151,14 +151,12 @@ impl World {
         }
     }
 
-    /// The logs of all groups that a process applies, unless their last snapshot has failed so recently that the
-    /// next attempt may not have ended.
+    /// The logs of all groups that a process applies.
     pub(super) fn final_logs(&self, process: &Process) -> Vec<FinalLog> {
         let groups = process.groups.applications.keys().copied().chain([MAIN_LOG]);
         let tick = self.plan.tuning.tick_interval().as_millis() as Time * MS;
         // The node's backoff doubles with each failure in a row. Three more seconds let the next attempt end.
         let is_retried = |(failures, at): &(u32, Time)| at + (40 << failures.min(&5)) * tick + 3 * SECOND < self.now;
-        let groups = groups.filter(|group| process.application.failed_snapshots.get(group).is_none_or(is_retried));
         let logs = groups.filter_map(|group| process.node.group(group)).map(|replica| {
             let (group, status) = (replica.group, replica.engine.status());
             // The last entries may not be on the disk yet.
@@ -172,6 +170,7 @@ impl World {
                 bytes_with_trail: bytes_from(status.first_index),
                 allowance: if self.plan.has_spare_disks { status.snapshot_bytes } else { 0 },
                 is_taking_snapshot: replica.engine.is_taking_snapshot(),
+                awaits_retry: !process.application.failed_snapshots.get(&group).is_none_or(is_retried),
             }
         });
         logs.collect()

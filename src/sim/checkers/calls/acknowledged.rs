@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkers::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::workloads::objects::decode;
 use crate::world::network::MachineId;
@@ -62,8 +63,11 @@ impl Checker for Acknowledged {
     }
 
     /// Checks that at least one node has reached the last answered call.
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        let Some((index, call)) = self.answered.last_key_value().filter(|_| ending.has_healthy_quorum) else {
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
+            return Ok(());
+        }
+        let Some((index, call)) = self.answered.last_key_value() else {
             return Ok(());
         };
         // Another checker (`recovery`) requires that all nodes get that far.

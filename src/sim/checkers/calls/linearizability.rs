@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::linearization_search::{check, HistoryCall};
 use crate::checkers::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::checkers::skips::Skips;
 use crate::checkers::{Checker, EventContext, HistoryCounts, RecoveredLog, Verdict};
 use crate::workloads::objects::{kind, Key, ObjectAction, Operation};
 use crate::world::clock::Time;
@@ -85,7 +86,7 @@ impl Checker for Linearizability {
         Some(self.judged)
     }
 
-    fn on_end(&mut self, _: &FinalClusterState) -> Verdict {
+    fn on_end(&mut self, _: &FinalClusterState, _: &Skips) -> Verdict {
         self.check_histories()
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checkers::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::checkers::skips::Skips;
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::workloads::objects::decode;
 
@@ -53,7 +54,7 @@ impl Checker for Outcomes {
         Ok(())
     }
 
-    fn on_end(&mut self, _: &FinalClusterState) -> Verdict {
+    fn on_end(&mut self, _: &FinalClusterState, _: &Skips) -> Verdict {
         for (call, index) in &self.without_result {
             if self.applied.get(call).is_none_or(|applied| applied > index) {
                 return Err(format!("call {call} ended as applied by index {index}, but was not applied by then"));

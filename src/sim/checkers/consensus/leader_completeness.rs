@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkers::event::MachineEvent;
+use crate::checkers::skips::Reason;
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 
 #[derive(Default)]
@@ -35,7 +36,8 @@ impl Checker for Completeness {
                 let Some((index, committed_term, chain)) = self.committed else { return Ok(()) };
                 let leader_hash = context.logs.at(context.machine, index).map(|entry| entry.chain);
                 // The leader may have compacted this entry: then its snapshot contains it.
-                let is_compacted = index < context.logs.begin_index(context.machine);
+                let is_compacted =
+                    context.skips.count(Reason::Compacted, index < context.logs.begin_index(context.machine));
                 if committed_term < *term && !is_compacted && leader_hash != Some(chain) {
                     return Err(format!("the leader of term {term} lacks entries committed through {index}"));
                 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::eraftpb::ConfState;
 
 use crate::checkers::event::MachineEvent;
+use crate::checkers::skips::Reason;
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::NodeId;
 use crate::faults::membership::has_quorum;
@@ -50,6 +51,7 @@ impl Checker for Reads {
                 }
                 // A peer confirms the read by answering a heartbeat after the round began. The node that has asked
                 // counts too. The next `Members` event has the voters with which they are compared.
+                context.skips.count(Reason::NotReported, !self.rounds.contains_key(round));
                 let Some(began) = self.rounds.get(round) else { return Ok(()) };
                 let answers = self.heartbeats.get(&term).into_iter().flatten();
                 let peers = answers.filter(|(_, at)| *at >= began).map(|(peer, _)| *peer).chain([to]);

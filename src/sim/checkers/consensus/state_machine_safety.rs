@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkers::event::MachineEvent;
+use crate::checkers::skips::Reason;
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::BOOTSTRAP;
 use crate::world::network::MachineId;
@@ -61,7 +62,9 @@ impl Checker for Safety {
                 }
                 self.cursors.insert(context.machine, (*through, last));
                 // An index before the log's beginning has no entry to compare, which is no fault.
-                let Some(entry) = context.logs.at(context.machine, *through) else {
+                let entry = context.logs.at(context.machine, *through);
+                context.skips.count(Reason::Compacted, entry.is_none());
+                let Some(entry) = entry else {
                     return if *through < context.logs.begin_index(context.machine).max(BOOTSTRAP.0 + 1) {
                         Ok(())
                     } else {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::engine::MAIN_LOG;
 use crate::plan::Plan;
@@ -27,11 +28,15 @@ impl Checker for LogBudget {
 
     /// Sums the logs of each machine's groups. One whose snapshot is in progress is about to be compacted, and does not
     /// count.
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
+            return Ok(());
+        }
         let (allowed, mut sums) = (self.allowed, BTreeMap::<_, u64>::new());
-        for log in ending.logs.iter().filter(|log| ending.has_healthy_quorum && log.group != MAIN_LOG) {
-            *sums.entry(log.machine).or_default() +=
-                if log.is_taking_snapshot { 0 } else { log.bytes_with_trail.saturating_sub(log.allowance) };
+        for log in ending.logs.iter().filter(|log| log.group != MAIN_LOG) {
+            if !skips.count(Reason::PendingSnapshot, log.is_taking_snapshot || log.awaits_retry) {
+                *sums.entry(log.machine).or_default() += log.bytes_with_trail.saturating_sub(log.allowance);
+            }
         }
         sums.into_iter().find(|(_, bytes)| *bytes > allowed).map_or(Ok(()), |(machine, bytes)| {
             Err(format!("machine {machine} keeps {bytes} bytes in the logs of its groups, but {allowed} are allowed"))

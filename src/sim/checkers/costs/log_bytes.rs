@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkers::event::{FinalClusterState, FinalLog, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::plan::Plan;
 use crate::world::network::MachineId;
@@ -34,10 +35,14 @@ impl Checker for LogBytes {
         Ok(())
     }
 
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        for FinalLog { machine, group, bytes, allowance, .. } in
-            ending.logs.iter().filter(|_| ending.has_healthy_quorum)
-        {
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
+            return Ok(());
+        }
+        for FinalLog { machine, group, bytes, allowance, awaits_retry, .. } in &ending.logs {
+            if skips.count(Reason::PendingSnapshot, *awaits_retry) {
+                continue;
+            }
             let starts = self.starts.get(machine).copied().filter(|_| self.has_checkpoints).unwrap_or(1);
             // One more snapshot may be in progress, or its compaction may have waited for a follower.
             let allowed = self.snapshot_bytes.max(*allowance).saturating_mul(starts + 1);

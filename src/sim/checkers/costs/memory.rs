@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::node::Tuning;
 use crate::world::clock::{Time, SECOND};
@@ -66,8 +67,11 @@ impl Checker for Bounds {
     }
 
     /// At the end all clients are gone, whether they closed their sessions or not: no session may be left.
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        for (machine, final_state) in ending.healthy.iter().filter(|_| ending.has_healthy_quorum) {
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
+            return Ok(());
+        }
+        for (machine, final_state) in &ending.healthy {
             if let Some(sessions) = final_state.map(|final_state| final_state.sessions).filter(|sessions| *sessions > 0)
             {
                 return Err(format!("machine {machine} keeps {sessions} sessions of clients that are gone"));

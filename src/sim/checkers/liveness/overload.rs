@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::checkers::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::checkers::skips::Skips;
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::engine::Token;
 use crate::plan::{Fault, Plan};
@@ -81,7 +82,7 @@ impl Checker for OverloadRecovery {
         Ok(())
     }
 
-    fn on_end(&mut self, _: &FinalClusterState) -> Verdict {
+    fn on_end(&mut self, _: &FinalClusterState, _: &Skips) -> Verdict {
         for (period, acknowledged) in &self.overloads {
             let capacity = (period.end - period.start) * CAPACITY_PER_S / SECOND;
             if acknowledged * 100 < capacity * OVERLOAD_PERCENT_MIN {

@@ -5,6 +5,7 @@
 //! In every run, a machine that has recovered counts again.
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::faults::gray_failures::FAULTS_BEGIN;
 use crate::plan::{Plan, FAULTS_END_AT};
@@ -40,8 +41,11 @@ impl Checker for Progress {
         Ok(())
     }
 
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        match ending.shown_impaired.first().filter(|_| ending.has_healthy_quorum) {
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
+            return Ok(());
+        }
+        match ending.shown_impaired.first() {
             Some((machine, member, impairment)) => {
                 Err(format!("node {member} has recovered, but machine {machine} shows it as {impairment:?}"))
             }

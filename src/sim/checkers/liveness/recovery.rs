@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkers::event::{CallOutcome, FinalClusterState, FinalState, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::plan::FAULTS_END_AT;
 use crate::world::clock::SECOND;
@@ -36,8 +37,8 @@ impl Checker for Recovery {
         Ok(())
     }
 
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        if !ending.has_healthy_quorum {
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
             return Ok(());
         }
         let mut agreed = None;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::skips::Skips;
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::workloads::objects::decode;
 
@@ -38,7 +39,7 @@ impl Checker for Fences {
 
     /// Checks that no later grant of its lock lies between a call's fencing token and the index at which it was
     /// applied.
-    fn on_end(&mut self, _: &FinalClusterState) -> Verdict {
+    fn on_end(&mut self, _: &FinalClusterState, _: &Skips) -> Verdict {
         for (call, index) in &self.applied {
             let (name, token) = self.calls[call];
             if let Some((_, next)) = self.grants.range((name, token + 1)..=(name, *index)).next() {

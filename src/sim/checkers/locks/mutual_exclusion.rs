@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::GroupId;
 use crate::plan::Plan;
@@ -105,10 +106,13 @@ impl Checker for LocksChecker {
                     let requested_at = lock.requested_at.get(&machine).copied().unwrap_or(0);
                     // A holder may learn of its grant only after an operator has released it, and another machine has
                     // got the lock.
-                    if *token < lock.newest.0 && may_be_released((*token, machine), requested_at) {
+                    let is_superseded = *token < lock.newest.0 && may_be_released((*token, machine), requested_at);
+                    let may_supersede = may_be_released(lock.newest, lock.newest_requested_at);
+                    context.skips.count(Reason::ForcedRelease, is_superseded || may_supersede);
+                    if is_superseded {
                         return Ok(());
                     }
-                    if may_be_released(lock.newest, lock.newest_requested_at) {
+                    if may_supersede {
                         (lock.held_by, lock.lingers_until) = (BTreeMap::new(), 0);
                     }
                     if *token <= lock.newest.0 {
@@ -159,14 +163,15 @@ impl Checker for LocksChecker {
         Ok(())
     }
 
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
+            return Ok(());
+        }
         let runs = |machine: &MachineId| {
             *machine >= FIRST_REMOTE || ending.healthy.iter().any(|(healthy, _)| healthy == machine)
         };
         for (key, lock) in &self.locks {
-            if let Some(machine) =
-                lock.requested_by.iter().find(|machine| runs(machine)).filter(|_| ending.has_healthy_quorum)
-            {
+            if let Some(machine) = lock.requested_by.iter().find(|machine| runs(machine)) {
                 return Err(format!("machine {machine} still waits for lock {key}, or holds it"));
             }
         }

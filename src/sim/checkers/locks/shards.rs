@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::plan::{Plan, LAST_CALLS};
 use crate::world::clock::{Time, SECOND};
@@ -60,10 +61,12 @@ impl Checker for Shards {
 
     /// Checks that each machine saw all others, and that together they ran all shards, evenly spread. It checks nothing
     /// if one of them is no longer healthy, or was still catching up.
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        if !ending.has_healthy_quorum
-            || self.has_lagging_machine
-            || !self.last.keys().all(|machine| ending.healthy.iter().any(|it| it.0 == *machine))
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        let is_healthy = |machine: &MachineId| ending.healthy.iter().any(|(healthy, _)| healthy == machine);
+        if self.count == 0
+            || skips.count(Reason::NoQuorum, !ending.has_healthy_quorum)
+            || skips.count(Reason::Lag, self.has_lagging_machine)
+            || skips.count(Reason::UnhealthyMachine, !self.last.keys().all(is_healthy))
         {
             return Ok(());
         }

@@ -2,6 +2,7 @@
 //! `crate::faults::clones` has the faults.
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::skips::Skips;
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::plan::{Fault, Plan};
 
@@ -24,7 +25,7 @@ impl Checker for Clones {
         Ok(())
     }
 
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+    fn on_end(&mut self, ending: &FinalClusterState, _: &Skips) -> Verdict {
         let Some(are_expected) = self.are_expected else { return Ok(()) };
         match ending.healthy.iter().find(|(machine, _)| ending.showing_clones.contains(machine) != are_expected) {
             Some((machine, _)) if are_expected => Err(format!("machine {machine} has not detected the clones")),

@@ -1,6 +1,7 @@
 //! If every machine that is shut down permanently hands over first, each group keeps its majority (rules V2, V3).
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::plan::{Fault, Plan};
 
@@ -20,10 +21,13 @@ impl Checker for Stranded {
         Ok(())
     }
 
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        match self.are_stops_clean && ending.has_healthy_quorum && !ending.lost_groups.is_empty() {
-            true => Err(format!("the groups {:?} have lost their majority", ending.lost_groups)),
-            false => Ok(()),
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        if !self.are_stops_clean || skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
+            return Ok(());
         }
+        if !ending.lost_groups.is_empty() {
+            return Err(format!("the groups {:?} have lost their majority", ending.lost_groups));
+        }
+        Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! A cluster that chooses its voters ends with the voters, leader and members that its policy asks for (rules V1, V2).
 
 use crate::checkers::event::{FinalClusterState, MachineEvent};
+use crate::checkers::skips::Skips;
 use crate::checkers::{Checker, EventContext, Verdict};
 
 pub struct Policy;
@@ -10,7 +11,7 @@ impl Checker for Policy {
         Ok(())
     }
 
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+    fn on_end(&mut self, ending: &FinalClusterState, _: &Skips) -> Verdict {
         ending.unmet_policy.clone().map_or(Ok(()), Err)
     }
 }

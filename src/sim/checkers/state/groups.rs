@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checkers::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::GroupId;
 use crate::plan::FAULTS_END_AT;
@@ -144,9 +145,13 @@ impl Checker for GroupsChecker {
         Ok(())
     }
 
-    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        if !ending.has_healthy_quorum {
+    fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
+        if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
             return Ok(());
+        }
+        if !self.ids.is_empty() {
+            // The checks below leave these groups out.
+            skips.count(Reason::StuckGroup, !ending.lost_groups.is_empty() || !ending.blocked_moves.is_empty());
         }
         let (shown, lost) = (ending.shown_leaderless, &ending.lost_groups);
         if shown > lost.len() as u64 {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkers::event::MachineEvent;
+use crate::checkers::skips::Reason;
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::BOOTSTRAP;
 
@@ -22,9 +23,11 @@ impl Checker for Digests {
         Ok(())
     }
 
-    fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         if let MachineEvent::PointInTimeBackup { index, engine, application } = event {
             // Replicas report at the end of each batch, so an index may have no report.
+            let is_reported = self.engine.contains_key(index) || self.application.contains_key(index);
+            context.skips.count(Reason::NotReported, !is_reported);
             let differs = |reported: &BTreeMap<u64, u64>, digest| reported.get(index).is_some_and(|it| it != digest);
             return match (differs(&self.engine, engine), differs(&self.application, application)) {
                 (false, false) => Ok(()),
