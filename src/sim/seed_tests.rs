@@ -11,7 +11,8 @@ use super::faults::gray_failures::{FAULTS_BEGIN, STALL_LASTS};
 use super::plan::{Fault, Plan, Target};
 use super::run;
 use super::workloads::groups::BUSY_PAUSE;
-use super::world::clock::{Time, MS, SECOND};
+use super::world::clock::{ClientClock, Time, MS, SECOND};
+use super::world::network::FIRST_REMOTE;
 use super::world::{RunFigures, World};
 use crate::engine::preferred_leader;
 use crate::mutants::{set as set_mutant, Mutant};
@@ -255,6 +256,23 @@ fn t1_locks_and_sessions_outlast_skipped_time() {
         let violation = run(&plan, false).violation;
         assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
     }
+}
+
+/// A client measures its lease on its own clock. If that is far too slow, the client still relies on a lock that the
+/// cluster has granted again.
+#[test]
+fn l1_a_client_keeps_a_lock_too_long_only_if_its_clock_drifts_beyond_the_limit() {
+    let plans = (1..).map(Plan::new).filter(|plan| !plan.remote_clocks.is_empty() && plan.remotes_use_locks());
+    let found = plans.take(10).find_map(|plan| {
+        let remote_clocks = vec![ClientClock { drift_ppm: -750_000 }; plan.remotes];
+        let violation = run(&Plan { remote_clocks, ..plan.clone() }, false).violation?;
+        Some((plan, violation))
+    });
+    let (plan, violation) = found.expect("no checker has noticed the slow clocks");
+    assert_eq!(violation.checker, "one holder at a time", "seed {}: {violation}", plan.seed);
+    let names_client = |remote| violation.reason.contains(&format!("which machine {} holds", FIRST_REMOTE + remote));
+    assert!((0..plan.remotes).any(names_client), "seed {}: {violation}", plan.seed);
+    assert_eq!(run(&plan, false).violation, None, "seed {}", plan.seed);
 }
 
 #[test]

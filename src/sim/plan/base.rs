@@ -55,6 +55,7 @@ impl Plan {
             lock_ttl: None,
             idle_periods: Vec::new(),
             remotes: 0,
+            remote_clocks: Vec::new(),
             loses_answers: false,
             keyed_percent: 0,
             fenced_percent: 0,

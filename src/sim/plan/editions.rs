@@ -12,7 +12,7 @@ use crate::world::clock::{Time, MS, SECOND};
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 46;
+pub const EDITION: u32 = 47;
 
 /// In most runs, all clients together make about this many calls per second, because more calls would leave less time
 /// for other seeds.
@@ -242,6 +242,9 @@ impl Plan {
             plan = plain(*pick(&mut rng, &[3, 5, 5, 5]));
             plan.draw_deposed_leaders(&mut rng);
         }
+        if let Some(mut rng) = rare(47, 0xe2, 3) {
+            plan.draw_remote_clocks(&mut rng);
+        }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
             plan.sort_faults();
@@ -321,6 +324,7 @@ mod tests {
         assert_eq!(drawn(44), 0x088675108043840d);
         assert_eq!(drawn(45), 0xef4be83db4164294);
         assert_eq!(drawn(46), 0x5390bb54e97a7db1);
-        assert_eq!(EDITION, 46, "a new edition needs a line of its own here");
+        assert_eq!(drawn(47), drawn(46));
+        assert_eq!(EDITION, 47, "a new edition needs a line of its own here");
     }
 }

@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::faults::{scheduled, Crash, Fault, Since, Target};
 use super::{pick, IdlePeriod, Plan, FAULTS_END_AT};
-use crate::world::clock::{Time, MS, SECOND};
+use crate::world::clock::{ClientClock, Time, DRIFT_PPM_MAX, MS, SECOND};
 
 impl Plan {
     /// Lets applications use locks. Each `Fault::Sleep` is replaced by a `Fault::Pause`: a clock that jumps while its
@@ -23,6 +23,15 @@ impl Plan {
         (self.remotes, self.session_ttl) = (rng.usize(1..=3), *pick(rng, &[1000, 2000]) * MS);
         if self.lock_ttl.is_none() && rng.u32(0..4) == 0 {
             self.draw_locks(rng);
+        }
+    }
+
+    /// Gives each client without a replica a clock that drifts. Most are as slow or as fast as locks allow (rule L1).
+    pub(super) fn draw_remote_clocks(&mut self, rng: &mut Rng) {
+        for _ in 0..self.remotes {
+            let within_limits = rng.i64(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX);
+            let drift_ppm = *pick(rng, &[-DRIFT_PPM_MAX, DRIFT_PPM_MAX, within_limits]);
+            self.remote_clocks.push(ClientClock { drift_ppm });
         }
     }
 

@@ -28,7 +28,7 @@ pub use self::editions::EDITION;
 pub use self::faults::{scheduled, Crash, Fault, Forgery, JoinId, PlannedChange, ScheduledFault, Since, Target};
 use super::operators::autoscaler::Scaling;
 use super::workloads::objects;
-use super::world::clock::{Time, MS, SECOND};
+use super::world::clock::{ClientClock, Time, MS, SECOND};
 use super::world::costs::Bandwidth;
 use super::world::network::MachineId;
 use crate::node::Tuning;
@@ -124,6 +124,8 @@ pub struct Plan {
     pub idle_periods: Vec<IdlePeriod>,
     /// How many clients without a replica there are.
     pub remotes: usize,
+    /// The clocks of these clients, in their order. A client that has none here reads the virtual time.
+    pub remote_clocks: Vec<ClientClock>,
     /// The session of such a client ends after this time without a renewal.
     pub session_ttl: Time,
     /// Whether answers about locks are often lost. Clients often reconnect to other nodes, nodes learn the results of

@@ -81,12 +81,13 @@ impl World {
         self.wake_remote(remote, self.now);
     }
 
-    /// The clocks of remote clients show the virtual time, unless they run on a machine.
+    /// The time as a remote client reads it: from its own clock, unless it runs on a machine.
     fn remote_clock_reading(&self, remote: usize) -> ClockReading {
         if let Some(machine) = self.machine_of_remote(remote) {
             return self.clock_reading(machine);
         }
-        ClockReading { uptime: Duration::from_nanos(self.now), clock: Now { boottime_ns: self.now, wall_ns: 0 } }
+        let now_ns = self.callers.remotes.all[remote].clock.now_ns(self.now);
+        ClockReading { uptime: Duration::from_nanos(now_ns), clock: Now { boottime_ns: now_ns, wall_ns: 0 } }
     }
 
     /// Schedules the next round of a client at `at`, unless there is an earlier one.
@@ -115,7 +116,8 @@ impl World {
                 Some(dialled) => dialled,
                 None => {
                     let event = ScheduledEvent::Remote(remote, Box::new(RemoteEvent::DialTimeout(dial)));
-                    return self.schedule(self.now + timeout, event);
+                    let clock = self.callers.remotes.all[remote].clock;
+                    return self.schedule(clock.time_of(clock.now_ns(self.now) + timeout), event);
                 }
             },
             RemoteEvent::DialTimeout(_) => {
@@ -165,7 +167,8 @@ impl World {
             }
         } else {
             let is_due = running.client.has_more() || running.next_link_event().is_some();
-            let timer = if is_due { 0 } else { running.client.next_timer().as_nanos() as Time };
+            let timer_ns = if is_due { 0 } else { running.client.next_timer().as_nanos() as u64 };
+            let timer = self.callers.remotes.all[remote].clock.time_of(timer_ns);
             self.callers.remotes.all[remote].running = Some(running);
             self.wake_remote(remote, timer.max(self.now + MS / 100));
         }

@@ -1,5 +1,5 @@
 //! The two clocks of a simulated machine, which drift. Boottime is a monotonic clock that includes suspend, so it jumps
-//! when the machine sleeps. The wall clock can be set.
+//! when the machine sleeps. The wall clock can be set. The clock of a client without a replica only drifts.
 
 use fastrand::Rng;
 
@@ -13,6 +13,9 @@ pub const MS: Time = 1_000_000;
 pub const SECOND: Time = 1000 * MS;
 
 const PER_MILLION: u64 = 1_000_000;
+
+/// The largest error of a clock's speed that locks allow, in parts per million (`DRIFT_PER_MILLE` in `caller::lease`).
+pub const DRIFT_PPM_MAX: i64 = 2000;
 
 /// One machine's clocks.
 #[derive(Clone, Debug)]
@@ -29,7 +32,7 @@ impl Clock {
         Self {
             boottime_base_ns: rng.u64(SECOND..1_000_000 * SECOND),
             wall_base_ns: 1_700_000_000 * SECOND + rng.u64(0..100 * SECOND),
-            rate: PER_MILLION.saturating_add_signed(rng.i64(-2000..2000)),
+            rate: PER_MILLION.saturating_add_signed(rng.i64(-DRIFT_PPM_MAX..DRIFT_PPM_MAX)),
         }
     }
 
@@ -63,6 +66,30 @@ impl Clock {
 
     fn elapsed(&self, time: Time) -> u64 {
         scaled(time, self.rate, PER_MILLION)
+    }
+}
+
+/// The clock of a client without a replica. It shows 0 when the run begins. By default, it shows the virtual time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClientClock {
+    /// How much faster it runs than virtual time, in parts per million. It is negative for a slow clock.
+    pub drift_ppm: i64,
+}
+
+impl ClientClock {
+    /// What the clock shows at `time`.
+    pub fn now_ns(self, time: Time) -> u64 {
+        scaled(time, self.rate(), PER_MILLION)
+    }
+
+    /// The first virtual time at which the clock has reached `clock_ns`.
+    pub fn time_of(self, clock_ns: u64) -> Time {
+        let rounded_down = scaled(clock_ns, PER_MILLION, self.rate());
+        rounded_down.saturating_add(u64::from(self.now_ns(rounded_down) < clock_ns))
+    }
+
+    fn rate(self) -> u64 {
+        PER_MILLION.saturating_add_signed(self.drift_ppm)
     }
 }
 
