@@ -41,7 +41,8 @@
 //!    like the torn end of the log. The guard is updated every 100 ms; on a slow disk, the interval is ten times as
 //!    long as the last update took. A kill loses no data, and neither does power loss if the disk honours fsync.
 //! 4. If a file in the middle is missing, it silently drops all files before it. The files are checked before
-//!    raft-engine opens them, and each group's recovered entries are compared with its bounds.
+//!    raft-engine opens them, and each group's recovered entries are compared with its bounds. Nor does it notice
+//!    that an earlier file was truncated between two batches. The sequence numbers of adjacent files show that.
 //! 5. It accepts entries with a gap, and can then not open the log. `GroupState::apply` refuses them before the write.
 //! 6. It does not sync directory entries. [`open`] does.
 //! 7. Its purge copies the entries of all small groups in one call, and keeps 1.7 KB of memory for each group that was
@@ -110,6 +111,7 @@ mod view_tests;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -325,7 +327,8 @@ fn open_with(dir: &Path, mut options: LogOptions) -> Result<(DiskWriter, DiskRea
     if options.retention.is_none() {
         recovered.groups.values_mut().for_each(retention::forget);
     }
-    store.files.find_places(&recovered.groups)?;
+    let sequences = store.files.find_places(&recovered.groups)?;
+    check_sequences(&log_dir, &sequences, guard)?;
 
     // The log is complete. Only now may its files be changed.
     store.files.apply_deferred()?;
@@ -451,6 +454,25 @@ fn check_tail(store: &LogStore, listing: &Listing, guard: Guard) -> Result<u64, 
         ));
     }
     Ok(sequence)
+}
+
+/// Checks that each file of the append queue continues where the one before it ends (rule D3). A file that was truncated
+/// between two batches looks complete, and the later files satisfy the guard. It may have lost a vote.
+fn check_sequences(
+    log_dir: &Path,
+    sequences: &BTreeMap<u64, RangeInclusive<u64>>,
+    guard: Guard,
+) -> Result<(), StorageError> {
+    // Earlier files are being deleted, and the log needs nothing of them.
+    let files = sequences.range(guard.append_first..);
+    for ((number, earlier), (_, later)) in files.clone().zip(files.skip(1)) {
+        if *later.start() > earlier.end().saturating_add(1) {
+            let detail =
+                format!("it ends with batch {}, but the log continues with batch {}", earlier.end(), later.start());
+            return Err(StorageError::damaged(log_dir.join(directory::file_name(FileQueue::Append, *number)), detail));
+        }
+    }
+    Ok(())
 }
 
 fn read_sequence(store: &LogStore) -> Result<u64, StorageError> {

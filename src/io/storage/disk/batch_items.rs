@@ -10,6 +10,7 @@
 
 use std::ops::Range;
 
+use super::{records, SEQUENCE_GROUP};
 use crate::ids::GroupId;
 
 /// The length of a batch's header, after which its block of entries begins.
@@ -35,6 +36,8 @@ pub(super) struct BatchItems<'a> {
     pub entries: Vec<Range<u32>>,
     /// The entries, and then their checksum. Empty if they are compressed, which aioraft does not do.
     pub block: &'a [u8],
+    /// Its sequence number. Batches that raft-engine writes by itself may have none.
+    pub sequence: Option<u64>,
 }
 
 /// The length of the batch that has this header.
@@ -49,6 +52,7 @@ impl<'a> BatchItems<'a> {
         let block = if *batch.get(7)? == 0 { batch.get(HEADER_LEN..items_offset)? } else { &[] };
         let rest = &mut batch.get(items_offset..)?;
         let (mut items, mut entries, mut end) = (Vec::new(), Vec::new(), 0);
+        let mut sequence = None;
         for _ in 0..number(rest)? {
             let group = number(rest)?;
             match (number(rest)?, number(rest)?) {
@@ -66,12 +70,18 @@ impl<'a> BatchItems<'a> {
                 }
                 (2, 1) => items.push((group, Item::Clean)),
                 (2, 2) => items.push((group, Item::Compact { below: number(rest)? })),
-                (3, 1) => skip_bytes(rest).and_then(|()| skip_bytes(rest))?,
-                (3, 2) => skip_bytes(rest)?,
+                (3, 1) => {
+                    let key = take_bytes(rest)?;
+                    let value = take_bytes(rest)?;
+                    if group == SEQUENCE_GROUP && key == records::SEQUENCE {
+                        sequence = value.last_chunk().copied().map(u64::from_le_bytes);
+                    }
+                }
+                (3, 2) => take_bytes(rest).map(drop)?,
                 _ => return None,
             }
         }
-        Some(Self { items, entries, block })
+        Some(Self { items, entries, block, sequence })
     }
 
     /// Whether the block matches its checksum.
@@ -84,8 +94,9 @@ fn number(rest: &mut &[u8]) -> Option<u64> {
     prost::encoding::decode_varint(rest).ok()
 }
 
-fn skip_bytes(rest: &mut &[u8]) -> Option<()> {
+fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = usize::try_from(number(rest)?).ok()?;
-    *rest = rest.get(len..)?;
-    Some(())
+    let (bytes, after) = rest.split_at_checked(len)?;
+    *rest = after;
+    Some(bytes)
 }

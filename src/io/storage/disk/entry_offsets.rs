@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::num::NonZeroU64;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use super::batch_items::{batch_len, BatchItems, Item, HEADER_LEN};
 use super::directory::FileQueue;
@@ -92,12 +92,18 @@ pub(super) struct Places(BTreeMap<GroupId, GroupPlaces>);
 impl Places {
     /// Adds a batch that was just written at this offset.
     pub fn add_written(&mut self, file: FileKey, offset: u64, batch: &[u8]) -> io::Result<()> {
-        self.add(file, offset, batch, |_| true)
+        self.add(file, offset, batch, |_| true).map(drop)
     }
 
     /// Adds the batches in these bytes of a file. Damaged entries are left to raft-engine, which reports them if they
-    /// are ever read.
-    pub fn add_file(&mut self, key: FileKey, file: &File, Range { mut start, end }: Range<u64>) -> io::Result<()> {
+    /// are ever read. Returns the sequence numbers of the first and the last batch, if any has one.
+    pub fn add_file(
+        &mut self,
+        key: FileKey,
+        file: &File,
+        Range { mut start, end }: Range<u64>,
+    ) -> io::Result<Option<RangeInclusive<u64>>> {
+        let mut sequences: Option<RangeInclusive<u64>> = None;
         let (mut reader, mut batch) = (BufReader::with_capacity(1 << 16, file), Vec::new());
         reader.seek(SeekFrom::Start(start))?;
         while start < end {
@@ -106,13 +112,22 @@ impl Places {
             let len = batch_len(&batch).filter(|len| (HEADER_LEN as u64..=end - start).contains(len));
             batch.resize(len.and_then(|len| usize::try_from(len).ok()).ok_or_else(invalid_batch)?, 0);
             reader.read_exact(&mut batch[HEADER_LEN..])?;
-            self.add(key, start, &batch, |batch| batch.is_intact())?;
+            if let Some(last) = self.add(key, start, &batch, |batch| batch.is_intact())? {
+                sequences = Some(sequences.map_or(last, |earlier| *earlier.start())..=last);
+            }
             start += batch.len() as u64;
         }
-        Ok(())
+        Ok(sequences)
     }
 
-    fn add(&mut self, file: FileKey, offset: u64, batch: &[u8], is_intact: fn(&BatchItems) -> bool) -> io::Result<()> {
+    /// Adds one batch, and returns its sequence number.
+    fn add(
+        &mut self,
+        file: FileKey,
+        offset: u64,
+        batch: &[u8],
+        is_intact: fn(&BatchItems) -> bool,
+    ) -> io::Result<Option<u64>> {
         let batch = BatchItems::parse(batch).ok_or_else(invalid_batch)?;
         let items = || batch.items.iter().filter(|(group, _)| *group <= MAX_GROUP);
         let has_others = items().any(|(group, item)| *group != MAIN_LOG && matches!(item, Item::Entries { .. }));
@@ -137,7 +152,7 @@ impl Places {
                 }
             }
         }
-        Ok(())
+        Ok(batch.sequence)
     }
 
     /// Keeps the entries that raft-engine has recovered. If a crash has interrupted a rewrite by an earlier release,

@@ -17,7 +17,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -246,18 +246,27 @@ impl LogFiles {
     }
 
     /// Finds the places of the entries of these groups, which raft-engine has recovered. Reads each file once.
-    pub fn find_places(&self, groups: &BTreeMap<GroupId, GroupState>) -> Result<(), StorageError> {
+    ///
+    /// Returns the sequence numbers that each file of the append queue holds, by the file's number.
+    pub fn find_places(
+        &self,
+        groups: &BTreeMap<GroupId, GroupState>,
+    ) -> Result<BTreeMap<u64, RangeInclusive<u64>>, StorageError> {
+        let mut sequences = BTreeMap::new();
         let (mut places, handles) = (Places::default(), self.0.handles.lock().clone());
         for (key, open) in handles.iter().filter_map(|(key, open)| Some((*key, open.upgrade()?))) {
             let error = |error| file_error::io(&open.path, "read", error);
             let mut header = Vec::new();
             Cursor { file: open.clone(), offset: 0 }.take(256).read_to_end(&mut header).map_err(error)?;
             let (Some(start), Some((queue, number))) = (header_len(&header), open.name) else { continue };
-            places.add_file(key, &open.file, start as u64..self.written_bytes(queue, number)).map_err(error)?;
+            let found = places.add_file(key, &open.file, start as u64..self.written_bytes(queue, number));
+            if let (FileQueue::Append, Some(found)) = (queue, found.map_err(error)?) {
+                sequences.insert(number, found);
+            }
         }
         places.fit_to(groups);
         *self.0.places.write() = places;
-        Ok(())
+        Ok(sequences)
     }
 
     /// Fills `bytes` from a file; `None` if that fails, or the file was purged.

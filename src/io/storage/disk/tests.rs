@@ -709,6 +709,27 @@ fn defect_4_a_closed_file_that_lost_its_last_batch_is_refused() {
 }
 
 #[test]
+fn defect_4_a_closed_file_that_was_truncated_between_two_batches_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut writer, reader, _) = open_small(dir.path());
+    let before_vote = writer.store.files.newest_append_file().1;
+    let hard_state = Some(HardState { term: 1, vote: 3, commit: 0 });
+    writer.write(batch([GroupWrite { group: 1, hard_state, ..Default::default() }])).unwrap();
+    // Each group has only one batch, so no later batch shows that it is missing.
+    for group in 2..200 {
+        writer.write(WriteBatch { sync: false, ..batch([entries(group, 1..2, 1, 1000)]) }).unwrap();
+    }
+    drop((writer, reader));
+    let path = dir.path().join("log").join(file_name(FileQueue::Append, 1));
+    fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(before_vote).unwrap();
+    assert!(matches!(view(dir.path()).unwrap().damage[..], [StorageError::Damaged { .. }]));
+    match open_error(dir.path()) {
+        StorageError::Damaged { path: reported, .. } => assert_eq!(reported, path),
+        error => panic!("{error}"),
+    }
+}
+
+#[test]
 fn defect_5_a_gap_is_refused_before_the_write_and_the_log_opens() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = open_small(dir.path());

@@ -16,7 +16,8 @@ use super::guard::{Guard, GuardFile};
 use super::reader::DiskReader;
 use super::store::LogStore;
 use super::{
-    check_files, check_tail, open_engine, page_cache, read_records, read_sequence, truncate_torn_batches, LogOptions,
+    check_files, check_sequences, check_tail, open_engine, page_cache, read_records, read_sequence,
+    truncate_torn_batches, LogOptions,
 };
 use crate::ids::GroupId;
 use crate::storage::file_error;
@@ -179,9 +180,12 @@ impl DirectoryView {
         let recovered = read_records(&store, sequence.unwrap_or(0));
         let Some(recovered) = self.record_damage(recovered)? else { return Ok(()) };
         // A node that is about to start reads no entries here.
-        if recovered.groups.len() > 1 && fallback_temp_dir.is_none() {
+        if (recovered.groups.len() > 1 || !self.is_locked) && fallback_temp_dir.is_none() {
             // The places only make reads faster. A running node may change the files meanwhile.
-            let _ = store.files.find_places(&recovered.groups);
+            let sequences = store.files.find_places(&recovered.groups).unwrap_or_default();
+            if !self.is_locked {
+                self.record_damage(check_sequences(&log, &sequences, effective_guard))?;
+            }
         }
         let bounds = recovered.groups.iter().map(|(group, state)| (*group, (state.truncated.0, state.last_index)));
         *store.bounds.write() = bounds.collect();
