@@ -319,12 +319,14 @@ pub enum Mutant {
     OverlookPartialPartitions,
     /// Members do not compare which starts of their peers they have admitted (rule M9).
     OverlookClones,
+    /// A node starts although its log ends before the position that its guard has recorded as durable (rule D3).
+    IgnoreGuard,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 147] = [
+    pub const ALL: [Self; 148] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -472,6 +474,7 @@ impl Mutant {
         Self::TailWithSkipped,
         Self::OverlookPartialPartitions,
         Self::OverlookClones,
+        Self::IgnoreGuard,
     ];
 }
 

@@ -382,6 +382,25 @@ fn m9_members_notice_that_they_have_admitted_different_clones() {
 }
 
 #[test]
+fn d3_a_node_with_damaged_files_stops_and_spreads_no_wrong_data() {
+    let with_damage = || (1..).map(Plan::new).filter(Plan::has_damage);
+    let total = parking_lot::Mutex::new(RunFigures::default());
+    on_all_processors(with_damage().take(rounds(2, 100)), |plan| {
+        let outcome = run(&plan, false);
+        assert!(outcome.violation.is_none(), "seed {}: {:?}", plan.seed, outcome.violation);
+        total.lock().add(&outcome.figures);
+    });
+    let total = total.into_inner();
+    assert!(total.damaged > 0 && total.stopped_by_damage > 0, "{total}");
+    assert!(rounds(true, total.damaged_transfers > 0), "{total}");
+    set_mutant(Some(Mutant::IgnoreGuard));
+    let mut plans = with_damage().take_while(|plan| plan.seed <= SEEDS_PER_MUTANT);
+    let found = plans.find_map(|plan| run(&plan, false).violation);
+    set_mutant(None);
+    assert_eq!(found.map(|violation| violation.checker), Some("lost data is detected"));
+}
+
+#[test]
 fn a1_a2_a_point_in_time_backup_has_the_state_that_replicas_had_then() {
     let with_retention = || (1..).map(Plan::new).filter(|plan| plan.tuning.retention.is_some());
     let total = parking_lot::Mutex::new(RunFigures::default());

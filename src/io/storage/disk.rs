@@ -140,6 +140,7 @@ use self::writer::DiskWriter;
 use super::snapshot::{self, DiskFolder};
 use super::{GroupState, OpenLog, Retention, StorageError, MAX_GROUP};
 use crate::ids::GroupId;
+use crate::mutants::{self, Mutant};
 use crate::storage::file_error;
 use crate::system::files::private_dir_builder;
 
@@ -436,7 +437,7 @@ fn check_tail(store: &LogStore, listing: &Listing, guard: Guard) -> Result<u64, 
     }
     let log_dir = &store.log_dir;
     let sequence = read_sequence(store)?;
-    if sequence < guard.sequence {
+    if sequence < guard.sequence && !mutants::on(Mutant::IgnoreGuard) {
         let newest = listing.append.last().map(|number| log_dir.join(directory::file_name(FileQueue::Append, *number)));
         let file = truncations
             .iter()

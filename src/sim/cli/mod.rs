@@ -291,6 +291,9 @@ impl RunFigures {
         self.installed += other.installed;
         self.restored += other.restored;
         self.compacted += other.compacted;
+        self.damaged += other.damaged;
+        self.stopped_by_damage += other.stopped_by_damage;
+        self.damaged_transfers += other.damaged_transfers;
         self.lost += other.lost;
         self.late += other.late;
         self.duplicated += other.duplicated;
@@ -326,6 +329,7 @@ impl std::fmt::Display for RunFigures {
         let Self { hibernations, attached, duplicated_late, .. } = self;
         let Self { histories, undecided, changes, joined, joined_by_name, recovered, lost_in_recovery, .. } = self;
         let Self { released, backups, point_in_time_backups, .. } = self;
+        let Self { damaged, stopped_by_damage, damaged_transfers, .. } = self;
         let hours = (runs * END) as f64 / SECOND as f64 / 3600.0;
         write!(
             f,
@@ -341,6 +345,7 @@ impl std::fmt::Display for RunFigures {
              entries), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by \
              groups, {resent_commands} commands sent again, {expired} sessions expired, {hibernations} closed as unused, \
              {attached} hosts asked without one), \
+             {damaged} files damaged (detected at {stopped_by_damage} stops and in {damaged_transfers} transfers), \
              {histories} histories judged ({undecided} undecided)"
         )
     }

@@ -71,7 +71,7 @@ impl World {
     pub(crate) fn deliver_duplicate(&mut self, pid: ProcessId, from: NodeId, packet: Packet) {
         let Some(to) = self.with_process(pid, |_, process| process.id) else { return };
         self.figures.duplicated_late += 1;
-        self.trace.note(self.now, &[90, from, fingerprint(&packet)], || {
+        self.trace.note(self.now, &[91, from, fingerprint(&packet)], || {
             format!("node {from} -> node {to}, again: {}", describe(&packet))
         });
         // An old rejection may make the leader send entries again.

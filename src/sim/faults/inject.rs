@@ -120,6 +120,7 @@ impl World {
                 let machine = self.resolve(target);
                 self.machines[machine].clock.shift_wall(by);
             }
+            Fault::Damage { target, file, damage, down } => self.damage_file(target, file, damage, down),
             Fault::Wipe { target, down } => self.replace_disk(target, StorageImage::default(), down),
             Fault::RollBack { target, copied, down } => self.roll_back(number, target, copied, down),
             Fault::Clone { target, copied, lasts } => self.run_clone(number, target, copied, lasts),
@@ -179,6 +180,7 @@ impl World {
         self.network.heal();
         self.deliver_stalled();
         self.end_clones();
+        self.retire_damaged_machines();
         for machine in 0..self.plan.machines() {
             let machine_state = &mut self.machines[machine];
             (
@@ -259,17 +261,17 @@ impl World {
         }
     }
 
-    /// Whether the cluster survives the permanent loss of this machine.
-    fn may_lose(&self, machine: MachineId) -> bool {
+    /// Whether the cluster survives the permanent loss of this machine. Damaged machines count as lost already.
+    pub(super) fn may_lose(&self, machine: MachineId) -> bool {
         let lost = self.machines[machine].node;
-        self.keeps_quorum(|id| id != lost && self.is_healthy(id))
+        self.keeps_quorum(|id| id != lost && self.is_healthy(id) && !self.is_damaged(id))
     }
 
     /// Kills the target's process, and replaces all that its machine stores by `image`, which is empty or an earlier
-    /// copy. Does nothing if the cluster would lose its quorum.
+    /// copy. Does nothing if the cluster would lose its quorum, or if the machine is lost already through damage.
     pub(super) fn replace_disk(&mut self, target: Target, image: StorageImage, down: u64) {
         let machine = self.resolve(target);
-        if !self.may_lose(machine) {
+        if !self.may_lose(machine) || self.machines[machine].storage.is_damaged {
             return;
         }
         let formed = |machine: &Machine| machine.process.as_ref().is_some_and(|process| process.is_formed());

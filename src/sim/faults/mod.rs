@@ -9,10 +9,12 @@
 //! | `addresses` | nodes that get other addresses, and find each other through their seed |
 //! | `quorum_loss` | a majority that is lost permanently, and `aioraft recover` |
 //! | `clones` | two clones of one node that different peers admit |
+//! | `damage` | synced data that is damaged on a minority of the machines |
 //! | `slow_moves` | groups that are slow to move while machines are shut down |
 
 pub(super) mod addresses;
 pub(super) mod clones;
+mod damage;
 mod duplicates;
 pub(super) mod gray_failures;
 mod inject;

@@ -241,6 +241,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(46, 0xe0, 50) {
             plan = plain(*pick(&mut rng, &[3, 5, 5, 5]));
             plan.draw_deposed_leaders(&mut rng);
+        } else if let Some(mut rng) = rare(47, 0xe3, 3).filter(|_| plan.uses_files) {
+            plan = plain(*pick(&mut rng, &[3, 5, 5]));
+            plan.draw_damage(&mut rng);
         }
         if let Some(mut rng) = rare(47, 0xe2, 3) {
             plan.draw_remote_clocks(&mut rng);
@@ -324,7 +327,7 @@ mod tests {
         assert_eq!(drawn(44), 0x088675108043840d);
         assert_eq!(drawn(45), 0xef4be83db4164294);
         assert_eq!(drawn(46), 0x5390bb54e97a7db1);
-        assert_eq!(drawn(47), drawn(46));
+        assert_eq!(drawn(47), 0xb21cfcff495d4dea);
         assert_eq!(EDITION, 47, "a new edition needs a line of its own here");
     }
 }

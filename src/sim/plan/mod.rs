@@ -8,9 +8,10 @@
 //! | `faults` | the kinds of faults |
 //! | `editions` | which features and faults a seed draws |
 //! | `base` | the plan of the first edition, to which all others add |
-//! | `leadership`, `membership`, `snapshots`, `network`, `locks`, `groups` | what later editions draw, by subject |
+//! | `leadership`, `membership`, `snapshots`, `network`, `locks`, `groups`, `damage` | what later editions draw, by subject |
 
 mod base;
+mod damage;
 mod editions;
 mod faults;
 mod groups;
@@ -25,7 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 
 pub use self::editions::EDITION;
-pub use self::faults::{scheduled, Crash, Fault, Forgery, JoinId, PlannedChange, ScheduledFault, Since, Target};
+pub use self::faults::{
+    scheduled, Crash, Damage, DamagedFile, Fault, Forgery, JoinId, PlannedChange, ScheduledFault, Since, Target,
+};
 use super::operators::autoscaler::Scaling;
 use super::workloads::objects;
 use super::world::clock::{ClientClock, Time, MS, SECOND};

@@ -6,9 +6,7 @@
 //! that was not synced (`storage::disk::power_loss`).
 
 use std::collections::BTreeMap;
-#[cfg(feature = "mutants")]
-use std::path::PathBuf;
-#[cfg(feature = "mutants")]
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
@@ -189,6 +187,24 @@ impl Disk {
         }
     }
 
+    /// The data directory, if the disk has real files.
+    pub fn directory(&self) -> Option<&Directory> {
+        match self {
+            Self::Batches(_) => None,
+            #[cfg(feature = "mutants")]
+            Self::Files(disk) => Some(&disk.directory),
+        }
+    }
+
+    /// The real files of the open log that have synced data, oldest first.
+    pub fn synced_log_files(&self) -> Vec<SyncedFile> {
+        match self {
+            Self::Batches(_) => Vec::new(),
+            #[cfg(feature = "mutants")]
+            Self::Files(disk) => disk.synced_log_files(),
+        }
+    }
+
     /// Replaces the contents of the disk.
     pub fn replace(&mut self, copy: DiskCopy) {
         *self = match (&*self, copy) {
@@ -220,6 +236,16 @@ impl FileDisk {
         let (opened, power) = open_simulated(&self.directory.0, FILE_BYTES, retention)?;
         self.power = power;
         Ok(opened)
+    }
+
+    fn synced_log_files(&self) -> Vec<SyncedFile> {
+        let mut files = self.directory.files_in("log", "raftlog");
+        // The log has synced and shortened each earlier file. The newest ends with unsynced writes and unused space.
+        if let Some(newest) = files.last_mut() {
+            newest.bytes = self.power.synced_bytes(&self.directory.0.join(&newest.name)) as usize;
+        }
+        files.retain(|file| file.bytes > 0);
+        files
     }
 
     /// Crashes the log. Dropping the log changes its files, which a real crash would not do. So the restarted node gets
@@ -255,10 +281,36 @@ impl FileDisk {
 }
 
 /// A directory that is deleted when this value is dropped.
-#[cfg(feature = "mutants")]
 pub struct Directory(PathBuf);
 
-#[cfg(feature = "mutants")]
+/// A file in a [`Directory`].
+pub struct SyncedFile {
+    /// Its path, relative to the directory.
+    pub name: PathBuf,
+    /// How many of its first bytes are synced data.
+    pub bytes: usize,
+}
+
+impl Directory {
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// The files with this extension in a subdirectory, with their whole lengths, sorted by name.
+    pub fn files_in(&self, subdirectory: &str, extension: &str) -> Vec<SyncedFile> {
+        let mut files = Vec::new();
+        for entry in std::fs::read_dir(self.0.join(subdirectory)).expect("the node has created it") {
+            let entry = entry.expect("a simulated disk can list its files");
+            let name = Path::new(subdirectory).join(entry.file_name());
+            if name.extension().is_some_and(|found| found == extension) {
+                files.push(SyncedFile { name, bytes: entry.metadata().expect("it was just listed").len() as usize });
+            }
+        }
+        files.sort_by(|one, other| one.name.cmp(&other.name));
+        files
+    }
+}
+
 impl Default for Directory {
     fn default() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -269,7 +321,6 @@ impl Default for Directory {
     }
 }
 
-#[cfg(feature = "mutants")]
 impl Drop for Directory {
     fn drop(&mut self) {
         // The directory does not exist if nothing was ever written.
@@ -279,8 +330,6 @@ impl Drop for Directory {
 
 #[cfg(all(test, feature = "mutants"))]
 mod tests {
-    use std::path::Path;
-
     use raft::eraftpb::Entry;
 
     use super::*;

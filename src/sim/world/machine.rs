@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::clock::{Clock, Time};
-use super::disk::{Disk, DiskCopy};
+use super::disk::{Directory, Disk, DiskCopy};
 use super::network::{MachineId, Packet, PeerConnections, ProcessId};
 use super::snapshot_transfer::copy_snapshot;
 use crate::app_channel::results::Results;
@@ -19,7 +19,7 @@ use crate::node::admin::{Caller, ToTool};
 use crate::node::identity::peer_admission::PeerAdmission;
 use crate::node::{Node, Routes, WriteTask};
 use crate::plan::Crash;
-use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
+use crate::storage::snapshot::{FolderStore, SnapshotFile, SnapshotName, SnapshotStore};
 use crate::storage::{LogReader, LogWriter, OpenLog};
 use crate::workloads::application_state::ApplicationState;
 use crate::workloads::groups::ProcessGroups;
@@ -57,6 +57,10 @@ pub struct Machine {
 pub struct MachineStorage {
     pub disk: Disk,
     pub snapshots: Arc<dyn SnapshotStore>,
+    /// Set if the snapshots are real files, which a fault can damage. Otherwise they are in memory.
+    pub snapshot_directory: Option<Directory>,
+    /// Whether a fault has damaged its log or one of its snapshots.
+    pub is_damaged: bool,
     /// What a durable state machine has saved (rule D2).
     pub saved_state: Option<SavedState>,
     /// What it had saved at its last metadata snapshot (rule D5).
@@ -66,12 +70,21 @@ pub struct MachineStorage {
 }
 
 impl MachineStorage {
+    /// Replaces the snapshot store by an empty one with real files.
+    pub fn use_snapshot_directory(&mut self) {
+        let directory = Directory::default();
+        std::fs::create_dir_all(directory.path()).expect("the simulated disks need room for their files");
+        self.snapshots = Arc::new(FolderStore::without_log(Some(directory.path())));
+        self.snapshot_directory = Some(directory);
+    }
+
     /// Replaces everything that the machine stores.
     pub fn restore_image(&mut self, image: StorageImage) {
         self.disk.replace(image.disk);
         self.snapshots = OpenLog::in_memory().snapshots;
+        self.snapshot_directory = None;
         for file in image.snapshots {
-            copy_snapshot(file.as_ref(), self.snapshots.as_ref());
+            copy_snapshot(file.as_ref(), self.snapshots.as_ref()).expect("the snapshots of an image are intact");
         }
         self.synced_state.clone_from(&image.saved_state);
         self.saved_state = image.saved_state;
@@ -103,6 +116,8 @@ impl Machine {
             storage: MachineStorage {
                 disk,
                 snapshots: OpenLog::in_memory().snapshots,
+                snapshot_directory: None,
+                is_damaged: false,
                 saved_state: None,
                 synced_state: None,
                 copies: BTreeMap::new(),
@@ -212,8 +227,8 @@ pub struct Application {
     pub applied: u64,
     /// The size of the entries that it has received and not applied.
     pub unapplied_bytes: usize,
-    /// Whether the guest, a user's state machine that runs in the simulator, has refused an entry. Then the node stops,
-    /// and nothing more is applied.
+    /// Whether the guest, a user's state machine that runs in the simulator, has refused an entry, or a snapshot
+    /// to restore was damaged. Then the node stops, and nothing more is applied.
     pub is_poisoned: bool,
     /// The check that its replay has yet to reach.
     pub unchecked: Option<crate::engine::apply::replay_record::Check>,

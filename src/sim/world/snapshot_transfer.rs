@@ -14,12 +14,14 @@ use crate::engine::{GroupId, NodeId};
 use crate::messages::NetworkEvent;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
+use crate::storage::StorageError;
 
 impl World {
     /// Sends a snapshot to `message.to`.
     pub(super) fn send_snapshot(&mut self, process: &Process, name: &SnapshotName, message: Box<Message>) {
         let (pid, peer) = (process.pid, message.to);
         let file = self.machines[pid.machine].storage.snapshots.open(name);
+        self.figures.damaged_transfers += u64::from(file.is_err() && self.machines[pid.machine].storage.is_damaged);
         let target = self.snapshot_receiver(process, peer);
         // It has its own connection, so it can overtake appends.
         self.report(pid.machine, &MachineEvent::LinkDisturbed { one: process.id, other: peer });
@@ -35,7 +37,7 @@ impl World {
         });
         match (file, target) {
             (Ok(file), Some(target)) => self.schedule(at, ScheduledEvent::Snapshot(pid, target.machine, message, file)),
-            // A newer snapshot has replaced the file, or the receiver is not connected.
+            // A newer snapshot has replaced the file, the file is damaged, or the receiver is not connected.
             _ => self.schedule(at, snapshot_sent_event(pid, peer, name.group, false)),
         }
     }
@@ -69,6 +71,14 @@ impl World {
         let pid = pid.filter(|_| links_work && !lost && self.machines[to].faults.paused_until <= self.now);
         let arrived = pid.is_some_and(|pid| {
             let copy = copy_snapshot(file.as_ref(), self.machines[to].storage.snapshots.as_ref());
+            let copy = match copy {
+                Ok(copy) => copy,
+                Err(error) => {
+                    assert!(self.machines[from.machine].storage.is_damaged, "an intact snapshot is refused: {error}");
+                    self.figures.damaged_transfers += 1;
+                    return false;
+                }
+            };
             let id = message.from;
             self.deliver_event(
                 pid,
@@ -112,14 +122,17 @@ fn snapshot_sent_event(pid: ProcessId, to: NodeId, group: GroupId, has_arrived: 
     ScheduledEvent::Arrival(pid, Box::new(NetworkEvent::SnapshotSent { to, group, index: 0, outcome }))
 }
 
-/// Copies a snapshot file to another disk, without changes.
-pub(super) fn copy_snapshot(file: &dyn SnapshotFile, to: &dyn SnapshotStore) -> Arc<dyn SnapshotFile> {
+/// Copies a snapshot file to another disk, without changes. Fails if the real receiver finds the file damaged.
+pub(super) fn copy_snapshot(
+    file: &dyn SnapshotFile,
+    to: &dyn SnapshotStore,
+) -> Result<Arc<dyn SnapshotFile>, StorageError> {
     let mut receiver = to.receive(file.name()).expect("simulated disks have room for snapshots");
     loop {
-        let bytes = file.read_at(receiver.offset(), 1 << 16).expect("the file is whole");
+        let bytes = file.read_at(receiver.offset(), 1 << 16)?;
         if bytes.is_empty() {
-            return receiver.finish().expect("all of it is there");
+            return receiver.finish();
         }
-        receiver.write(&bytes).expect("the bytes of an intact snapshot are accepted");
+        receiver.write(&bytes)?;
     }
 }

@@ -1,6 +1,7 @@
 //! Simulates a power loss, for the simulator: records which writes were not synced, and copies the directory without
 //! some of them. Directory entries are never lost, because raft-engine syncs its directory before it uses a new file.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,8 @@ struct PowerState {
     /// Whether the simulator has opened the log. `make build` has this code too, for its real logs.
     is_recording: AtomicBool,
     unsynced: Mutex<Vec<UnsyncedWrite>>,
+    /// For each file, where its last synced write ends.
+    synced_ends: Mutex<BTreeMap<PathBuf, u64>>,
     /// How many more syncs succeed before the power fails. `None` if no failure is planned.
     syncs_left: Mutex<Option<usize>>,
 }
@@ -71,7 +74,16 @@ impl Power {
 
     /// Records that a file was synced.
     pub(super) fn record_sync(&self, path: &Path) {
-        self.0.unsynced.lock().retain(|write| write.path != path);
+        let mut unsynced = self.0.unsynced.lock();
+        if let Some(last) = unsynced.iter().rfind(|write| write.path == path) {
+            self.0.synced_ends.lock().insert(path.to_path_buf(), last.offset + last.old_bytes.len() as u64);
+        }
+        unsynced.retain(|write| write.path != path);
+    }
+
+    /// How many of a file's first bytes are known to be synced. It is 0 until a recorded write to the file is synced.
+    pub fn synced_bytes(&self, path: &Path) -> u64 {
+        self.0.synced_ends.lock().get(path).copied().unwrap_or(0)
     }
 
     /// Makes the power fail after this many more syncs.
