@@ -147,7 +147,7 @@ impl Transfers {
     }
 
     /// This node, if it leads, transfers leadership to one of `voters`. An empty set cancels that.
-    pub fn transfer_away(&mut self, voters: BTreeSet<NodeId>, calls: &WaitingCalls<()>) {
+    pub fn transfer_away(&mut self, voters: BTreeSet<NodeId>, calls: &WaitingCalls<Option<NodeId>>) {
         let is_cancelled = voters.is_empty() && !self.step_down_targets.is_empty();
         self.step_down_targets = voters;
         if is_cancelled && calls.is_empty() && self.closing_until_ns.is_none() {
@@ -178,14 +178,14 @@ impl Transfers {
         &mut self,
         raw: &mut RawNode<LogView>,
         connected: &BTreeSet<NodeId>,
-        calls: &mut WaitingCalls<()>,
+        calls: &mut WaitingCalls<Option<NodeId>>,
         effects: &mut Vec<Effect>,
     ) {
         if let Some(outcome) = self.outcome(raw, connected, calls) {
             self.past_targets.extend(outcome.iter().filter(|_| self.closing_until_ns.is_some()));
             self.stage = TransferStage::Idle;
             self.requested_target = None;
-            effects.extend(calls.take_all().into_iter().map(|(Waiter { token, .. }, ())| match &outcome {
+            effects.extend(calls.take_all().into_iter().map(|(Waiter { token, .. }, _)| match &outcome {
                 Ok(leader) => Effect::Ended(token, CallEnd::Transferred(*leader)),
                 Err(reason) => Effect::Ended(token, CallEnd::Failed(Failure::Transfer { reason: reason.clone() })),
             }));
@@ -227,7 +227,7 @@ impl Transfers {
         &self,
         raw: &RawNode<LogView>,
         connected: &BTreeSet<NodeId>,
-        calls: &WaitingCalls<()>,
+        calls: &WaitingCalls<Option<NodeId>>,
     ) -> Option<Result<NodeId, String>> {
         let (term, to) = match self.stage {
             TransferStage::Idle => return None,
@@ -303,7 +303,7 @@ impl Transfers {
         &mut self,
         raw: &mut RawNode<LogView>,
         now_ns: u64,
-        calls: &mut WaitingCalls<()>,
+        calls: &mut WaitingCalls<Option<NodeId>>,
         failed: &mut impl FnMut(Token, Failure),
     ) {
         if now_ns < calls.next_deadline_ns().min(self.close_deadline_ns()) {
@@ -312,8 +312,9 @@ impl Transfers {
         self.awaited.take_if(|(_, deadline_ns)| *deadline_ns <= now_ns);
         self.closing_until_ns.take_if(|deadline_ns| *deadline_ns <= now_ns);
         let reason = self.timeout_reason(raw);
-        calls.expire(now_ns, |token, ()| failed(token, Failure::TimedOutUnsent { reason: reason.clone() }));
-        self.requested_target.take_if(|_| calls.is_empty());
+        calls.expire(now_ns, |token, _| failed(token, Failure::TimedOutUnsent { reason: reason.clone() }));
+        // The remaining calls may accept any voter. They must not wait for the target of one that has ended.
+        self.requested_target = calls.iter().find_map(|target| *target);
         if calls.is_empty() && self.closing_until_ns.is_none() && self.step_down_targets.is_empty() {
             self.abort(raw);
         }

@@ -14,7 +14,7 @@ impl Engine {
         }
         match self.transfers.handle_call(&self.raw, &self.peers.connected, token, to) {
             Some(effect) => self.effects.push(effect),
-            None => self.calls.transfers.push(Waiter { token, deadline_ns }, ()),
+            None => self.calls.transfers.push(Waiter { token, deadline_ns }, to),
         }
     }
 
