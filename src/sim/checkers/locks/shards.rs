@@ -59,18 +59,23 @@ impl Checker for Shards {
         Ok(())
     }
 
-    /// Checks that each machine saw all others, and that together they ran all shards, evenly spread. It checks nothing
-    /// if one of them is no longer healthy, or was still catching up.
+    /// Checks that each healthy machine saw all others, and that together they ran all shards, evenly spread. It checks
+    /// nothing if a machine was still catching up, or if one took part that is no longer healthy.
     fn on_end(&mut self, ending: &FinalClusterState, skips: &Skips) -> Verdict {
-        let is_healthy = |machine: &MachineId| ending.healthy.iter().any(|(healthy, _)| healthy == machine);
         if self.count == 0
             || skips.count(Reason::NoQuorum, !ending.has_healthy_quorum)
             || skips.count(Reason::Lag, self.has_lagging_machine)
-            || skips.count(Reason::UnhealthyMachine, !self.last.keys().all(is_healthy))
         {
             return Ok(());
         }
+        let reporting = self.last.len();
+        self.last.retain(|machine, _| ending.healthy.iter().any(|(healthy, _)| healthy == machine));
         let (count, machines) = (self.count, self.last.len());
+        // Peers usually refuse a machine whose disk was replaced, and then do not see it.
+        let sees_unhealthy = self.last.values().any(|(_, members)| (machines + 1..=reporting).contains(members));
+        if skips.count(Reason::UnhealthyMachine, sees_unhealthy) {
+            return Ok(());
+        }
         let is_fair = |(running, members): &(usize, usize)| {
             *members == machines && (count / machines..=count.div_ceil(machines)).contains(running)
         };
