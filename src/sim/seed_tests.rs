@@ -5,10 +5,11 @@ use std::mem::discriminant;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use super::checkers::skips::{Reason, SkipTotals};
 use super::cli::shrink::shrink;
 use super::cli::{find_mutant, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
 use super::faults::gray_failures::{FAULTS_BEGIN, STALL_LASTS};
-use super::plan::{Fault, Plan, Target};
+use super::plan::{scheduled, Fault, Plan, Target, LAST_CALLS};
 use super::run;
 use super::workloads::groups::BUSY_PAUSE;
 use super::world::clock::{ClientClock, Time, MS, SECOND};
@@ -273,6 +274,32 @@ fn l1_a_client_keeps_a_lock_too_long_only_if_its_clock_drifts_beyond_the_limit()
     let names_client = |remote| violation.reason.contains(&format!("which machine {} holds", FIRST_REMOTE + remote));
     assert!((0..plan.remotes).any(names_client), "seed {}: {violation}", plan.seed);
     assert_eq!(run(&plan, false).violation, None, "seed {}", plan.seed);
+}
+
+#[test]
+fn c6_duplicated_messages_let_no_deposed_leader_serve_a_read() {
+    let is_isolation = |fault| matches!(fault, Fault::Duplicate { .. } | Fault::Isolate { .. });
+    let deposes_leaders = |plan: &Plan| plan.has_duplicates && plan.faults.iter().all(|it| is_isolation(it.fault));
+    let mut plans = (1..=SEEDS_PER_MUTANT).map(Plan::new).filter(|plan| plan.nodes == 5 && deposes_leaders(plan));
+    set_mutant(Some(Mutant::TrustDuplicatedReads));
+    let found = plans.find_map(|plan| Some((run(&plan, false).violation?, plan)));
+    set_mutant(None);
+    let (violation, plan) = found.expect("no checker has noticed a stale read");
+    assert_eq!(violation.checker, "linearizability", "seed {}: {violation}", plan.seed);
+    assert_eq!(run(&plan, false).violation, None, "seed {}", plan.seed);
+}
+
+/// The checker of shards cannot judge a run in which a machine lags, so a bug that causes lag must fail in this way.
+#[test]
+fn runs_that_always_skip_a_check_fail_together() {
+    let mut plan = (1..).map(Plan::new).find(|plan| plan.shards > 0 && plan.nodes == 3).unwrap();
+    let lag = Fault::BlockApplication { target: Target::Machine(0), lasts: 2 * SECOND };
+    plan.faults = vec![scheduled(LAST_CALLS - 3 * SECOND, lag)];
+    let outcome = run(&plan, false);
+    assert_eq!(outcome.violation, None);
+    let mut totals = SkipTotals::default();
+    (0..10).for_each(|_| totals.add(&outcome.skips));
+    assert!(totals.excessive().contains(&("shards are shared evenly", Reason::Lag)), "{totals}");
 }
 
 #[test]
