@@ -3,7 +3,6 @@
 
 use fastrand::Rng;
 
-use crate::checkers::event::MachineEvent;
 use crate::engine::NodeId;
 use crate::plan::{pick, scheduled, Fault, Plan, Target, FAULTS_END_AT, LEADER_ELECTED_BY};
 use crate::world::clock::{Time, MS, SECOND};
@@ -74,8 +73,6 @@ impl World {
         self.trace.note(self.now, &[91, from, fingerprint(&packet)], || {
             format!("node {from} -> node {to}, again: {}", describe(&packet))
         });
-        // An old rejection may make the leader send entries again.
-        self.report(pid.machine, &MachineEvent::LinkDisturbed { one: from, other: to });
         self.deliver_event(pid, event_of_packet(from, packet));
     }
 }

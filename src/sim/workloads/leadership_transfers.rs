@@ -7,7 +7,7 @@ use crate::checkers::event::MachineEvent;
 use crate::engine::Token;
 use crate::operators::membership::FIRST_TOKEN as FIRST_CHANGE_TOKEN;
 use crate::plan::Target;
-use crate::world::clock::Time;
+use crate::world::clock::{Time, SECOND};
 use crate::world::network::MachineId;
 use crate::world::World;
 
@@ -30,6 +30,10 @@ impl World {
         if !self.may_call(machine) {
             return;
         }
+        // A node that was wiped during the bootstrap can stay connected without ever catching up. Only its deadline
+        // ends a transfer to that node.
+        let is_hopeless = self.bootstrap.may_never_form && to.is_some_and(|to| self.machines[to].is_written_off);
+        let timeout = timeout.or(is_hopeless.then_some(5 * SECOND));
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
         let token = FIRST_TOKEN + self.callers.transfers.count;
         self.callers.transfers.count += 1;

@@ -80,6 +80,7 @@ impl World {
                 }
             };
             let id = message.from;
+            self.report(to, &MachineEvent::SnapshotArrived { from: id, to: message.to });
             self.deliver_event(
                 pid,
                 NetworkEvent::SnapshotReceived { from: id, group: file.name().group, message, file: copy },

@@ -40,7 +40,10 @@ impl Checker for LogBytes {
             return Ok(());
         }
         for FinalLog { machine, group, bytes, allowance, awaits_retry, .. } in &ending.logs {
-            if skips.count(Reason::PendingSnapshot, *awaits_retry) {
+            // A log that was kept for a follower is compacted at the next snapshot, which a lost group never takes.
+            if skips.count(Reason::StuckGroup, ending.lost_groups.contains(group))
+                || skips.count(Reason::PendingSnapshot, *awaits_retry)
+            {
                 continue;
             }
             let starts = self.starts.get(machine).copied().filter(|_| self.has_checkpoints).unwrap_or(1);
