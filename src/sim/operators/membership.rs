@@ -243,7 +243,10 @@ impl World {
             let identity = by_name.as_ref().and_then(|by_name| by_name.identity);
             let is_created =
                 identity.is_some_and(|identity| self.callers.operator.created_identities.contains(&identity));
-            if self.is_free(machine) && !is_created && self.now < FAULTS_END_AT {
+            // A machine that answers a repeated request for itself has joined already. It only looks free, because its
+            // process is taken out while it runs a round.
+            let has_joined = called_machine == machine;
+            if self.is_free(machine) && !is_created && !has_joined && self.now < FAULTS_END_AT {
                 self.callers.operator.created_identities.extend(identity);
                 self.start_joining_node(machine, ids[0], by_name, Some(called_machine));
             }
