@@ -40,7 +40,7 @@ def project(text: str, address: str, tag: str) -> str:
     return f"""{text}
 [project.urls]
 Repository = "{address}"
-Documentation = "{address}/blob/{tag}/README.md#documentation"
+Documentation = "{address}/blob/{tag}/docs/README.md"
 Changelog = "{address}/blob/{tag}/CHANGELOG.md"
 Issues = "{address}/issues"
 """

@@ -36,10 +36,12 @@ exclude_patterns = [
 
 site_map = {
     "Guide": [
+        "docs/README",
         "docs/guide/state-machine",
         "docs/guide/log",
         "docs/guide/members",
         "docs/guide/growing",
+        "docs/guide/replicated",
         "docs/guide/sqlite",
         "docs/guide/tutorial",
         "docs/guide/data",
@@ -65,7 +67,6 @@ site_map = {
         "docs/operations/upgrading",
     ],
     "Advanced": [
-        "docs/advanced/own-objects",
         "docs/advanced/state-machines",
         "docs/advanced/sqlite-state-machines",
         "docs/advanced/sql-recipes",
@@ -111,7 +112,6 @@ site_map = {
         "docs/contributing/compatibility",
         "docs/contributing/verification",
         "docs/contributing/releasing",
-        "docs/contributing/core",
         "docs/contributing/changing-types",
         "docs/contributing/transactions",
         "SECURITY",

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from types import ModuleType
 
 
-# Before the package was split into layers, these were its folders and modules. Their files have kept their names.
+# Before the package was split into layers, these were its folders and modules.
 _OF_BINDING = ("_background", "_cluster", "_config", "_errors", "_memory", "_runtime", "_state_machine", "_system")
 _OF_OBJECTS = ("_transactions",)
 _OF_BOTH = ("_codec", "_log", "_replica", "_session", "_wire")

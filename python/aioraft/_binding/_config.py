@@ -318,9 +318,10 @@ class TLS:
     node's certificate must be valid for the host name or IP address at which the others connect to it.
 
     The owner of a certificate may act as a node or a client. Subject alternative names such as
-    `URI:aioraft:role:client` limit that to one or several roles: `peer`, `client`, `read-only` and `admin`. Commands
-    (`aioraft status` and so on) always need the role `admin`. Roles must be URIs: docs/operations/security.md
-    describes the effect of a role that is stored as a DNS name, and lists the supported algorithms.
+    `URI:aioraft:role:client` limit that to one or several roles: `peer`, `client`, `read-only` and `admin`. Admin
+    commands such as `aioraft status` need the role `admin`, and data commands such as `aioraft get` need `client`.
+    Roles must be URIs: docs/operations/security.md describes the effect of a role that is stored as a DNS name, and
+    lists the supported algorithms.
 
     A running node reloads changed files within 30 seconds, and uses them for new connections. If the files do not
     match each other, it logs an error and keeps the old ones. docs/guide/production.md shows how to create them.
