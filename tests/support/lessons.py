@@ -1,4 +1,4 @@
-"""Follows a page as a reader would: saves its files, types its commands, and compares what they print.
+"""Follows pages as a reader would: saves their files, types their commands, and compares what they print.
 
 A file is a `python` block whose first line is a comment with its name. On a page that has files, the `console` blocks
 run in one shell. In their output, `...` stands for any text. The output of a background job is not compared.
@@ -9,6 +9,7 @@ run in one shell. In their output, `...` stands for any text. The output of a ba
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import pathlib
 import re
@@ -16,8 +17,9 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 
-from tests.support.documents import DOCUMENTS, blocks, files
+from tests.support.documents import DOCUMENTS, blocks, files, text_of
 from tests.support.processes import DEADLINE_S, FAULT, reserved_addresses
 
 PORT = re.compile(r"\b(?:740|800|808|940)\d\b")
@@ -40,9 +42,17 @@ def files_with_imports(document: str) -> dict[str, str]:
     return found
 
 
-def follow(document: str, folder: pathlib.Path) -> None:
-    programs = files_with_imports(document)
-    shown = set(PORT.findall("".join([*programs.values(), *blocks(document, "console")])))
+def guide_parts() -> list[list[str]]:
+    """Return the pages of each part of the guide, in the order of the manual's index."""
+    parts = re.split(r"^\d\. ", text_of("docs/README.md#guide"), flags=re.MULTILINE)[1:]
+    return [[f"docs/{page}" for page in re.findall(r"guide/[\w-]+\.md", part)] for part in parts]
+
+
+def follow(documents: list[str], folder: pathlib.Path, edit: Callable[[str], str] = str) -> None:
+    """Follow the pages in order, in one folder and one shell. `edit` changes each program before it is saved."""
+    programs = {name: program for document in documents for name, program in files_with_imports(document).items()}
+    all_steps = [step for document in documents if files(document) for step in steps(document)]
+    shown = set(PORT.findall("\n".join([*programs.values(), *itertools.chain(*all_steps)])))
     with reserved_addresses(len(shown)) as addresses:
         ports = {port: it.rpartition(":")[2] for port, it in zip(shown, addresses.values(), strict=True)}
 
@@ -50,21 +60,21 @@ def follow(document: str, folder: pathlib.Path) -> None:
             return PORT.sub(lambda found: ports[found[0]], text)
 
         for name, program in programs.items():
-            (folder / name).write_text(here(program), encoding="utf-8")
-        outputs = run([here(command) for command, _ in steps(document)], folder)
-    for (command, expected), output in zip(steps(document), outputs, strict=True):
+            (folder / name).write_text(here(edit(program)), encoding="utf-8")
+        outputs = run([here(command) for command, _ in all_steps], folder, DEADLINE_S * (2 + len(documents)))
+    for (command, expected), output in zip(all_steps, outputs, strict=True):
         if not re.search(r" &( |$)", command):
             pattern = ".*".join(re.escape(part) for part in here(expected).strip().split("..."))
             assert re.fullmatch(pattern, output.strip(), re.DOTALL), f"$ {command}\n{output}"
 
 
-def run(commands: list[str], folder: pathlib.Path) -> list[str]:
+def run(commands: list[str], folder: pathlib.Path, timeout_s: float) -> list[str]:
     """Run the commands in one shell, and return the output of each. A command with a URL first waits for its server."""
     script = []
     for place, command in enumerate(commands):
         ports = re.findall(r"://127\.0\.0\.1:(\d+)/", command)
         script += [f"until (: </dev/tcp/127.0.0.1/{port}) 2>/dev/null; do sleep 0.05; done" for port in ports]
-        script.append(f"{{ {command}\n}} >{place:02}.out 2>{place:02}.err || exit")
+        script.append(f"{{ {command}\n}} >{place:03}.out 2>{place:03}.err || exit")
     variables = {name: text for name, text in os.environ.items() if not name.startswith(("AIORAFT_", "PYTEST_"))}
     variables |= {
         "HOME": str(folder),
@@ -78,7 +88,7 @@ def run(commands: list[str], folder: pathlib.Path) -> list[str]:
         ["bash", "-c", "\n".join(script)], cwd=folder, env=variables, stdin=subprocess.DEVNULL, start_new_session=True
     )
     try:
-        shell.wait(DEADLINE_S * 3)
+        shell.wait(timeout_s)
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(shell.pid, signal.SIGKILL)
@@ -93,4 +103,4 @@ def run(commands: list[str], folder: pathlib.Path) -> list[str]:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as temporary:
-        follow(sys.argv[1], pathlib.Path(temporary))
+        follow(sys.argv[1:], pathlib.Path(temporary))

@@ -23,6 +23,7 @@ import aioraft
 from aioraft import _cli
 from tests import ROOT
 from tests.support.documents import DOCUMENTS, blocks, check_programs, files, sections, text_of
+from tests.support.lessons import guide_parts
 
 
 def run_elsewhere() -> set[tuple[str, str]]:
@@ -286,8 +287,18 @@ def test_the_pages_that_code_and_messages_name_exist() -> None:
         assert not anchor or anchor in sections(ROOT / page), path
 
 
-def test_each_page_of_the_guide_leads_to_the_next_in_the_readme() -> None:
-    order = re.findall(r"docs/guide/([\w.-]+)", text_of("README.md#documentation"))
+def test_each_page_of_the_guide_leads_to_the_next_in_the_index() -> None:
+    order = [pathlib.Path(page).name for pages in guide_parts() for page in pages]
     assert sorted(order) == sorted(it.name for it in (ROOT / "docs/guide").iterdir())
     for page, following in itertools.pairwise(order):
         assert f"]({following})" in text_of(f"docs/guide/{page}").splitlines()[-1]
+
+
+def test_the_index_leads_to_every_page() -> None:
+    linked = {f"docs/{page}" for page in re.findall(r"\]\(([\w/-]+\.md)", text_of("docs/README.md"))}
+    assert {page for page in DOCUMENTS if page.startswith("docs/")} - linked == {"docs/README.md"}
+
+
+@pytest.mark.parametrize("words", ["snapshot policy", "custom serialization", "is there a quorum", "wait until ready"])
+def test_a_common_search_finds_a_question_of_the_faq(words: str) -> None:
+    assert re.search(rf"^### .*{words}", text_of("docs/faq.md"), re.MULTILINE | re.IGNORECASE)

@@ -23,6 +23,7 @@ import http_kv
 from aioraft.testing import TEST_CONFIG
 from demo import read_lines
 from tests.python.documents.terminals import read, running_three
+from tests.support.documents import blocks
 from tests.support.processes import DEADLINE_S, reserved_ports
 from tests.support.waiting import until
 
@@ -141,12 +142,19 @@ def run_demo(folder: pathlib.Path, *arguments: str, given: str = "") -> subproce
     )
 
 
+def without_figures(line: str) -> str:
+    return " ".join(re.sub(r"\b[0-9a-f]{16}\b|\d[\d,]*", "N", line).split())
+
+
 @pytest.mark.slow
 def test_the_demos_replicas_agree_on_the_input(tmp_path: pathlib.Path) -> None:
     text = "".join(f"line {number} of {number % 7}\n" for number in range(3000))
     demo = run_demo(tmp_path, "--input", "-", "--out", "states", given=text)
     assert demo.returncode == 0, demo.stderr
-    last = demo.stdout.splitlines()[-1]
+    # The README shows the end of this output. The order of the three nodes' roles varies.
+    printed, shown = demo.stdout.splitlines(), blocks("README.md#install", "text")[0].splitlines()
+    assert sorted(map(without_figures, printed[-7:])) == sorted(map(without_figures, shown[-7:]))
+    last = printed[-1]
     assert re.fullmatch(
         r"agreed: 3 replicas, 3000 commands, digest [0-9a-f]{16}, failover \d+ ms, re-proposed \d+, duplicates skipped \d+",
         last,

@@ -1,4 +1,4 @@
-"""docs/reference/objects.md and docs/advanced/own-objects.md: the functions that they show do what they say."""
+"""docs/reference/objects.md and docs/guide/replicated.md: the functions that they show do what they say."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from tests.support.beside import beside
 from tests.support.documents import blocks, files
 
 MODELS, WAITING = blocks("docs/reference/objects.md", "python")
-(EXCEPTIONS,) = blocks("docs/advanced/own-objects.md", "python")
-ACCOUNTS = files("docs/advanced/own-objects.md")["accounts.py"]
+(EXCEPTIONS,) = blocks("docs/guide/replicated.md", "python")
+ACCOUNTS = files("docs/guide/replicated.md")["accounts.py"]
 
 
 def run(program: str) -> dict[str, Any]:

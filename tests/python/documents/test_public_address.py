@@ -15,7 +15,7 @@ def test_every_link_and_picture_of_the_readme_leads_to_a_file() -> None:
     text = public_address.readme((ROOT / "README.md").read_text(encoding="utf-8"), ADDRESS, "v1.2.3")
     assert public_address.LINK.findall(text) == []
     links = re.findall(r"(!?)\[[^\]]*\]\(([^)]+)\)", text)
-    assert len(links) > 30
+    assert len(links) > 15
     for image, link in links:
         path = link.removeprefix(f"{ADDRESS}/{'raw' if image else 'blob'}/v1.2.3/")
         assert path != link
