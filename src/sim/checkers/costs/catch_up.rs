@@ -20,6 +20,9 @@ const AFTER_SNAPSHOT: Time = 2 * SECOND;
 /// Old responses make a leader send entries again. A partition may hold those back until the connection falls silent.
 const AFTER_DUPLICATES: Time = 4 * SECOND;
 
+/// A follower rejects the appends that were in flight behind a lost one, even while the leader resends on a new connection.
+const AFTER_LOSS: Time = SECOND;
+
 /// What a leader has sent to one follower in one term, since the last loss.
 #[derive(Default)]
 struct Sent {
@@ -30,7 +33,7 @@ struct Sent {
 }
 
 pub struct CatchUp {
-    /// The periods in which the network repeats old messages, or their effects last.
+    /// The periods in which the network drops single messages or repeats old ones, or their effects last.
     unchecked: Vec<Range<Time>>,
     /// By leader and follower, and then by group and term.
     links: BTreeMap<(NodeId, NodeId), BTreeMap<(GroupId, u64), Sent>>,
@@ -42,6 +45,7 @@ impl CatchUp {
     pub fn new(plan: &Plan) -> Self {
         let unchecked = plan.faults.iter().filter_map(|scheduled| match scheduled.fault {
             Fault::Duplicate { lasts, .. } => Some(scheduled.at..scheduled.at + lasts + AFTER_DUPLICATES),
+            Fault::Loss { lasts, .. } => Some(scheduled.at..scheduled.at + lasts + AFTER_LOSS),
             _ => None,
         });
         Self { unchecked: unchecked.collect(), links: BTreeMap::new(), snapshots: BTreeMap::new() }
