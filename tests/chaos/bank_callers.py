@@ -1,5 +1,8 @@
 """The tasks that run a bank in the processes of `chaos.py`. The bank is a group whose copies move, so its transactions
 come from nodes with a copy, nodes without one, and clients. `bank_notes.py` checks them.
+
+The transactions open, close and audit accounts by prefix, transfer money, and deliver the mails of an outbox. The tasks
+retry requests with their keys, and write with grants that may have ended.
 """
 
 from __future__ import annotations

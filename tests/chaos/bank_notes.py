@@ -2,6 +2,12 @@
 
 Each transaction that writes also appends the name of its run to a *journal*, without reading that. The checker need not
 search for a serial order: it executes the runs in the journal's order, and compares what they have read.
+
+- Each transaction has read what those before it wrote, and comes after all that ended before its call. The final
+  accounts and the number of mails must match.
+- A run that only read, or conflicted, saw one state that existed during its call.
+- Each outcome is true. No request is applied twice, no mail is delivered twice, and no holder of a lock writes after
+  its successor.
 """
 
 from __future__ import annotations
