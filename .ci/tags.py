@@ -2,6 +2,21 @@
 
 The list is also the record of every tag that was ever used. So `--write` only adds tags and reserves removed ones, and
 refuses any other change. The sources are read as rustfmt formats them, and what cannot be read is an error.
+
+| change | what to do |
+|---|---|
+| add a field, an enum value or a type | give it an explicit, unused tag, and run `make fix` |
+| remove a field or an enum value | run `make fix`. Its line stays as `reserved`, and its tag cannot be used again |
+| change a field's type or label | remove the field, and add one with a new name and a new tag |
+| rename a field, a value or a type | rename it by hand in the list too, because a rename looks the same as reuse |
+| remove a type | write `reserved` before its first line by hand, and run `make fix` |
+| move a type to another file | nothing |
+| undo a change that no release has had | delete its lines by hand |
+
+Type names must be unique across modules. If a struct's encoding is appended to another message, the two share their
+tags: name it in `PARTS`. A tag that is written without prost needs a `reserved` line, as `DIAL_REQUEST` has. The list
+does not cover raft-rs' own messages, layouts with fixed offsets such as the handshake, or the constants that an integer
+field may hold.
 """
 
 from __future__ import annotations

@@ -6,7 +6,8 @@ The histories go to the simulator's linearizability checker (the judge, `src/sim
 the judge finds a violation, or is undecided too often; if the cluster does not recover, or its replicas differ; if a
 call was lost, applied twice, or applied though it was refused; if a call did not end, or a process left a traceback; if
 two processes worked under one lock at once, or claimed the same tick; if a group answered after its removal; or if
-the transactions of the bank are not strictly serializable.
+the transactions of the bank are not strictly serializable. A cluster has recovered if, within `RECOVERY_S` of the last
+fault, all replicas are equal and have the expected voters. A refused certificate fails the run too.
 """
 
 from __future__ import annotations
