@@ -1,6 +1,6 @@
 """Measures the duration of calls between distant nodes, with three nodes in one process and delayed messages.
 
-    python -m benches.availability.networks                     # the table in docs/performance.md
+    python -m benches.availability.networks                     # the table in benches/README.md
     python -m benches.availability.networks --round-trips 0 80  # in milliseconds
 
 Logs are on the disk. Connections stay up and lose no messages, so the effects of distance and loss on TCP are missing.

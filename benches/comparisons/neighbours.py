@@ -160,7 +160,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2, help="of each neighbour's work")
     parser.add_argument("--dir", default=str(report.RESULTS), help="where the systems keep their data")
-    parser.add_argument("--publish", action="store_true", help="write the first table into docs/performance.md")
+    parser.add_argument("--publish", action="store_true", help="write the first table into benches/README.md")
     parser.add_argument("--worker", nargs="+", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.worker:
@@ -172,7 +172,7 @@ def main() -> None:
     systems = [THREAD, SHARED] if missing else [THREAD, SHARED, REDIS]
     print(text := f"{run}\n\n{asyncio.run(measure(systems, options.dir, options.rounds, options.seconds))}")
     if options.publish:
-        report.publish("neighbours", text.rpartition("\n\n")[0] + "\n", report.PAGE)  # the page has other rates
+        report.publish("neighbours", text.rpartition("\n\n")[0] + "\n", report.DETAILS)  # other tables have rates
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Measures how time and memory grow with ten times the keys, waiters, watchers and clients. Needs Linux.
 
     python -m benches.scaling.growth             # prints the tables
-    python -m benches.scaling.growth --publish   # also writes them into docs/performance.md and benches/README.md
+    python -m benches.scaling.growth --publish   # also writes them into benches/README.md
     python -m benches.scaling.growth --only date # only the subjects with this text in their names
     python -m benches.scaling.growth --bursts    # only those of `bursts.py` and `excesses.py`, also with --publish
 
@@ -27,7 +27,7 @@ from typing import Any, TypeAlias
 
 from aioraft.objects import Dict, List, Objects, Queue
 from aioraft.testing import Cluster
-from benches.harness.report import DETAILS, PAGE, publish, table
+from benches.harness.report import DETAILS, publish, table
 from benches.scaling.bursts import CASES, Case
 from benches.scaling.excesses import EXCESSES
 from benches.scaling.groups import resident_kib
@@ -225,15 +225,15 @@ def main() -> None:
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--only", default="", help="only the subjects with this text in their names")
     parser.add_argument("--bursts", action="store_true", help="only the cases in which much work comes at once")
-    choice.add_argument("--publish", action="store_true", help="write the tables into their pages")
+    choice.add_argument("--publish", action="store_true", help="write the tables into benches/README.md")
     arguments = parser.parse_args()
     steady: list[tuple[int, str, Case]] = [(n, name, functools.partial(on_one_node, it)) for n, name, it in SUBJECTS]
     sections = (
-        ("growth", PAGE, [] if arguments.bursts else steady, by_figure),
-        ("bursts", DETAILS, [*CASES, *EXCESSES], by_case),
+        ("growth", [] if arguments.bursts else steady, by_figure),
+        ("bursts", [*CASES, *EXCESSES], by_case),
     )
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), max_tasks_per_child=1) as pool:
-        for section, page, cases, tabulate in sections:
+        for section, cases, tabulate in sections:
             results = list[Result]()
             for size, name, case in (it for it in cases if arguments.only in it[1]):
                 count = max(1, round(size * arguments.scale))
@@ -242,7 +242,7 @@ def main() -> None:
             if results:
                 print(text := tabulate(results))
                 if arguments.publish:
-                    publish(section, text, page)
+                    publish(section, text, DETAILS)
 
 
 if __name__ == "__main__":

@@ -420,7 +420,7 @@ def test_tables_are_published_in_their_place(tmp_path: pathlib.Path) -> None:
 def test_the_pages_have_a_place_for_each_table_of_the_comparisons() -> None:
     for section in *(source.section for source in headline.SOURCES), *beside_redis.SECTIONS.values():
         assert f"<!-- {section}: begin -->\n" in report.PAGE.read_text()
-    for section in "bounds", "events", "bursts", "models":
+    for section in "bounds", "neighbours", "events", "growth", "bursts", "models":
         assert report.published(section, report.DETAILS.read_text())
 
 
