@@ -59,7 +59,7 @@ STATUSES: Final[tuple[tuple[type[RaftError], int, str], ...]] = (
     (KeyReusedError, 422, "this idempotency key belongs to another request, which was already processed"),
     (JobError, 409, "this job has no result: it failed, was cancelled, or is unknown"),
     (SnapshotError, 409, "a snapshot cannot be taken now"),
-    (TransferError, 409, "no other node can take over leadership now"),
+    (TransferError, 409, "this node cannot transfer leadership now"),
     (MembershipError, 409, "this membership change is not possible now"),
     (LockTimeoutError, 503, "a lock that this request needs is held: try again"),
     (UnknownFieldError, 503, "this version of the application cannot change this data"),

@@ -117,7 +117,7 @@ class _SessionHome:
         """Do nothing: an object's `wake` runs only on nodes."""
 
     def refusal(self, what: str) -> RaftError:
-        return NodeClosedError(f"{what}: the client of this object is not connected yet")
+        return NodeClosedError(f"{what}: the client of this object is not connected yet: start it with `async with`")
 
 
 class RemoteBackend(Backend):
