@@ -6,11 +6,13 @@ import asyncio
 import contextlib
 import dataclasses
 from collections.abc import Callable, Container
-from typing import Any
+from typing import Any, TypeVar
 
 from .._binding._errors import RaftError
 from .._binding._replica._replica_context import ReplicaContext
 from .._binding._runtime._futures import ignore_failure
+
+T = TypeVar("T")
 
 
 @dataclasses.dataclass(slots=True)
@@ -20,6 +22,13 @@ class ObjectContext(ReplicaContext):
     @classmethod
     def of(cls, context: ReplicaContext) -> ObjectContext:
         return cls(**{field.name: getattr(context, field.name) for field in dataclasses.fields(ReplicaContext)})
+
+    def shared_instance(self, kind: type[T], create: Callable[[], T] | None = None) -> T:
+        """Return the instance of `kind` that all logs of this node share. The first call creates it."""
+        if kind not in self.shared:
+            self.shared[kind] = (create or kind)()
+        instance: T = self.shared[kind]
+        return instance
 
     @property
     def knows_leader(self) -> bool:

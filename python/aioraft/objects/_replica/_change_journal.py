@@ -22,7 +22,6 @@ from typing import Any, Final, TypeAlias
 from .._apply_progress import Progress
 from .._classes._replicated import Attributes, Replicated, attributes_of
 from .._ready_made_bases import ready_made_base
-from .._replica_context import ObjectContext
 from .._tables._key_change_history import History
 from .._tables._table import How, Record, Table
 from .._transactions._cross_build_keys import converter_of
@@ -75,14 +74,6 @@ class UndoBudget:
         self.undo_bytes = 0
         self.journals: dict[Journal, None] = {}
         """The journals that keep undoable changes, as an ordered set."""
-
-    @classmethod
-    def of(cls, context: ObjectContext) -> UndoBudget:
-        """Return the budget that all logs of this node share."""
-        if cls not in context.shared:
-            context.shared[cls] = cls()
-        shared: UndoBudget = context.shared[cls]
-        return shared
 
 
 class Journal:

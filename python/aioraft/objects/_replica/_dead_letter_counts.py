@@ -42,11 +42,13 @@ class DeadLetterCounts:
     @classmethod
     def of(cls, context: ObjectContext) -> DeadLetterCounts:
         """Return the counts that all logs of this node share. The first call starts their reports."""
-        if cls not in context.shared:
-            context.shared[cls] = created = cls()
-            context.budget.on_report.append(created.report)
-        shared: DeadLetterCounts = context.shared[cls]
-        return shared
+
+        def create() -> DeadLetterCounts:
+            counts = cls()
+            context.budget.on_report.append(counts.report)
+            return counts
+
+        return context.shared_instance(cls, create)
 
     def forget(self, log: HasQueues) -> None:
         """Stop counting a log whose replica has ended."""

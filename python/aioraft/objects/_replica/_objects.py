@@ -225,7 +225,7 @@ class Objects(StateMachine[Any]):
         rollout.announcer.announce_when_led()
         self.is_frozen = True
         self.upkeep.attach(context)
-        self.answers.attach(self._running, UndoLog(self._journal, UndoBudget.of(context)), self.upkeep)
+        self.answers.attach(self._running, UndoLog(self._journal, context.shared_instance(UndoBudget)), self.upkeep)
         self.client_waits.attach(rollout.operator_changes)
         self.move_alarm()
 

@@ -45,7 +45,7 @@ class CompatibilityCheck:
         self._registry = registry
         self._lookup = lookup
         self._members = members
-        self._node_registries = NodeRegistries.of(context)
+        self._node_registries = context.shared_instance(NodeRegistries)
         self._on_dry_run_end = on_dry_run_end
         self._dry_runs: dict[str, DryRun] = {}
         self.has_caught_up = False

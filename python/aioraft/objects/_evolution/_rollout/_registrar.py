@@ -63,7 +63,7 @@ class Registrar:
         self._lookup = lookup
         self._members = members
         self._compatibility = compatibility
-        self._node_registries = NodeRegistries.of(context)
+        self._node_registries = context.shared_instance(NodeRegistries)
         self._in_flight: set[bytes] = set()
         """The entries that this node has proposed, and whose outcome it does not know yet."""
         self._release_obstacles: dict[str, tuple[float, str]] = {}

@@ -52,7 +52,7 @@ class Rollout:
         self._background_proposals = background_proposals
         self._has_state_machine = has_state_machine
         self._registry = registry = announcements.registry
-        self._node_registries = NodeRegistries.of(context)
+        self._node_registries = context.shared_instance(NodeRegistries)
         self._loop = asyncio.get_running_loop()
         self._leader_by = self._loop.time() + _ELECTIONS_UNTIL_LEADER * context.config.election_timeout
 

@@ -77,13 +77,6 @@ class NodeRegistries:
         self._refusing_groups: set[int] = set()
         """The replicas of groups in which this build is refused, by the `id` of their `ObjectContext`."""
 
-    @classmethod
-    def of(cls, context: ObjectContext) -> NodeRegistries:
-        if cls not in context.shared:
-            context.shared[cls] = cls()
-        shared: NodeRegistries = context.shared[cls]
-        return shared
-
     def permission(self) -> Permission:
         return Permission.GRANTED if self.is_any_in_use else self.permission_by_origin()
 

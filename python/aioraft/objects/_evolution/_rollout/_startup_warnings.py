@@ -45,7 +45,7 @@ class StartupWarnings:
         self._lookup = lookup
         self._members = members
         self._compatibility = compatibility
-        self._warn_once = NodeRegistries.of(context).warn_once
+        self._warn_once = context.shared_instance(NodeRegistries).warn_once
 
     def log_all(self) -> None:
         registry = self._registry
