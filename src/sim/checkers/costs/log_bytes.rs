@@ -39,10 +39,10 @@ impl Checker for LogBytes {
         if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
             return Ok(());
         }
-        for FinalLog { machine, group, bytes, allowance, awaits_retry, .. } in &ending.logs {
+        for FinalLog { machine, group, bytes, allowance, is_taking_snapshot, awaits_retry, .. } in &ending.logs {
             // A log that was kept for a follower is compacted at the next snapshot, which a lost group never takes.
             if skips.count(Reason::StuckGroup, ending.lost_groups.contains(group))
-                || skips.count(Reason::PendingSnapshot, *awaits_retry)
+                || skips.count(Reason::PendingSnapshot, *is_taking_snapshot || *awaits_retry)
             {
                 continue;
             }
