@@ -40,6 +40,8 @@ mod session;
 mod sessionless;
 mod settings;
 mod status;
+#[cfg(test)]
+mod tests;
 
 pub use self::link::{Connection, DialError, LinkEvent, LinkId, ReachedNode};
 pub use self::session::{Client, HEARTBEATS_PER_TIMEOUT};
