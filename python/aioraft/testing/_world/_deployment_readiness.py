@@ -40,7 +40,7 @@ class Readiness:
         self._machines = machines
         self._build = machines[0].main
         self._deployed_s = 0.0
-        self._awaits_startup = False
+        self._awaits_startup = True
         self._available_s = 0.0
         self._connect_s = _CONNECT_S
         self._is_initial = True
@@ -78,11 +78,12 @@ class Readiness:
         """Call this when the time is up. Migrations without an outcome pass: their client may never have started."""
         summary = f"The faults have ended, but {build_name(self._build)} does not become ready"
         cause: BaseException | None = self.migrations.error()
-        if cause is None and self._awaits_startup:
+        must_start = self._awaits_startup and not self._is_initial
+        if cause is None and must_start:
             cause = self._last_exit_error()
         if cause is not None:
             self._scheduler.fail(_CHECK, f"{summary}: {type(cause).__name__}: {cause}", cause)
-        elif self._awaits_startup:
+        elif must_start:
             stack = "".join(format_await_stack(process._task) for process in self._processes()[:1])
             self._scheduler.fail(_CHECK, f"{summary}: no process has finished its startup{stack}")
 
@@ -90,10 +91,12 @@ class Readiness:
         self.check_startup()
         if self._is_too_old():
             return True
-        if self._awaits_startup:
-            return False
         if self._is_initial and self.migrations.error() is not None:
             return True
+        if self._awaits_startup:
+            # The initial build is awaited too, unless it crashes. A cluster that is formed by two builds cannot tell
+            # which is the older one, and may reject that one's types as a new, incompatible edit.
+            return self._is_initial and self._last_exit_error() is not None
         if self.migrations.are_declared():
             return self.migrations.are_applied()
         return self._available_s >= self._connect_s or not self.migrations.has_database()

@@ -153,3 +153,34 @@ def test_a_sound_build_passes(startup):
 @pytest.mark.parametrize("initial", [BROKEN, None], ids=["broken", "none"])
 def test_the_initial_build_needs_no_working_migrations(initial):
     deploy(program(initial), program(SOUND))
+
+
+async def crashes():
+    raise aioraft.ReadTimeoutError("crashes")
+
+
+async def never_starts():
+    await asyncio.Event().wait()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("initial", [crashes, never_starts])
+def test_the_initial_build_need_not_start(initial):
+    World(1, main=initial).run(seconds=0.1, faults=(), deploy=[program(SOUND)])
+
+
+@pytest.mark.slow
+def test_no_deployment_begins_before_the_initial_build_has_formed_the_cluster():
+    started = []
+
+    def build(name, delay):
+        async def main():
+            await asyncio.sleep(delay)
+            async with aioraft.Node.from_env(state_machine=Database):
+                started.append(name)
+                await asyncio.Event().wait()
+
+        return main
+
+    deploy(build("old", delay=3), build("new", delay=0))
+    assert started == ["old", "new"]
