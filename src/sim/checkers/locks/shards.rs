@@ -10,9 +10,10 @@ use crate::plan::{Plan, LAST_CALLS};
 use crate::world::clock::{Time, SECOND};
 use crate::world::network::MachineId;
 
-/// A machine that applies entries this much later than the first one is still catching up. Its leases may expire before
-/// it learns that it has them. With a small window of appends, that can last long after the last fault.
-const LAG_MAX: Time = SECOND;
+/// A machine is still catching up if it applies entries later than the first one by the locks' time to live, divided
+/// by this. A lease counts from its request, so it may expire before both the grant and the first renewal have arrived.
+/// With a small window of appends, that can last long after the last fault.
+const LAGS_PER_TTL: Time = 3;
 
 /// The machines report their shards at `LAST_CALLS`, and must have caught up this long before.
 const SETTLING_TIME: Time = 2 * SECOND;
@@ -23,12 +24,19 @@ pub struct Shards {
     last: BTreeMap<MachineId, (usize, usize)>,
     /// When the first machine had applied all entries through each index.
     first_applied: BTreeMap<u64, Time>,
+    lag_max: Time,
     has_lagging_machine: bool,
 }
 
 impl Shards {
     pub fn new(plan: &Plan) -> Self {
-        Self { count: plan.shards, last: BTreeMap::new(), first_applied: BTreeMap::new(), has_lagging_machine: false }
+        Self {
+            count: plan.shards,
+            last: BTreeMap::new(),
+            first_applied: BTreeMap::new(),
+            lag_max: plan.lock_ttl.unwrap_or(0) / LAGS_PER_TTL,
+            has_lagging_machine: false,
+        }
     }
 
     fn note_applied(&mut self, through: u64, now: Time) {
@@ -38,7 +46,7 @@ impl Shards {
             }
             Some((_, first)) => {
                 let is_settling = (LAST_CALLS - SETTLING_TIME..LAST_CALLS).contains(&now);
-                self.has_lagging_machine |= is_settling && now > first + LAG_MAX;
+                self.has_lagging_machine |= is_settling && now > first + self.lag_max;
             }
         }
     }
