@@ -189,7 +189,8 @@ def driver_threads() -> list[str]:
             names.append((task / "comm").read_text().strip())
         except (FileNotFoundError, ProcessLookupError):
             continue  # the thread has just ended
-    return [name for name in names if name.startswith("aioraft")]
+    # Once any test has started a node of `aioraft.sync`, the thread for SIGTERM lives as long as the process.
+    return [name for name in names if name.startswith("aioraft") and name != "aioraft-sigterm"]
 
 
 def wait_without_threads() -> None:

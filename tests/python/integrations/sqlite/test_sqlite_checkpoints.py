@@ -61,7 +61,9 @@ async def test_a_burst_is_applied_in_short_turns(command_s, per_turn):
     assert statistics.median(applied_in.values()) == per_turn
 
 
+@pytest.mark.virtual(always=True)
 async def test_entries_and_snapshots_wait_for_a_checkpoint_and_reads_do_not():
+    """In real time, a renewal of the client's session may follow the write, and a read would have to wait for it."""
     async with Cluster(1, Frequent) as cluster, cluster.connect() as client:
         [node] = cluster.nodes
         with hanging_checkpoints(node):
