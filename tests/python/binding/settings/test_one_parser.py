@@ -9,6 +9,7 @@ import datetime
 import os
 import pathlib
 import re
+import sys
 import warnings
 
 import pytest
@@ -165,6 +166,7 @@ def test_both_nodes_have_the_default_of_bootstrap_expect(use, read_node, variabl
     assert outcome(lambda: read_node().get("bootstrap_expect")) == expected
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="no name of a directory has quotes there")
 @pytest.mark.parametrize("id_text", ["1", '"1"\r', "1 # the first"])
 @pytest.mark.parametrize("directory", ["data/{id}", '"data/{id}"\r', '"old"'])
 def test_a_command_looks_for_the_local_node_in_the_nodes_directory(use, monkeypatch, directory, id_text):
@@ -211,6 +213,8 @@ def test_quotes_stay_in_a_token_with_a_warning_that_does_not_show_it(use, spelli
     [("VOTER", "VOTERS"), ("zone", "ZONE"), ("HTTP_TOKEN", "SERVE_HTTP_TOKEN"), ("SERV_NODE_ID", "SERVE_NODE_ID")],
 )
 def test_a_misspelled_variable_stops_from_env_and_only_warns_in_serve(use, typed, meant):
+    if sys.platform == "win32" and typed.upper() == meant:
+        pytest.skip("the names of variables are not case-sensitive there")
     use(BY_ID)
     expected = serve_settings()
     use(BY_ID | {typed: SECRET})
@@ -278,8 +282,8 @@ def test_the_service_links_of_kubernetes_are_harmless(use, capsys, service):
 def test_no_variable_of_our_pages_examples_or_plugin_is_reported():
     files = [*ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*"), *ROOT.glob("python/aioraft/testing/*.py")]
     names = set()
-    for file in files:
-        with contextlib.suppress(IsADirectoryError, UnicodeDecodeError):
+    for file in filter(pathlib.Path.is_file, files):
+        with contextlib.suppress(UnicodeDecodeError):
             names.update(re.findall(r"\bAIORAFT_\w*[A-Z]\b", file.read_text(encoding="utf-8")))
     assert {"AIORAFT_TLS_KEY", "AIORAFT_SIMULATION_LIVES", "AIORAFT_CONNECT", "AIORAFT_TOKEN"} <= names
     environment = dict.fromkeys(names, "x")
