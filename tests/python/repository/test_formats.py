@@ -85,7 +85,7 @@ async def test_a_state_machine_keeps_the_version_to_which_it_was_upgraded(name: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "members"), [("data", 3), ("backup", 1)])
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 @pytest.mark.asyncio
 async def test_a_sqlite_cluster_keeps_its_rows_its_schema_and_its_groups(release, name, members, tmp_path):
     folder, expected = unpacked(make_archive.HERE / f"sqlite-8-{release}.tar.gz", tmp_path)

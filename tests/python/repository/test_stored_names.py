@@ -12,7 +12,7 @@ import pytest
 from tests.formats import names_archive
 
 
-@pytest.fixture(scope="module", params=["0.4.0", "0.5.0"])
+@pytest.fixture(scope="module", params=["0.4.0", "0.5.0", "0.6.0"])
 def archive(request):
     return json.loads((names_archive.HERE / f"names-{request.param}.json").read_text())
 
