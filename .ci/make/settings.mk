@@ -68,8 +68,8 @@ SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_th
 
 SCENARIOS := $(BIN)/python -m tests.python.simulation.run_scenarios
 
-# The commit of the last release, 0.5.0, for `make test-upgrade` and the check of the public API.
-FORMER ?= 06d5f8c7
+# The commit of the last release, 0.6.0, for `make test-upgrade` and the check of the public API.
+FORMER ?= 46cc011b
 
 # The number of seeds that `make sim` runs.
 SEEDS ?= 1000

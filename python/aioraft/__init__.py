@@ -36,7 +36,7 @@ from . import _core as _core  # raises ImportError if it is missing or does not 
 from ._importing import lazy_exports as _lazy_exports
 from ._moved_modules import MovedModules as _MovedModules
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 _sys.meta_path.append(_MovedModules())
 
