@@ -491,7 +491,7 @@ def wrapped(method: Callable[..., Any], copy_input: Callable[[Any], Any] | None 
             if takes_objects and not proxy._per_process.runner().is_open:
                 # Only the wait for a connection is long enough to be worth the copy of dataclasses and models.
                 args = copy_deeply(args)
-                kwargs |= {name: copy_deeply(kwargs[name]) for name in kwargs.keys() - {"holding", GUARDS}}
+                kwargs |= {key: copy_deeply(kwargs[key]) for key in kwargs.keys() - {"holding", GUARDS}}
         kwargs = add_timeout(args, kwargs)
         return proxy._run(lambda target: getattr(target, name)(*args, **kwargs))
 
