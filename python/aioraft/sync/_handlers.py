@@ -20,7 +20,7 @@ from .._binding._runtime._tracing import tracing
 from .._binding._system.signals import block_sigterm
 from .._core import is_sigterm_deferred
 from ..objects._queues._running_job import HELD_JOB, HeldJob, held_job
-from ..objects._transactions._handlers import begin_for_job, finish_in
+from ..objects._transactions._handlers import HandlerArguments, begin_for_job, finish_in
 from ._transaction import Transaction, transact
 from ._wrapping import Proxy, Runner
 
@@ -39,7 +39,7 @@ def transactional(function: Callable[[Transaction, *Args], R], /) -> Callable[[*
         def work_and_finish(t: Transaction) -> R:
             job.has_asked_to_end = False
             try:
-                refuse_unrun(result := function(t, *args))
+                refuse_unrun(result := function(t, *arguments.for_attempt()))
                 if job.has_asked_to_end:  # it may have left out some of its writes
                     raise asyncio.CancelledError
             finally:
@@ -51,6 +51,7 @@ def transactional(function: Callable[[Transaction, *Args], R], /) -> Callable[[*
         had_asked = job.has_asked_to_end
         if (runner := _RUNNER.get(None)) is None:
             raise HandlerError("aioraft.sync.transactional needs a queue of aioraft.sync: see aioraft.transactional")
+        arguments = HandlerArguments(job, args)
         result: R = transact(runner, runner.thread.call(begin_for_job, job, function, len(args)), work_and_finish, ())
         job.is_finished = True
         return result

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import copy
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar, TypeVarTuple, cast
+from typing import Any, Generic, TypeVar, TypeVarTuple, cast
 
 from ..._binding._background._supervisor import HandlerError
 from ..._binding._errors import ConfigError, NotCommittedError, describe_type
@@ -38,21 +39,57 @@ def transactional(
     never for a job that was cancelled. As in `Node.transact`, the function may run several times, and can use only
     objects in the queue's group. A handler may also call it as its last step, after work that a conflict should not
     repeat.
+
+    The function may change the job's item: each run gets it as it was when the handler was called. Other arguments are
+    not copied.
     """
 
     async def handler(*args: *Args) -> R:
         async def work_and_finish(t: Transaction) -> R:
-            if not inspect.isawaitable(running := function(t, *args)):
+            if not inspect.isawaitable(running := function(t, *arguments.for_attempt())):
                 raise HandlerError("aioraft.transactional takes an `async def`; see aioraft.sync.transactional")
             await finish_in(t, job, result := await running)
             return result
 
         job = held_job("a transactional function")
+        arguments = HandlerArguments(job, args)
         result: R = await transact(begin_for_job(job, function, len(args)), work_and_finish, ())
         job.is_finished = True
         return result
 
     return handler
+
+
+class HandlerArguments(Generic[*Args]):
+    """The arguments of a transactional function. No attempt sees what an earlier one has changed in the job's item.
+
+    The item is copied instead of decoded again, because a plain handler may have changed it on purpose before the call.
+    """
+
+    def __init__(self, job: HeldJob, args: tuple[*Args]) -> None:
+        self._args = args
+        self._item = job.item
+        self._is_first_attempt = True
+        self._unchanged_item: object = None
+        self._copy_error: Exception | None = None
+        if any(argument is job.item for argument in args):
+            try:
+                self._unchanged_item = copy.deepcopy(job.item)
+            except Exception as error:  # it only matters after a conflict
+                self._copy_error = error
+
+    def for_attempt(self) -> tuple[*Args]:
+        """Return the arguments of the next attempt. Raises `ConfigError` for a retry if the item cannot be copied."""
+        if self._is_first_attempt:
+            self._is_first_attempt = False
+            return self._args
+        if self._copy_error is not None:
+            raise ConfigError(
+                f"the transaction had a conflict, and its item, {describe_type(self._item)}, cannot be copied for a "
+                "retry, so this attempt of the job fails: make the item work with copy.deepcopy"
+            ) from self._copy_error
+        item = copy.deepcopy(self._unchanged_item)
+        return cast("tuple[*Args]", tuple(item if argument is self._item else argument for argument in self._args))
 
 
 def begin_for_job(job: HeldJob, function: Callable[..., Any], count: int) -> Run:
