@@ -17,8 +17,6 @@ import venv
 import zipfile
 
 ROOT = pathlib.Path(__file__).parents[1]
-FREE_THREADED = "3.14t"
-"""The Python without a GIL that has wheels. It needs its own, because it lacks the stable ABI."""
 EXPECTED = (
     "aioraft/__init__.py",
     "aioraft/_core/__init__.pyi",

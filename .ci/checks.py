@@ -21,6 +21,8 @@ STAGES: Final = (
     Stage("clippy", "verify-rust"),  # also compiles the fuzz targets
     Stage("stubs", "verify-stubs"),
     Stage("test", "test"),
+    Stage("pythons", "test-pythons"),
+    Stage("lowest", "test-lowest"),
     Stage("rust", "test-rust"),
     Stage("slow", "test-python-slow"),
     Stage("upgrade", "test-upgrade"),  # needs the history of the repository

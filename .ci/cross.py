@@ -20,6 +20,7 @@ from typing import Final
 import check_wheel
 import crate_licenses
 import pgo
+from interpreters import FREE_THREADED, OLDEST
 
 ROOT: Final = pathlib.Path(__file__).parents[1]
 TARGETS: Final = {
@@ -33,7 +34,6 @@ TARGETS: Final = {
 }
 """Maps a platform's name to its Rust target and to the compatibility tag of its wheel."""
 
-OLDEST_PYTHON: Final = "3.11"
 """Its wheel has the stable ABI, and works with every later version that has a GIL."""
 
 MINGW, MINGW_PACKAGE = "x86_64-w64-mingw32-gcc", "gcc-mingw-w64-x86-64-win32"
@@ -72,7 +72,7 @@ def cargo_settings(target: str) -> tuple[dict[str, str], list[str]]:
     return {"PATH": path, "RUSTC_BOOTSTRAP": "1"}, ["-Z", "build-std=std,panic_unwind"]
 
 
-def run(target: str, *command: str, python: str = OLDEST_PYTHON, flags: Sequence[str] = ()) -> None:
+def run(target: str, *command: str, python: str = OLDEST, flags: Sequence[str] = ()) -> None:
     """Run a command that compiles for `target` and this version of Python, which need not be installed."""
     variables, options = cargo_settings(target)
     environment = os.environ | variables | {"PYO3_CROSS_PYTHON_VERSION": python}
@@ -92,7 +92,7 @@ def main() -> None:
     wheels = commands.add_parser("wheels")
     wheels.add_argument("folder")
     wheels.add_argument("--profile", default="release", help="'dev' compiles in half the time")
-    wheels.add_argument("--python", choices=(OLDEST_PYTHON, check_wheel.FREE_THREADED), help="by default all")
+    wheels.add_argument("--python", choices=(OLDEST, FREE_THREADED), help="by default all")
     wheels.add_argument("--pgo", action="store_true", help="optimise by a profile; only for this machine's platform")
     for command in (check, wheels):
         command.add_argument("names", nargs="+", choices=TARGETS, metavar="NAME", help=" ".join(TARGETS))
@@ -110,9 +110,9 @@ def main() -> None:
         is_windows = "windows" in target
         linker = [] if is_native_macos or is_windows else ["--zig"]
         build = ("maturin", "build", "--locked", "--profile", options.profile, *linker, *compatibility)
-        pythons = [OLDEST_PYTHON] if is_windows else [OLDEST_PYTHON, check_wheel.FREE_THREADED]
+        pythons = [OLDEST] if is_windows else [OLDEST, FREE_THREADED]
         for python in [options.python] if options.python else pythons:
-            if python != OLDEST_PYTHON:
+            if python != OLDEST:
                 run(target, *build, "--interpreter", f"python{python}", "--out", options.folder, python=python)
             elif options.pgo:
                 pgo.build_by_profile(functools.partial(run, target, *build), options.folder)

@@ -1,19 +1,22 @@
-"""Test with the oldest allowed versions of the dependencies, of pydantic and of pytest: `make test-lowest`.
+"""Tests the lowest versions of the dependencies, of pydantic and of pytest: `make test-lowest`.
 
-These versions are the `>=` bounds in pyproject.toml. Indirect dependencies get their newest allowed version, as with
-any pip install: an old aiohttp has to work with today's yarl.
+For each Python, these are the lowest versions that pyproject.toml allows and that have a wheel. Indirect dependencies
+get their newest allowed version, as with any pip install: an old aiohttp has to work with today's yarl.
+
+CI runs the quick tests with the oldest and the newest Python. With AIORAFT_NIGHTLY=1, every supported version also runs
+the slow ones.
 """
 
 from __future__ import annotations
 
 import os
-import pathlib
 import subprocess
 import sys
-import tomllib
 from typing import Final
 
-ROOT: Final = pathlib.Path(__file__).parents[1]
+import interpreters
+from interpreters import IS_NIGHTLY, NEWEST, OLDEST, PROJECT, ROOT, SUPPORTED, Python
+
 FOLDER: Final = ROOT / "target" / "lowest"
 
 TESTS: Final = (
@@ -67,30 +70,32 @@ def test_a_simulation(raft_simulation):
 """
 
 
-def lowest_requirements() -> list[str]:
-    """Return the packages that aioraft and its extras ask for, and pydantic, each in its oldest allowed version."""
-    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+def requirements() -> list[str]:
+    """Return the packages that aioraft and its extras ask for, and pydantic."""
     # Today's FastAPI would need a newer pydantic.
-    models = [it for it in settings["dependency-groups"]["test"] if it.startswith(("fastapi>", "pydantic>"))]
-    lists = [settings["project"]["dependencies"], *settings["project"]["optional-dependencies"].values(), models]
-    return sorted({requirement.replace(">=", "==") for requirements in lists for requirement in requirements})
+    models = [it for it in PROJECT["dependency-groups"]["test"] if it.startswith(("fastapi>", "pydantic>"))]
+    lists = [PROJECT["project"]["dependencies"], *PROJECT["project"]["optional-dependencies"].values(), models]
+    return sorted({requirement for listed in lists for requirement in listed})
 
 
 def tool_requirements() -> list[str]:
     """Return the test tools, in the versions of constraints.txt."""
-    names = ("httpx2", "hypothesis", "pytest", "pytest-asyncio", "pytest-timeout", "uvicorn", "uvloop")
+    plugins = ("pytest-asyncio", "pytest-timeout", "pytest-xdist")
+    names = ("httpx2", "hypothesis", "pytest", *plugins, "uvicorn", "uvloop")
     lines = (ROOT / ".ci/constraints.txt").read_text().splitlines()
     return [line for line in lines if line.split("==")[0] in names]
 
 
-def create_venv(name: str, *packages: str) -> str:
-    """Make a virtual environment; return its Python."""
+def create_venv(python: Python, name: str, *packages: str) -> str:
+    """Make a virtual environment with the lowest versions of `packages`, which pip cannot select; return its Python."""
     folder = FOLDER / name
-    subprocess.run([sys.executable, "-m", "venv", "--clear", folder], check=True)
-    python = str(folder / "bin" / "python")
-    variables = {key: value for key, value in os.environ.items() if key != "PIP_CONSTRAINT"}
-    subprocess.run([python, "-m", "pip", "install", "--quiet", *packages], check=True, env=variables)
-    return python
+    subprocess.run([python.path, "-m", "venv", "--clear", "--without-pip", folder], check=True)
+    program = str(folder / "bin" / "python")
+    # Patroni needs ydiff, which has no wheel.
+    selection = ["--resolution=lowest-direct", "--only-binary=:all:", "--no-binary=ydiff"]
+    install = [sys.executable, "-m", "uv", "pip", "install", "--no-config", "--compile-bytecode", "--python", program]
+    subprocess.run([*install, *selection, *packages], check=True)
+    return program
 
 
 def main() -> None:
@@ -99,13 +104,18 @@ def main() -> None:
     os.environ["PYTHONPATH"] = str(ROOT / "python")
     os.environ["PYTEST_ADDOPTS"] = "-p aioraft.testing.plugin"
 
-    python = create_venv("pytest", *PYTEST, "msgspec")
+    program = create_venv(interpreters.require(OLDEST), "pytest", *PYTEST, *PROJECT["project"]["dependencies"])
     (FOLDER / "test_plugin.py").write_text(PLUGIN_TEST)
     (FOLDER / "pytest.ini").write_text("[pytest]\n")  # not this repository's settings
-    subprocess.run([python, "-m", "pytest", "--rootdir", FOLDER, "test_plugin.py"], cwd=FOLDER, check=True)
+    subprocess.run([program, "-m", "pytest", "--rootdir", FOLDER, "test_plugin.py"], cwd=FOLDER, check=True)
 
-    python = create_venv("extras", *lowest_requirements(), *tool_requirements())
-    subprocess.run([python, "-m", "pytest", *(f"tests/python/{test}" for test in TESTS)], cwd=ROOT, check=True)
+    options = ["-q", "-n", "2", *([] if IS_NIGHTLY else ["-m", "not slow"])]
+    for name in SUPPORTED if IS_NIGHTLY else (OLDEST, NEWEST):
+        python = interpreters.require(name)
+        print(f"== {python}", flush=True)
+        program = create_venv(python, name, *requirements(), *tool_requirements())
+        tests = [f"tests/python/{test}" for test in TESTS]
+        subprocess.run([program, "-m", "pytest", *options, *tests], cwd=ROOT, check=True)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 make nightly                              # some hours on two cores
 make nightly STAGES="sim mutants"         # these only
+make nightly EXCEPT=pythons               # all but these
 make nightly SECONDS=60                   # the duration of each stage that runs for a set time
 """
 
@@ -17,6 +18,7 @@ from stages import ROOT, Stage, choose, make_parser, run_all
 STAGES: Final = (
     Stage("rust", "test-rust AIORAFT_NIGHTLY=1"),
     Stage("python", "test-python AIORAFT_NIGHTLY=1"),
+    Stage("pythons", "test-pythons AIORAFT_NIGHTLY=1"),
     Stage("bridge", "test-bridge"),
     Stage("cargo", "test-plain-cargo"),
     Stage("lints", "verify verify-features"),
@@ -28,7 +30,7 @@ STAGES: Final = (
     Stage("from-0.1.0", "test-upgrade FORMER=f1f607db"),
     Stage("before-0.1.0", "test-upgrade FORMER=c65567d6"),
     Stage("deployments", "test-deployments"),
-    Stage("lowest", "test-lowest"),
+    Stage("lowest", "test-lowest AIORAFT_NIGHTLY=1"),
     Stage("exits", "exits RUNS=200"),
     Stage("browser", "test-browser"),
     Stage("alerts", "test-alerts"),
@@ -54,8 +56,10 @@ def main() -> int:
     """Return 1 if a stage failed."""
     parser = make_parser(__doc__, STAGES)
     parser.add_argument("--seconds", type=int, help="for each stage that could go on for ever")
+    parser.add_argument("--except", nargs="+", dest="left_out", metavar="STAGE", help="leave these stages out")
     options = parser.parse_args()
-    stages = choose(parser, options.stages, STAGES)
+    left_out = choose(parser, options.left_out, STAGES) if options.left_out else []
+    stages = [stage for stage in choose(parser, options.stages, STAGES) if stage not in left_out]
     if options.seconds:
         stages = [dataclasses.replace(it, seconds=options.seconds) if it.seconds else it for it in stages]
     os.environ["CI"] = "true"

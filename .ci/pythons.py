@@ -1,59 +1,57 @@
-"""Runs quick tests with every Python on this machine. One wheel works for all that have a GIL.
+"""Runs tests with other versions of Python than that of .venv. One wheel works for all that have a GIL.
 
-.ci/pythons.py dist unit                # passes the rest to pytest; `unit` stands for the files with that marker
+.ci/pythons.py dist                     # as CI does; with AIORAFT_NIGHTLY=1, all tests with every version
+.ci/pythons.py dist unit                # with each installed version; `unit` stands for the files with that marker
 .ci/pythons.py --free-threaded          # prints the path of the free-threaded Python that has wheels, if there is one
+
+CI runs all quick tests with the oldest and the newest version, and installs these if they are missing. The other
+versions run the tests of the public entry points, if they are installed.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import os
-import pathlib
-import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Sequence
 from typing import Final
 
 import check_wheel
+import interpreters
+from interpreters import FREE_THREADED, IS_NIGHTLY, NEWEST, OLDEST, ROOT, SUPPORTED, Python
 
-ROOT: Final = pathlib.Path(__file__).parents[1]
-OLDEST: Final = (3, 11)
-INSTALL_GLOBS: Final = ("~/.pyenv/versions/*/bin/python3", "~/.local/share/uv/python/*/bin/python3")
-"""Where pyenv and uv install interpreters. All others are found on PATH."""
-VERSION_PROGRAM: Final = """
-import sys, sysconfig
-print(*sys.version_info[:3], sys.implementation.name, sysconfig.get_config_var("Py_GIL_DISABLED") or 0)
-"""
+ENTRY_POINTS: Final = {
+    "aioraft": (
+        "contract",
+        "binding/proposals/test_propose.py",
+        "binding/proposals/test_threads.py",
+        "binding/workers/test_from_env.py",
+        "binding/workers/test_task_factories.py",
+    ),
+    "aioraft.__main__": ("integrations/cli/test_cli.py", "integrations/cli/test_serve.py"),
+    "aioraft.aiohttp": ("integrations/web/test_aiohttp.py",),
+    "aioraft.aiohttp_session": ("integrations/plugins/test_back_ends.py",),
+    "aioraft.asgi": ("integrations/web/test_running_node.py",),
+    "aioraft.coordination": ("binding/coordination/test_elections.py",),
+    "aioraft.django": ("integrations/web/test_wsgi_errors.py",),
+    "aioraft.flask": ("integrations/web/test_wsgi_errors.py",),
+    "aioraft.limits": ("integrations/plugins/test_back_ends.py",),
+    "aioraft.objects": ("objects/collections/test_objects_ready_made.py", "objects/classes/test_objects_state.py"),
+    "aioraft.opentelemetry": ("integrations/plugins/test_tracing.py",),
+    "aioraft.prometheus": ("integrations/plugins/test_prometheus.py",),
+    "aioraft.raw": ("binding/raw/test_raw_replication.py",),
+    "aioraft.socketio": ("integrations/plugins/test_back_ends.py",),
+    "aioraft.sqlite": ("integrations/sqlite/test_database_calls.py", "integrations/sqlite/test_sqlite_nodes.py"),
+    "aioraft.sync": ("integrations/sync/test_sync.py",),
+    "aioraft.testing": ("integrations/testing/test_testing.py", "integrations/testing/test_simulation_fixture.py"),
+    "aioraft-patroni": ("integrations/plugins/test_patroni_node.py",),
+}
+"""The tests of each public module and command, below tests/python."""
 
+QUICK: Final = ("-m", "not slow")
 
-@dataclasses.dataclass(frozen=True, order=True)
-class Python:
-    """An interpreter."""
-
-    version: tuple[int, int, int]
-    is_free_threaded: bool
-    path: str
-
-    @property
-    def name(self) -> str:
-        """The command's name without "python", such as "3.13t"."""
-        return f"{self.version[0]}.{self.version[1]}{'t' if self.is_free_threaded else ''}"
-
-
-def find_pythons() -> Iterator[Python]:
-    """Yield every supported CPython, also several of the same version."""
-    on_path = (shutil.which(f"python3.{minor}{kind}") for minor in range(OLDEST[1], 30) for kind in ("", "t"))
-    installed = (
-        str(path) for pattern in INSTALL_GLOBS for path in pathlib.Path("/").glob(os.path.expanduser(pattern)[1:])
-    )
-    for path in {path for path in (*on_path, *installed) if path is not None}:
-        result = subprocess.run([path, "-c", VERSION_PROGRAM], capture_output=True, text=True, check=False)
-        if result.returncode != 0:  # a pyenv shim of a version that is not selected
-            continue
-        major, minor, patch, name, is_free_threaded = result.stdout.split()
-        if name == "cpython" and (int(major), int(minor)) >= OLDEST:
-            yield Python((int(major), int(minor), int(patch)), is_free_threaded == "1", path)
+OWN: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
+"""The version of .venv, with which `make test` runs."""
 
 
 def unit_tests() -> list[str]:
@@ -62,8 +60,27 @@ def unit_tests() -> list[str]:
     return [it.relative_to(ROOT).as_posix() for it in files if b"pytest.mark.unit" in it.read_bytes()]
 
 
-def run(python: Python, wheel: pathlib.Path, tests: list[str]) -> bool:
+def interpreter_for(name: str) -> Python | None:
+    """Return the interpreter for a run of CI, or None if this version may be left out and is not installed."""
+    if name in (OLDEST, NEWEST) or IS_NIGHTLY:
+        return interpreters.require(name)
+    return interpreters.find(name)
+
+
+def tests_for(name: str) -> list[str]:
+    """Return the arguments of pytest for a run of CI with this version."""
+    if name != FREE_THREADED and IS_NIGHTLY:
+        return []
+    if name in (OLDEST, NEWEST):
+        return [*QUICK]
+    return [*QUICK, *sorted({f"tests/python/{path}" for paths in ENTRY_POINTS.values() for path in paths})]
+
+
+def run(python: Python, wheels: str, tests: Sequence[str]) -> bool:
     """Run the tests in a virtual environment of this interpreter, which is kept for the next time."""
+    print(f"== {python}", flush=True)
+    abi = f"cp{python.name.replace('.', '')}" if python.name == FREE_THREADED else "abi3"
+    wheel = check_wheel.newest_wheel(wheels, abi).resolve()
     folder = ROOT / "target" / "pythons" / python.name
     program = str(folder / "bin" / "python")
     pip = [program, "-m", "pip", "install", "--quiet"]
@@ -74,29 +91,34 @@ def run(python: Python, wheel: pathlib.Path, tests: list[str]) -> bool:
         [*pip, "--no-deps", "--force-reinstall", str(wheel)],
         [program, "-m", "pytest", "-q", "-p", "no:cacheprovider", *tests],
     ]
-    return all(subprocess.run(command, cwd=ROOT, check=False).returncode == 0 for command in commands)
+    # Tests run `python`, `aioraft` and `gunicorn` by name, and make puts those of .venv first.
+    variables = os.environ | {"PATH": os.pathsep.join([str(folder / "bin"), *os.get_exec_path()])}
+    return all(subprocess.run(command, cwd=ROOT, env=variables, check=False).returncode == 0 for command in commands)
 
 
-def main() -> int:
+def main(arguments: Sequence[str]) -> int:
     """Return 1 if a test failed."""
-    newest = {python.name: python for python in sorted(find_pythons())}
-    if sys.argv[1] == "--free-threaded":
-        print(*(python.path for name, python in newest.items() if name == check_wheel.FREE_THREADED))
+    if arguments[0] == "--free-threaded":
+        if python := interpreter_for(FREE_THREADED):
+            print(python.path)
         return 0
-    tests = [test for it in sys.argv[2:] for test in (unit_tests() if it == "unit" else [it])]
+    wheels, *given = arguments
+    chosen = [test for argument in given for test in (unit_tests() if argument == "unit" else [argument])]
     results = {}
-    for name, python in newest.items():
-        if python.is_free_threaded and name != check_wheel.FREE_THREADED:
-            results[name] = "left out: there are no wheels for it"
+    for name in (*SUPPORTED, FREE_THREADED):
+        if name == OWN and not chosen:
             continue
-        abi = f"cp{name.replace('.', '')}" if python.is_free_threaded else "abi3"
-        wheel = check_wheel.newest_wheel(sys.argv[1], abi).resolve()
-        print(f"== Python {name}: {python.path}", flush=True)
-        results[name] = "passed" if run(python, wheel, tests) else "FAILED"
+        python = interpreters.find(name) if chosen else interpreter_for(name)
+        if python is None:
+            results[name] = "not installed"
+        elif run(python, wheels, chosen or tests_for(name)):
+            results[name] = "passed"
+        else:
+            results[name] = "FAILED"
     for name, result in results.items():
         print(f"{name:<8}{result}")
-    return int(not results or "FAILED" in results.values())
+    return int("FAILED" in results.values() or "passed" not in results.values())
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

@@ -1,11 +1,12 @@
 ##@ Test with other software and releases
 
 # Uses the options of `make build`, so that both share the compiled code.
+test-pythons: IN_PARALLEL = $(SEEDED) PYTEST_ADDOPTS='-n $(QUICK_WORKERS) --dist worksteal'
 test-pythons: TEST_WHEEL = $(BIN)/maturin build $(TESTED) --compatibility linux --out target/pythons/dist
-test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=unit, or paths)
+test-pythons: $(BUILD_TOOLS) ## Run the quick tests with the newest Python, which is installed if it is missing, and some with the others (ARGS=unit, or paths)
 	$(TEST_WHEEL)
-	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded; done
-	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),unit $(addprefix tests/python/,contract binding/workers/test_task_factories.py binding/workers/test_from_env.py binding/proposals/test_propose.py binding/proposals/test_threads.py integrations/sync/test_sync.py))
+	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded || exit 1; done
+	$(IN_PARALLEL) $(BIN)/python .ci/pythons.py target/pythons/dist $(ARGS)
 
 # The profile dev has debug assertions and overflow checks. PROFILE=release tests the wheel of `make wheels`.
 test-windows: build ## Build the wheel for Windows, and test it under wine, which is installed if it is missing (ARGS=tests/windows)
@@ -63,7 +64,7 @@ former-package: build
 		maturin build $(QUICK) $(FEATURES) --compatibility linux --target-dir target --out dist && \
 		python -m zipfile -e dist/*.whl package && rm -rf target; }
 
-test-lowest: build ## Test with the oldest allowed versions of the dependencies, pydantic and pytest
+test-lowest: build ## Test the lowest versions of the dependencies, pydantic and pytest, with the oldest and the newest Python
 	$(BIN)/python .ci/lowest.py
 
 .PHONY: test-pythons test-windows test-browser test-alerts test-frameworks test-patroni test-upgrade test-deployments former-package test-lowest

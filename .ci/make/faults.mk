@@ -1,7 +1,7 @@
 ##@ Search for rare failures
 
 nightly: venv ## Run the long checks, for hours; continues after a failure and ends with a table (STAGES="sim chaos" SECONDS=60)
-	@$(BIN)/python .ci/nightly.py $(STAGES) $(if $(SECONDS),--seconds $(SECONDS))
+	@$(BIN)/python .ci/nightly.py $(STAGES) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(EXCEPT),--except $(EXCEPT))
 
 # SEED=x replays one seed (EDITION=n: with version n of the generator; TELL=1: printing every event).
 # FROM=x starts at that seed instead of a random one.

@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lints, types, clippy, stubs, test, rust, slow, upgrade, instructions, wheel, sdist]
+        stage: [lints, types, clippy, stubs, test, pythons, lowest, rust, slow, upgrade, instructions, wheel, sdist]
     permissions:
       contents: read
     steps:
@@ -32,7 +32,7 @@ jobs:
         with:
           python-version: "3.11"
       - name: Use the Rust whose lints and instruction counts are known
-        run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt && rustup default 1.95.0
+        run: rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt && rustup default 1.100.1
       - name: Keep cargo's downloads and the compiled dependencies
         uses: actions/cache@cdf6c1fa76f9f475f3d7449005a359c84ca0f306 # v5.0.3
         with:
@@ -43,7 +43,9 @@ jobs:
             target/optimised
             target/former
           # Each stage compiles other things. These files decide how the dependencies are compiled.
-          key: cargo-1.95.0-${{ matrix.stage }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'fuzz/Cargo.*', '.ci/make/settings.mk', '.ci/quick.toml', '.ci/checked.toml') }}
+          key: cargo-1.100.1-${{ matrix.stage }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'fuzz/Cargo.*', '.ci/make/settings.mk', '.ci/quick.toml', '.ci/checked.toml') }}
+      - name: Provide conda, with which a stage installs the newest Python
+        run: sudo ln -sf "$CONDA/bin/conda" /usr/local/bin/
       - name: Run the stage
         run: .ci/run "$STAGE"
         env:

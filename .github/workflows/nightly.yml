@@ -14,9 +14,13 @@ concurrency:
 
 jobs:
   nightly:
-    name: make nightly
+    name: make nightly ${{ matrix.selection }}=pythons
     runs-on: ubuntu-24.04
     timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        selection: [EXCEPT, STAGES] # together they would exceed the longest time that a job may take
     permissions:
       contents: read
     steps:
@@ -28,7 +32,7 @@ jobs:
         with:
           python-version: "3.11"
       - name: Use the Rust whose lints and instruction counts are known
-        run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt && rustup default 1.95.0
+        run: rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt && rustup default 1.100.1
       - name: Install what the stages need
         run: |
           sudo apt-get update -qq
@@ -38,15 +42,16 @@ jobs:
           sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
       - name: Allow the user namespaces in which tests mount their disks and build their networks
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - name: Run all stages
-        run: make nightly
+      - name: Run the stages
+        run: make nightly "$SELECTION=pythons"
         env:
+          SELECTION: ${{ matrix.selection }}
           POSTGRES_BIN: /usr/lib/postgresql/16/bin
       - name: Keep the logs with their seeds, and the inputs that fuzzing has found
         if: failure()
         uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
-          name: nightly
+          name: nightly-${{ matrix.selection }}
           path: |
             target/nightly
             fuzz/artifacts

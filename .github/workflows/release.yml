@@ -73,11 +73,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          # The last one is `python3`.
+          # 3.x is the newest release. The last one is `python3`.
           python-version: |
             3.11
             3.14t
-            3.15
+            3.x
             3.13
       - name: Name this repository's address, for the page on the package index
         run: python .ci/public_address.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$GITHUB_REF_NAME"

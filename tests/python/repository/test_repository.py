@@ -24,6 +24,13 @@ def test_intel_macs_get_a_version_of_cryptography_that_has_a_wheel() -> None:
         assert (major < 49) == ((system, machine) == ("darwin", "x86_64"))
 
 
+@pytest.mark.parametrize(("python", "is_allowed"), [("3.13", True), ("3.14", False), ("3.15", False)])
+def test_the_msgspec_that_loses_named_tuple_keys_is_excluded_where_it_does(python, is_allowed) -> None:
+    listed = map(Requirement, tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"])
+    applying = [it for it in listed if it.marker is None or it.marker.evaluate({"python_version": python})]
+    assert all("0.20.0" in it.specifier for it in applying) == is_allowed
+
+
 def test_the_advisory_about_fxhash_is_ignored_as_long_as_it_is_a_dependency() -> None:
     ignored = {it["id"] for it in tomllib.loads((ROOT / "deny.toml").read_text())["advisories"]["ignore"]}
     assert ("RUSTSEC-2025-0057" in ignored) == ('name = "fxhash"' in (ROOT / "Cargo.lock").read_text())

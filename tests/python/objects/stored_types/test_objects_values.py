@@ -5,7 +5,7 @@ import datetime
 import traceback
 import tracemalloc
 import uuid
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 
 import attrs
 import msgspec
@@ -417,3 +417,13 @@ def test_the_refusal_of_an_init_var_names_it():
 def test_stored_types_do_not_have_the_default_of_a_secret():
     kind = pydantic.create_model("Account", password=(pydantic.SecretStr, pydantic.SecretStr("hunter2")))
     assert b"hunter2" not in local_types_of(alone(Dict[kind]).target("it")._schema()).encoded
+
+
+class Place(NamedTuple):
+    row: int
+    number: int
+
+
+def test_a_dict_finds_its_named_tuple_keys_after_a_restore():
+    """This fails with msgspec 0.20.0 on Python 3.14, which the requirements exclude."""
+    assert stored(dict[Place, str], {Place(1, 2): "ann"}).get(Place(1, 2)) == "ann"
